@@ -114,6 +114,8 @@ pub struct Config {
     pub election_max: u64,
     /// Time in ms without requests after which a group rests, that is, stops its heartbeats. 0: never.
     pub rest_after: u64,
+    /// The longest time in ms from a `semi-sync` write to the start of its sync.
+    pub sync_within: u64,
 }
 
 impl Default for Config {
@@ -163,6 +165,7 @@ impl Default for Config {
             election_min: 250,
             election_max: 500,
             rest_after: 1000,
+            sync_within: 100,
         }
     }
 }

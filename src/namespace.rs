@@ -100,6 +100,33 @@ impl FromStr for Eviction {
     }
 }
 
+/// When a write is acknowledged, the safest first.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, clap::ValueEnum,
+)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Replication {
+    /// Once a majority has it on disk. Nothing loses it.
+    #[default]
+    Sync,
+    /// Once a majority has it in memory. The last 100 ms are lost if a majority loses power.
+    SemiSync,
+    /// Plain SETs of Redis clients once the leader has them. The last 100 ms may be lost with a leader.
+    Async,
+}
+
+impl Replication {
+    /// Returns the name that settings use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sync => "sync",
+            Self::SemiSync => "semi-sync",
+            Self::Async => "async",
+        }
+    }
+}
+
 /// The settings of one namespace. `eviction` and `key_events` are as in the namespace `default` if they are not set. Anything else that is not
 /// set has no bound.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -109,6 +136,9 @@ pub struct NamespaceSettings {
     /// How keys are chosen that have to make room.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eviction: Option<Eviction>,
+    /// When writes are acknowledged. `sync` if it is not set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     /// Most bytes of keys and values in the whole cluster, each counted once. From 1 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(minimum = 1))]
@@ -252,7 +282,8 @@ impl NamespaceSettings {
         }
         let (eviction, key_events) = (self.eviction.or(others.eviction), self.key_events.take());
         let loader = self.loader.take().or(others.loader).filter(|loader| !loader.url.is_empty());
-        Self { eviction, loader, key_events: key_events.or(others.key_events), ..self }
+        let replication = self.replication.or(others.replication).filter(|kind| *kind != Replication::Sync);
+        Self { eviction, replication, loader, key_events: key_events.or(others.key_events), ..self }
     }
 
     /// Returns how long the keys live, if the settings say anything about that.

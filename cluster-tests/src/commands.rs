@@ -102,6 +102,9 @@ pub(crate) struct Crash {
     /// Nodes of the cluster.
     #[arg(long, default_value_t = 3)]
     nodes: u64,
+    /// Acknowledge writes before their sync. Only minorities lose power, until all nodes do in the end.
+    #[arg(long, conflicts_with = "disk")]
+    semi_sync: bool,
     /// What may happen, comma-separated; everything the disk can do when not given.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<FaultKind>,
@@ -124,7 +127,15 @@ impl Crash {
         if let Some(fault) = faults.iter().find(|fault| !possible.contains(fault)) {
             bail!("a plain disk cannot do {fault:?}");
         }
-        Ok(Plan { rounds: self.rounds, seed, nodes: self.nodes, faults, storage, keep: self.keep })
+        Ok(Plan {
+            rounds: self.rounds,
+            seed,
+            nodes: self.nodes,
+            faults,
+            semi_sync: self.semi_sync,
+            storage,
+            keep: self.keep,
+        })
     }
 
     /// Runs the rounds.

@@ -10,7 +10,7 @@ use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, human};
 use crate::config::units;
-use crate::namespace::{Eviction, KeyEventLetters, LoaderSettings, NamespaceSettings};
+use crate::namespace::{Eviction, KeyEventLetters, LoaderSettings, NamespaceSettings, Replication};
 use crate::views::NamespaceView;
 
 const NAMESPACES: &str = "/v1/namespaces";
@@ -27,6 +27,9 @@ pub(super) enum NamespaceCommand {
         /// volatile-s3-fifo
         #[arg(long)]
         eviction: Option<Eviction>,
+        /// When writes are acknowledged
+        #[arg(long, value_name = "KIND")]
+        replication: Option<Replication>,
         /// Most bytes in the whole cluster, such as 2GiB; 0: no bound
         #[arg(long, value_name = "SIZE", value_parser = units::size)]
         max_bytes: Option<u64>,
@@ -75,6 +78,7 @@ pub(super) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
         NamespaceCommand::Set {
             namespace,
             eviction,
+            replication,
             max_bytes,
             max_keys,
             default_ttl: default_ttl_ms,
@@ -88,6 +92,7 @@ pub(super) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
         } => {
             let wanted = NamespaceSettings {
                 eviction,
+                replication,
                 max_bytes,
                 max_keys,
                 default_ttl_ms,
@@ -166,6 +171,7 @@ fn milliseconds(text: &str) -> Result<u64, String> {
 /// Returns the settings about lifetimes, rates and compression in words.
 fn others(settings: &NamespaceSettings) -> String {
     let all = [
+        settings.replication.map(|kind| kind.name().to_owned()),
         settings.default_ttl_ms.map(|ms| format!("ttl {}", units::duration_text(ms))),
         settings.max_ttl_ms.map(|ms| format!("ttl at most {}", units::duration_text(ms))),
         settings.ttl_jitter_percent.map(|percent| format!("ttl less up to {percent} %")),

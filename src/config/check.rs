@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use raft_store::limits::{GROUPS_MAX, VALUE_BYTES_CEILING};
 
 use super::Config;
-use crate::limits::NODES_MAX;
+use crate::limits::{NODES_MAX, SYNC_WITHIN_MS_MAX};
 
 /// The smallest segment of the log, in bytes.
 pub const LOG_SEGMENT_MIN: u64 = 1 << 20;
@@ -93,6 +93,11 @@ fn sizes(config: &Config, found: &mut Vec<String>) {
 
 fn timing(config: &Config, found: &mut Vec<String>) {
     let (heartbeat, shortest, longest) = (config.heartbeat, config.election_min, config.election_max);
+    need(
+        found,
+        config.sync_within <= SYNC_WITHIN_MS_MAX,
+        format!("--sync-within must be at most {SYNC_WITHIN_MS_MAX}ms"),
+    );
     need(found, heartbeat >= 1, "--heartbeat must be at least 1ms");
     need(
         found,
@@ -146,6 +151,7 @@ mod tests {
         assert!(problem(|c| c.log_segment = 1000).starts_with("--log-segment"));
         assert!(problem(|c| c.snapshot_log = 0).starts_with("--snapshot-log"));
         assert!(problem(|c| c.snapshot_interval = 0).starts_with("--snapshot-interval"));
+        assert!(problem(|c| c.sync_within = 1001).starts_with("--sync-within"));
         assert!(problem(|c| c.heartbeat = 0).starts_with("--heartbeat"));
         assert!(problem(|c| c.heartbeat = 84).starts_with("--election-min (250ms) must be at least 3 times"));
         assert!(problem(|c| c.election_max = 250).starts_with("--election-min (250ms) must be below"));

@@ -265,6 +265,13 @@ pub const SETTINGS: &[Setting] = &[
         help: "Time without requests after which a group does without heartbeats of its own; 0: never",
         apply: |s, t| put(&mut s.node.rest_after, duration_or(t, Some(1))),
     },
+    Setting {
+        name: "sync-within",
+        value: "TIME",
+        default: Some("100ms"),
+        help: "Longest time from a semi-sync or async write to the sync of the log; at most 1s",
+        apply: |s, t| put(&mut s.node.sync_within, duration_or(t, Some(1))),
+    },
     process::LOG,
     process::LOG_FORMAT,
     process::SLOW_LOG,

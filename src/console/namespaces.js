@@ -9,6 +9,11 @@ import { problemBox } from './problem.js';
 import { table } from './table.js';
 
 const EVICTIONS = ['s3-fifo', 'lru', 'lfu', 'volatile-ttl', 'volatile-lru', 'volatile-lfu', 'volatile-s3-fifo', 'none'];
+const REPLICATIONS = [
+  ['', 'sync: nothing is lost'],
+  ['semi-sync', 'semi-sync: a majority that loses power loses the last writes'],
+  ['async', 'async: a leader that dies loses the last writes'],
+];
 /** The settings that are numbers, each with its label and how it is shown among the others. */
 const NUMBERS = [
   ['max_bytes', 'Most bytes, in the whole cluster', null],
@@ -27,7 +32,8 @@ const boundOf = (held, most) => (most === undefined ? held : `${held} of ${most}
 function others({ settings }) {
   const given = NUMBERS.filter(([name, , show]) => show && settings[name] !== undefined);
   const events = settings.key_events ? [`events ${settings.key_events}`] : [];
-  return [...given.map(([name, , show]) => show(settings[name])), ...events].join(', ') || '–';
+  const replication = settings.replication ? [settings.replication] : [];
+  return [...replication, ...given.map(([name, , show]) => show(settings[name])), ...events].join(', ') || '–';
 }
 
 function namePart() {
@@ -68,6 +74,7 @@ function edit(row, changed) {
   const name = el('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
   const options = [['', 'as in default'], ...EVICTIONS.map((eviction) => [eviction, eviction])];
   const eviction = select(options, settings.eviction ?? '');
+  const replication = select(REPLICATIONS, settings.replication === 'sync' ? '' : settings.replication ?? '');
   const inputs = NUMBERS.map(([setting, label]) => {
     const input = el('input', { type: 'number', min: 1, step: 1, inputmode: 'numeric', value: settings[setting] });
     return { setting, input, node: field(label, input) };
@@ -78,7 +85,7 @@ function edit(row, changed) {
     const wrong = numbers.find(({ input }) => !input.validity.valid);
     if (wrong) throw new Error(`${wrong.setting} is a whole number from 1.`);
     const all = numbers.map(({ setting, input }) => [setting, Number(input.value)]);
-    const texts = { eviction: eviction.value, key_events: events.value };
+    const texts = { eviction: eviction.value, replication: replication.value, key_events: events.value };
     const given = Object.entries(texts).filter(([, text]) => text !== '');
     // It is set on the command line, and stays.
     const loader = settings.loader ? [['loader', settings.loader]] : [];
@@ -93,7 +100,8 @@ function edit(row, changed) {
   const cancel = el('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel');
   const hint = el('p', { class: 'hint' }, 'What is left empty has no bound.');
   const content = form(submit, row ? null : field('Name', name), field('Eviction', eviction), hint,
-    ...inputs.map(({ node }) => node), field('Events that subscribers hear of, such as KEx', events), said, buttons(cancel, save));
+    ...inputs.map(({ node }) => node), field('Events that subscribers hear of, such as KEx', events),
+    field('Replication', replication), said, buttons(cancel, save));
   const dialog = open(row ? `Settings of ${row.name}` : 'New namespace', [content], { wide: true, closed: changed });
   (row ? eviction : name).focus();
 }

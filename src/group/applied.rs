@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::GroupDeps;
 use super::awaited::AwaitedKeys;
-use super::changes::RecentChanges;
+use super::changes::{ChangePlace, RecentChanges};
 use super::clock::GroupClock;
 use super::eviction::Evictor;
 use super::gaps::log_floor::Floor;
@@ -21,7 +21,7 @@ const NO_DEADLINE: u64 = u64::MAX;
 /// Updates the group's clock, and wakes the tasks that wait for a change of the map.
 #[derive(Debug)]
 pub(crate) struct AppliedState {
-    group: GroupId,
+    pub(super) group: GroupId,
     key_events: Arc<KeyEventFeed>,
     pub(crate) clock: GroupClock,
     /// Keeps the map within its bounds.
@@ -118,8 +118,8 @@ impl ApplyObserver for AppliedState {
         true
     }
 
-    fn changed(&self, log_id: &LogId, changes: Vec<WatchedChange>) {
-        self.changes.add(log_id.index, changes);
+    fn changed(&self, log_id: &LogId, version: u64, changes: Vec<WatchedChange>) {
+        self.changes.add(ChangePlace::index_of(log_id.index, version), changes);
     }
 
     fn restored(&self, map: &TtlMap) {
@@ -168,6 +168,11 @@ impl Progress {
     /// Waits until [`Self::is_at`] holds. Returns `false` if the group stops first.
     pub(crate) async fn reached_floor(&self, floor: Floor) -> bool {
         self.until(|last| Floor::from(*last) >= floor).await
+    }
+
+    /// Waits until the group stops.
+    pub(crate) async fn stopped(&self) {
+        self.until(|_| false).await;
     }
 
     async fn until(&self, holds: impl Fn(&LogId) -> bool) -> bool {

@@ -18,7 +18,7 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use raft_store::NodeId;
 use raft_store::codec::DecodeError;
-use raft_store::command::{Command, PackedEntry, Packer, Replies, encode_commands};
+use raft_store::command::{Command, PackedEntry, Packer, Replies, SkipVersions, encode_commands};
 use raft_store::raft::{LeaderId, TypeConfig};
 use raft_store::wal::Numbers;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -26,9 +26,11 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use tracing::Span;
 
+use super::early::{BacklogTicket, EarlyWrites};
 use super::leadership::{Leadership, NotLeader};
 use crate::clock::wall_ms;
 use crate::limits::*;
+use crate::namespace::Replication;
 use crate::trace::{self, Noted, TARGET};
 
 /// The reason why a proposal has no replies.
@@ -63,6 +65,8 @@ pub(crate) struct Batch {
     /// Whether this is a step of a transaction over several groups. If such a step waited together with other
     /// writes for a key, it might be the one that frees the key.
     pub(crate) goes_alone: bool,
+    /// When the commands may be acknowledged.
+    pub(crate) replication: Replication,
 }
 
 impl Batch {
@@ -73,7 +77,7 @@ impl Batch {
 
     /// Returns a batch that another node sent.
     pub(crate) fn received(commands: Bytes, count: u32) -> Self {
-        Self { commands, count, encoded_here: false, goes_alone: false }
+        Self { encoded_here: false, ..Self::encoded(commands, count as usize) }
     }
 
     /// Joins several batches into one, in their order.
@@ -84,6 +88,7 @@ impl Batch {
             count: batches.clone().map(|batch| batch.count).sum(),
             encoded_here: batches.clone().all(|batch| batch.encoded_here),
             goes_alone: batches.clone().any(|batch| batch.goes_alone),
+            replication: batches.map(|batch| batch.replication).min().unwrap_or_default(),
         }
     }
 
@@ -97,7 +102,18 @@ impl Batch {
 
     /// Returns a batch of `count` commands that this program encoded.
     pub(crate) fn encoded(commands: Bytes, count: usize) -> Self {
-        Self { commands, count: count as u32, encoded_here: true, goes_alone: false }
+        Self {
+            commands,
+            count: count as u32,
+            encoded_here: true,
+            goes_alone: false,
+            replication: Replication::Sync,
+        }
+    }
+
+    /// Returns the batch with another kind of replication than `sync`.
+    pub(crate) fn replicated(self, replication: Replication) -> Self {
+        Self { replication, ..self }
     }
 
     fn put(&self, packer: &mut Packer) -> Result<(), DecodeError> {
@@ -117,6 +133,7 @@ struct Proposal {
     since: Instant,
     /// The span of the request that the proposal belongs to, if the request is traced.
     span: Span,
+    ticket: BacklogTicket,
     reply: oneshot::Sender<Answered>,
 }
 
@@ -124,8 +141,9 @@ struct Proposal {
 type Answered = (ProposeResult, Duration);
 
 /// A handle to the batcher of one group.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Batcher {
+    pub(super) early: Arc<EarlyWrites>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -143,7 +161,9 @@ impl Batcher {
     pub(crate) fn spawn(leadership: Leadership) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued::default());
+        let early = Arc::new(EarlyWrites::new(leadership.clone()));
         let worker = BatchWorker {
+            begun: None,
             leadership,
             proposals,
             queued: queued.clone(),
@@ -152,7 +172,7 @@ impl Batcher {
             ahead: super::mutants::Ahead::default(),
         };
         tokio::spawn(worker.run());
-        Self { queue, queued }
+        Self { early, queue, queued }
     }
 
     /// Proposes a batch and waits for the replies. The commands are applied in order within one entry, with
@@ -168,9 +188,13 @@ impl Batcher {
         let (reply, answered) = oneshot::channel();
         let since = Instant::now();
         let span = if trace::enabled() { Span::current() } else { Span::none() };
-        if self.queue.try_send(Proposal { batch, since, span, reply }).is_err() {
+        let Ok(room) = self.queue.try_reserve() else {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
+        };
+        let enqueue = |batch, ticket| room.send(Proposal { batch, since, span, ticket, reply });
+        if let Some(replies) = self.early.take(batch, since, enqueue) {
+            return Ok(replies);
         }
         let (outcome, queued) = answered
             .await
@@ -212,6 +236,8 @@ impl Queued {
 }
 
 struct BatchWorker {
+    /// The last leadership that was ready for proposals.
+    begun: Option<LeaderId>,
     leadership: Leadership,
     proposals: mpsc::Receiver<Proposal>,
     queued: Arc<Queued>,
@@ -225,6 +251,7 @@ pub(super) struct Waiter {
     count: usize,
     queued: Duration,
     span: Span,
+    ticket: BacklogTicket,
     reply: oneshot::Sender<Answered>,
 }
 
@@ -236,7 +263,7 @@ impl BatchWorker {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.gather().await;
             self.leadership.rest.confirm(&self.leadership.raft).await;
-            match self.leadership.established().await {
+            match self.begin().await {
                 Ok(leader) => {
                     self.make_way(leader).await;
                     self.propose(leader, first, permit).await;
@@ -244,6 +271,35 @@ impl BatchWorker {
                 Err(NotLeader(hint)) => self.refuse(first, &ProposeError::NotLeader(hint)),
             }
         }
+    }
+
+    /// Returns this node's leadership once it is ready for proposals. One that may lack committed entries skips their
+    /// versions first.
+    async fn begin(&mut self) -> Result<LeaderId, NotLeader> {
+        let leader = self.leadership.established().await?;
+        if self.begun != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
+            let last_write_ms = self.leadership.map.read().wall_ms();
+            self.commit_alone(leader, &Command::SkipVersions(SkipVersions))
+                .await
+                .map_err(|_| NotLeader(None))?;
+            self.leadership.recovery.count_loss();
+            let group = self.leadership.applied.group;
+            tracing::error!(
+                group,
+                last_write_ms,
+                "a majority lost power: the last semi-sync and async writes may be lost"
+            );
+        }
+        self.begun = Some(leader);
+        Ok(leader)
+    }
+
+    /// Proposes one command in an entry of its own, and waits until it is applied.
+    async fn commit_alone(&self, leader: LeaderId, command: &Command) -> ProposeResult {
+        let mut packer = Packer::new();
+        packer.push(command);
+        let entry = packer.finish(self.leadership.applied.clock.now_ms(), wall_ms());
+        self.submit(leader, entry).await.await
     }
 
     /// Lets other tasks add their proposals in this turn of the scheduler, since one poll of the sockets
@@ -316,10 +372,7 @@ impl BatchWorker {
         while self.leadership.applied.evictor.is_far_over()
             && let Some(evict) = self.evict()
         {
-            let mut packer = Packer::new();
-            packer.push(&evict);
-            let entry = packer.finish(self.leadership.applied.clock.now_ms(), wall_ms());
-            if self.submit(leader, entry).await.await.is_err() {
+            if self.commit_alone(leader, &evict).await.is_err() {
                 return;
             }
         }
@@ -336,13 +389,14 @@ impl BatchWorker {
     fn pack(&mut self, first: Proposal) -> (PackedEntry, Waiters) {
         let mut packer = Packer::new();
         let mut waiters = Waiters::new();
-        let (now, mut next) = (Instant::now(), Some(first));
+        let (now, mut next, mut needs_sync) = (Instant::now(), Some(first), false);
         while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
             self.note_taken(&proposal);
-            let Proposal { batch, since, span, reply } = proposal;
+            let Proposal { batch, since, span, ticket, reply } = proposal;
+            needs_sync |= batch.replication == Replication::Sync;
             let queued = now.saturating_duration_since(since);
             match batch.put(&mut packer) {
-                Ok(()) => waiters.push(Waiter { count: batch.count as usize, queued, span, reply }),
+                Ok(()) => waiters.push(Waiter { count: batch.count as usize, queued, span, ticket, reply }),
                 Err(error) => drop(reply.send((Err(ProposeError::Malformed(error)), queued))),
             }
             if packer.is_full() {
@@ -350,7 +404,15 @@ impl BatchWorker {
             }
         }
         self.account(&waiters);
-        self.evict().iter().for_each(|evict| packer.push(evict));
+        if let Some(evict) = self.evict() {
+            packer.push(&evict);
+            needs_sync =
+                needs_sync || self.leadership.applied.evictor.has_sync_keys(&self.leadership.map.read());
+        }
+        // Replicas that lose power ask the voters for what they forgot, so those have to be known.
+        if !needs_sync && self.leadership.has_steady_voters() {
+            packer.defer_sync();
+        }
         (packer.finish(self.leadership.applied.clock.now_ms(), wall_ms()), waiters)
     }
 }
@@ -370,7 +432,8 @@ pub(super) fn hand_out(outcome: ProposeResult, waiters: Waiters) {
     match outcome {
         Ok(Replies { time_ms, replies }) => {
             let mut replies = replies.into_iter();
-            for Waiter { count, queued, span, reply } in waiters {
+            for Waiter { count, queued, span, ticket, reply } in waiters {
+                ticket.applied();
                 let own = Replies { time_ms, replies: replies.by_ref().take(count).collect() };
                 if !span.is_none() {
                     span.in_scope(|| tracing::debug!(target: TARGET, time_ms, "apply"));

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
+use raft_store::command::SkipVersions;
 use raft_store::key::Key;
 use raft_store::map::{TtlMap, WatchedChange, WhatChanged};
 use tokio::sync::Notify;
@@ -23,13 +24,19 @@ const CHANGED_KEYS_TOGETHER_BYTES: usize = 16 << 10;
 /// The place of a change in a group's log, or one between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct ChangePlace {
-    /// The index of the entry.
+    /// The index of the entry, as [`Self::index_of`] counts it.
     pub(crate) index: u64,
     /// The number of the change in the entry.
     pub(crate) item: u32,
 }
 
 impl ChangePlace {
+    /// Returns the number of the entry at `log_index`, after which the map had this version. A log that has lost entries
+    /// uses their indexes again. The numbers skip with the versions then, so earlier places count as forgotten.
+    pub(super) fn index_of(log_index: u64, version: u64) -> u64 {
+        log_index + SkipVersions::before(version)
+    }
+
     /// Returns the place behind all changes of an entry.
     pub(crate) fn end_of(index: u64) -> Self {
         Self { index, item: u32::MAX }
@@ -178,6 +185,7 @@ impl RecentChanges {
     /// Returns the next changes. The caller holds the map's lock, and `applied` is the last entry in it. Returns `None` if
     /// some of them are forgotten.
     pub(crate) fn page(&self, map: &TtlMap, applied: u64, wanted: &ChangesAfter) -> Option<ChangesPage> {
+        let applied = ChangePlace::index_of(applied, map.version());
         let end = ChangePlace::end_of(applied);
         let after = wanted.after.unwrap_or(end);
         let mut page = ChangesPage { changes: Vec::new(), end: end.max(after), version: map.version() };

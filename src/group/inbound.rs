@@ -1,7 +1,7 @@
 //! Passes Raft messages from peers to one group's replica.
 //!
 //! Appends keep their order of arrival and are pipelined: Raft gets the next one while earlier ones wait for
-//! the disk. [`Embargo`] and [`Floor`] make the replica refuse votes. [`Election`] lets votes pass that
+//! the disk. [`Embargo`] and [`Election`] make the replica refuse votes. The second also lets votes pass that
 //! openraft would refuse because of a lease that nobody wants.
 
 use std::sync::Arc;
@@ -17,11 +17,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Raft;
-use super::applied::Progress;
 use super::gaps::append_order::Pipeline;
 use super::gaps::election::{self, Election, Poll};
 use super::gaps::lease::Embargo;
-use super::gaps::log_floor::Floor;
 use super::gaps::rest::Rest;
 use super::leadership::Leadership;
 use super::wire::{self, AppendFlags};
@@ -35,8 +33,6 @@ type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, AnswerSender
 pub(crate) struct Inbound {
     raft: Raft,
     embargo: Embargo,
-    floor: Option<Floor>,
-    progress: Progress,
     pub(super) election: Election,
     rest: Arc<Rest>,
     appends: mpsc::Sender<QueuedAppend>,
@@ -55,10 +51,9 @@ struct LastAppend {
 impl Inbound {
     pub(super) fn new(leadership: Leadership, embargo: Embargo, election: Election) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
-        let (raft, progress) = (leadership.raft.clone(), leadership.progress.clone());
-        let (floor, rest) = (election.floor, leadership.rest.clone());
+        let (raft, rest) = (leadership.raft.clone(), leadership.rest.clone());
         tokio::spawn(apply_appends(leadership, queue));
-        Self { raft, embargo, floor, progress, election, rest, appends, last_append: Mutex::default() }
+        Self { raft, embargo, election, rest, appends, last_append: Mutex::default() }
     }
 
     /// Handles one message. A malformed message is returned as an error and gets no answer.
@@ -137,15 +132,13 @@ impl Inbound {
     fn vote(&self, mut request: VoteRequest<TypeConfig>, answer: AnswerSender, pre: bool) {
         let raft = self.raft.clone();
         let promised = self.embargo.holds() || self.stands_by_its_leader(request.vote.leader_id.node_id);
-        if (promised && !request.leadership_transfer)
-            || self.floor.is_some_and(|floor| request.last_log_id.map(Floor::from) < Some(floor))
-        {
-            answer.send(encode_vote(&refusal(&raft)));
+        if (promised && !request.leadership_transfer) || !self.election.may_vote_for(request.last_log_id) {
+            answer.send(encode_vote(&refusal(&raft), false));
             return;
         }
         let passing = if pre || request.leadership_transfer { None } else { self.election.release() };
         request.leadership_transfer |= passing.is_some();
-        let rest = self.rest.clone();
+        let (rest, majority_forgot) = (self.rest.clone(), !pre && self.election.recovery.majority_forgot());
         tokio::spawn(async move {
             let _passing = passing;
             let response = if pre { raft.pre_vote(request).await } else { raft.vote(request).await };
@@ -154,7 +147,7 @@ impl Inbound {
                     if response.vote_granted && !pre {
                         rest.wake(&raft);
                     }
-                    answer.send(encode_vote(&response));
+                    answer.send(encode_vote(&response, majority_forgot));
                 }
                 Err(error) => tracing::debug!(%error, "vote request not answered"),
             }
@@ -180,7 +173,7 @@ impl Inbound {
     }
 
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>, answer: AnswerSender) {
-        if self.floor.is_some_and(|floor| !self.progress.is_at(floor)) {
+        if !self.election.lacks_nothing() {
             return;
         }
         // Only the heir wakes. After a long rest the election timers of the others would be over at once, and
@@ -205,6 +198,9 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
             biased;
             next = queue.recv(), if pipeline.len() < APPENDS_QUEUED_MAX => match next {
                 Some((request, flags, answer)) => {
+                    if leadership.diverges_from(&request).await {
+                        continue;
+                    }
                     let (raft, word) = (leadership.raft.clone(), (request.vote.leader_id, flags.keepalive));
                     pipeline.begin(async move { (raft.append_entries(request).await, word, answer) }).await;
                 }
@@ -237,8 +233,12 @@ fn refusal(raft: &Raft) -> VoteResponse<TypeConfig> {
     VoteResponse::new(vote, None, false)
 }
 
-fn encode_vote(response: &VoteResponse<TypeConfig>) -> Bytes {
-    wire::encode(|out| messages::put_vote_response(out, response))
+/// Encodes the answer to a vote request. One more byte says that a majority may have forgotten entries.
+fn encode_vote(response: &VoteResponse<TypeConfig>, majority_forgot: bool) -> Bytes {
+    wire::encode(|out| {
+        messages::put_vote_response(out, response);
+        out.extend(majority_forgot.then_some(1));
+    })
 }
 
 fn transfer_request(input: &mut Decoder) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {

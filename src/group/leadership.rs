@@ -10,6 +10,7 @@ use raft_store::NodeId;
 use raft_store::raft::{LeaderId, SharedMap, TypeConfig, Vote};
 
 use super::applied::{AppliedState, Progress};
+use super::gaps::power_loss::Recovery;
 use super::gaps::rest::Rest;
 use super::{GroupMetrics, Raft};
 use crate::limits::LEADERSHIP_POLL;
@@ -26,6 +27,7 @@ pub(crate) struct Leadership {
     pub(crate) progress: Progress,
     pub(crate) map: SharedMap,
     pub(super) rest: Arc<Rest>,
+    pub(super) recovery: Arc<Recovery>,
     /// openraft's metrics. This receiver is kept, so that not every look at them has to create and drop one.
     shown: WatchReceiverOf<TypeConfig, GroupMetrics>,
 }
@@ -36,9 +38,10 @@ impl Leadership {
         (applied, progress): (Arc<AppliedState>, Progress),
         map: SharedMap,
         rest: Arc<Rest>,
+        recovery: Arc<Recovery>,
     ) -> Self {
         let shown = raft.metrics();
-        Self { raft, applied, progress, map, rest, shown }
+        Self { raft, applied, progress, map, rest, recovery, shown }
     }
 
     /// Calls `look` with openraft's current metrics, without copying them.
@@ -69,6 +72,14 @@ impl Leadership {
         // later one.
         let leads = leads && leader_id.term == shown.current_term;
         Some((leader_id, shown.last_quorum_acked.filter(|_| leads)?.elapsed()))
+    }
+
+    /// Returns whether this node is a voter, and no change of the voters is under way.
+    pub(super) fn has_steady_voters(&self) -> bool {
+        self.seen(|metrics| {
+            let voters = metrics.membership_config.membership().get_joint_config();
+            matches!(&voters[..], [voters] if voters.contains(&metrics.id))
+        })
     }
 
     /// Returns the leader that this replica's vote names, however long ago the last message came from it.

@@ -216,6 +216,9 @@ impl Group {
             return Ok(());
         }
         self.answers(node).await?;
+        let paused = tokio::time::timeout_at(deadline, self.batcher.early.pause()).await;
+        let _paused =
+            paused.map_err(|_| ChangeError::Late(format!("group {} still has writes to commit", self.id)))?;
         self.raft.trigger().transfer_leader(node).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         while Instant::now() < deadline {
             if self.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {
@@ -276,6 +279,7 @@ impl Group {
         retain: bool,
     ) -> Result<(), ChangeError> {
         self.leadership.rest.confirm(&self.raft).await;
+        let _paused = self.batcher.early.pause().await;
         let node = self.node;
         let seen = move |state: &RaftState<TypeConfig>| {
             let (now, before) = (state.membership_state.effective(), state.membership_state.committed());

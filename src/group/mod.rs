@@ -8,6 +8,7 @@ mod awaited;
 mod batcher;
 mod changes;
 mod clock;
+mod early;
 mod eviction;
 mod gaps;
 mod handover;
@@ -164,14 +165,20 @@ impl Group {
         body: Bytes,
         answer: AnswerSender,
     ) -> Result<(), DecodeError> {
-        if wire::is_snapshot(service) {
-            self.snapshots.handle(service, body, answer)
-        } else {
-            self.inbound.handle(service, body, answer)
+        match service {
+            wire::RECOVER => self.help_to_recover(answer),
+            wire::SNAPSHOT_BEGIN if self.diverges_from(&wire::decode(body.clone(), wire::Offer::read)?) => {}
+            _ if wire::is_snapshot(service) => self.snapshots.handle(service, body, answer)?,
+            _ => self.inbound.handle(service, body, answer)?,
         }
+        Ok(())
     }
 
-    /// Proposes commands and waits until they are applied here.
+    fn diverges_from(&self, offer: &wire::Offer) -> bool {
+        self.recovery().diverges(self.leadership.progress.last(), offer.meta.last_log_id)
+    }
+
+    /// Proposes commands and waits until they are applied here, unless they are answered early (`early`).
     pub(crate) async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
         self.leadership.rest.disturb(&self.raft);
         self.batcher.propose(batch).await
@@ -230,8 +237,8 @@ impl Group {
         Ok(())
     }
 
-    /// Moves group time to the leader's clock.
-    async fn tick(&self) -> Result<(), ReadIndexError> {
+    /// Moves group time to the leader's clock. All entries before are then on the disks of a majority.
+    pub(crate) async fn tick(&self) -> Result<(), ReadIndexError> {
         let ticked = self.propose(Batch::tick()).await;
         ticked.map(drop).map_err(|error| match error {
             ProposeError::NotLeader(hint) => ReadIndexError::NotLeader(hint),
@@ -278,6 +285,11 @@ impl Group {
     /// instance may have taken its place.
     pub(crate) async fn content_changed(&self) {
         self.leadership.applied.content_changed.notified().await;
+    }
+
+    /// Returns the number of `async` writes that this replica has answered and then failed to commit.
+    pub(crate) fn early_writes_failed(&self) -> u64 {
+        self.batcher.early.failed()
     }
 
     /// Returns the number of commands that wait for the batcher.

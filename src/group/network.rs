@@ -32,6 +32,7 @@ use super::gaps::backoff::until_back;
 use super::gaps::commit_index;
 use super::gaps::election::OwnCandidacies;
 use super::gaps::lease::Demand;
+use super::gaps::power_loss::Recovery;
 use super::gaps::rest::Rest;
 use super::snapshots::outgoing::Outgoing;
 use super::snapshots::send::{Pace, SendError, SnapshotSender};
@@ -120,6 +121,7 @@ pub(super) struct GroupNetwork {
     pub(super) appends: Arc<AppendTimes>,
     pub(super) demand: Arc<Demand>,
     pub(super) rest: Arc<Rest>,
+    pub(super) recovery: Arc<Recovery>,
     pub(super) own_candidacies: Arc<OwnCandidacies>,
     /// The index of the newest entry in this replica's log.
     pub(super) submitted: watch::Receiver<u64>,
@@ -262,7 +264,14 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = self.network.own_candidacies.plain(request);
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
-        self.ask(wire::VOTE, &option, put, messages::vote_response).await
+        let read = |input: &mut Decoder| {
+            Ok((messages::vote_response(input)?, input.remaining() > 0 && input.bool()?))
+        };
+        let (response, majority_forgot) = self.ask(wire::VOTE, &option, put, read).await?;
+        if majority_forgot {
+            self.network.recovery.note_loss(request.vote.leader_id.term);
+        }
+        Ok(response)
     }
 
     async fn pre_vote(

@@ -16,6 +16,7 @@ use super::batcher::Batcher;
 use super::gaps::election::{Election, LastLeader, OwnCandidacies};
 use super::gaps::lease::{Demand, Embargo, HeldLease, Promises};
 use super::gaps::log_floor;
+use super::gaps::power_loss::Recovery;
 use super::gaps::rest::Rest;
 use super::inbound::Inbound;
 use super::leadership::Leadership;
@@ -78,6 +79,7 @@ impl Group {
         let outgoing = Arc::new(Outgoing::new(machine.pin()));
         let (demand, own_candidacies) = (Arc::new(Demand::new()), Arc::new(OwnCandidacies::default()));
         let rest = Arc::new(Rest::new(deps.rest_after));
+        let recovery = Arc::new(Recovery::new(deps.log.may_have_forgotten(id)));
         let network = network::GroupNetwork {
             group: id,
             node: deps.node,
@@ -87,6 +89,7 @@ impl Group {
             appends: deps.appends.clone(),
             demand: demand.clone(),
             rest: rest.clone(),
+            recovery: recovery.clone(),
             own_candidacies: own_candidacies.clone(),
             submitted: log.submitted(),
         };
@@ -98,19 +101,23 @@ impl Group {
         } else {
             Embargo::none()
         };
-        embargo.enforce(&raft, floor, &progress);
+        embargo.enforce(&raft, floor, &progress, &recovery);
         raft.run();
         shows(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
         let snapshots = {
             let to = Destination::Replica { raft: raft.clone(), turn: deps.takeover.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
-        let leadership = Leadership::new(raft, (applied, progress), map, rest);
+        let leadership = Leadership::new(raft, (applied, progress), map, rest, recovery);
         let election = election(id, deps, &leadership, (embargo, floor), own_candidacies);
         let succeed = tokio::spawn(election.clone().run()).abort_handle();
         let inbound = Inbound::new(leadership.clone(), embargo, election);
         let mut group = Self::assemble(id, deps, leadership, inbound, (snapshots, gate), (outgoing, demand));
         group.tasks.push(succeed);
+        if group.recovery().is_under_way() {
+            let recover = group.inbound.election.clone().recover(deps.log.clone());
+            group.tasks.push(tokio::spawn(recover).abort_handle());
+        }
         Ok(Arc::new(group))
     }
 
@@ -171,6 +178,7 @@ fn election(
         rest: leadership.rest.clone(),
         floor,
         progress: leadership.progress.clone(),
+        recovery: leadership.recovery.clone(),
         answer_within: Duration::from_millis(deps.raft.election_timeout_min),
     }
 }
@@ -196,6 +204,8 @@ pub(crate) fn settings(heartbeat: u64, election_min: u64, election_max: u64) -> 
         // in memory and no commit index is saved.
         enable_leader_restore: Some(false),
         enable_pre_vote: Some(true),
+        // A follower that lost power may come back with less than it acknowledged (`gaps::power_loss`).
+        allow_log_reversion: Some(true),
         // `node::storage::snapshots` decides when to take snapshots and to purge the log, by bytes and time.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

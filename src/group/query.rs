@@ -205,9 +205,13 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
 }
 
 impl Group {
-    /// Returns whether this replica leads by a lease that surely holds. If so, its map shows every write acknowledged before
-    /// the call.
+    /// Returns whether this replica's lease proves that its map shows every write acknowledged before the call.
     pub(crate) fn holds_lease(&self) -> bool {
+        self.batcher.early.have_ended() && self.leads_by_lease()
+    }
+
+    /// Returns whether this replica leads by a lease that surely holds.
+    pub(super) fn leads_by_lease(&self) -> bool {
         self.leadership.rest.disturb(&self.raft);
         self.held_lease.holds(&self.leadership)
     }

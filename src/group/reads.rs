@@ -65,8 +65,9 @@ impl Group {
     /// is the group's.
     pub(crate) async fn confirm(&self, proof: Proof) -> Result<(), ReadIndexError> {
         let (lease, asked) = (proof == Proof::Lease, Instant::now());
+        self.batcher.early.await_end().await;
         let proven = match proof {
-            Proof::Lease if self.holds_lease() => return Ok(()),
+            Proof::Lease if self.leads_by_lease() => return Ok(()),
             Proof::Follower(follower) => {
                 // A group at rest sends nothing to its followers, and the one that asks may be waiting for a
                 // message from the leader.

@@ -43,9 +43,12 @@ pub(crate) const POLL: Service = 8;
 /// Tell a node which groups this one leads at rest (`gaps::keepalive`).
 pub(crate) const KEEPALIVE: Service = 9;
 
+/// Ask a voter for what a replica needs to know after a power loss (`gaps::power_loss`).
+pub(crate) const RECOVER: Service = 10;
+
 /// Returns whether a service is one of a group's own.
 pub(crate) fn is_raft(service: Service) -> bool {
-    (APPEND..=POLL).contains(&service)
+    (APPEND..=POLL).contains(&service) || service == RECOVER
 }
 
 /// Returns whether a service is part of a snapshot's stream.

@@ -1,11 +1,13 @@
 //! Every bound of the server, by name. A request that exceeds one is refused with a clear error.
 
 mod placement;
+mod replication;
 mod watching;
 
 use std::time::Duration;
 
 pub use placement::*;
+pub use replication::*;
 pub use watching::*;
 
 /// How long a request may take unless the client says otherwise.

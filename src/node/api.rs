@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::WaitingTime;
 use crate::limits::{ASK_TIMEOUT, REQUEST_TIMEOUT_MAX};
-use crate::namespace::{KeyEventLetters, NamespaceSettings};
+use crate::namespace::{KeyEventLetters, NamespaceSettings, Replication};
 use crate::trace::{self, Kind, Noted, Protocol, Slow, SlowLog};
 use crate::views::{
     ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
@@ -117,13 +117,24 @@ impl Node {
         writes: &[W],
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
+        self.write_replicated(writes, Replication::SemiSync, deadline).await
+    }
+
+    /// Carries out writes as [`Self::write_many`] does, with the replication of their namespaces or `weakest`, whichever is
+    /// safer. Who allows `async` gets no more than `Reply::Done` for keys that are set without a condition.
+    pub async fn write_replicated<W: Encode + Sync>(
+        &self,
+        writes: &[W],
+        weakest: Replication,
+        deadline: Instant,
+    ) -> Vec<Result<WriteOk>> {
         let Some(first) = writes.first() else { return Vec::new() };
         asks(Kind::Write, writes.len(), first.keys().next());
         let namespaces = writes.iter().filter_map(|write| Some(write.keys().next()?.namespace()));
         if let Err(error) = self.parts.requests.let_through(namespaces) {
             return vec![Err(error); writes.len()];
         }
-        let done = self.parts.requests.write_many(writes, deadline).await;
+        let done = self.parts.requests.write_many(writes, weakest, deadline).await;
         self.parts.requests.operations.written(writes, &done);
         done
     }

@@ -76,7 +76,7 @@ impl NodeParts {
         let memory = log.memory_bytes();
         text.one("quorate_log_memory_bytes", "gauge", "Bytes of memory the log takes.", memory);
         text.one("quorate_log_disk_bytes", "gauge", "Bytes the log takes on disk.", log.disk_bytes);
-        text.one("quorate_log_syncs_total", "counter", "Syncs of the log.", log.batches);
+        text.one("quorate_log_syncs_total", "counter", "Syncs of the log.", log.sync.count());
         text.one("quorate_log_operations_total", "counter", "Operations written to the log.", log.operations);
         let written = log.written_bytes;
         text.one("quorate_log_written_bytes_total", "counter", "Bytes written to the log.", written);

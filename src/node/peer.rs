@@ -13,6 +13,7 @@ use super::cluster::Whereabouts;
 use crate::backup::SavedSlots;
 use crate::error::Error;
 use crate::group::{Batch, HeatPart, ReadNews, wire};
+use crate::namespace::Replication;
 use crate::trace::Traced;
 use crate::transport::Service;
 use crate::views::MemberSpec;
@@ -182,12 +183,22 @@ pub(crate) fn put_write(group: GroupId, timeout_ms: u64, batch: &Batch, trace: O
         put_u64(out, timeout_ms);
         put_u32(out, batch.count);
         put_bytes(out, &batch.commands);
+        // `sync` has no byte, so that nodes of the version before understand it.
+        if batch.replication != Replication::Sync {
+            out.push(u8::from(batch.replication == Replication::Async));
+        }
     })
 }
 
 pub(crate) fn write(input: &mut Decoder) -> Result<(GroupId, u64, Batch), DecodeError> {
     let (group, timeout_ms, count) = (input.u32()?, input.u64()?, input.u32()?);
-    Ok((group, timeout_ms, Batch::received(input.bytes()?, count)))
+    let batch = Batch::received(input.bytes()?, count);
+    let replication = match input.remaining() {
+        0 => Replication::Sync,
+        _ if input.bool()? => Replication::Async,
+        _ => Replication::SemiSync,
+    };
+    Ok((group, timeout_ms, batch.replicated(replication)))
 }
 
 pub(crate) fn put_forwarded<T>(answer: &Forwarded<T>, put: impl FnOnce(&mut Vec<u8>, &T)) -> Bytes {

@@ -46,9 +46,9 @@ impl fmt::Debug for Parts {
     }
 }
 
-/// Returns the options with which a real node opens its log.
-pub fn wal_options(config: &Config) -> WalOptions {
-    log_options(config)
+/// Returns the options with which a real node opens its log during this boot of its machine.
+pub fn wal_options(config: &Config, boot_id: u64) -> WalOptions {
+    log_options(config, boot_id)
 }
 
 impl Node {

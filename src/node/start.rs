@@ -159,8 +159,14 @@ fn advertised(advertised: &Option<String>, bound: Option<SocketAddr>) -> Option<
     bound.map(|bound| advertised.clone().unwrap_or_else(|| bound.to_string()))
 }
 
+/// Returns a number that is new after each boot. If the kernel does not tell, each start counts as one.
+fn boot_id() -> u64 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
+}
+
 /// Returns the options with which the log is opened.
-pub(super) fn log_options(config: &Config) -> WalOptions {
+pub(super) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
     let (log_memory, default) = (log_memory_max(config.memory_max), WalOptions::default());
     WalOptions {
         segment_bytes: config.log_segment,
@@ -168,6 +174,8 @@ pub(super) fn log_options(config: &Config) -> WalOptions {
         queue_bytes: default.queue_bytes.min(log_memory as usize),
         salt: random::bits64(),
         clock: boot_ns,
+        sync_within: Duration::from_millis(config.sync_within),
+        boot_id,
         ..default
     }
 }
@@ -182,7 +190,7 @@ async fn open_stores(
     member: bool,
     progress: Arc<StartProgress>,
 ) -> anyhow::Result<(SharedLog, SnapshotStore, Loads)> {
-    let options = log_options(config);
+    let options = log_options(config, boot_id());
     let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
     let (tell, found) = oneshot::channel();
     let log = blocking::run(move || {

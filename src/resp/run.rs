@@ -80,6 +80,8 @@ struct CommandRun {
     steps: Vec<(Option<usize>, Step)>,
     reads: Vec<Read>,
     writes: Vec<Command>,
+    /// Whether an answer may depend on what a write found, or on its version.
+    needs_replies: bool,
 }
 
 /// Carries out a run of `frames` from `at` on and appends the answers to `out`. Returns the index of the
@@ -214,6 +216,10 @@ impl Runner<'_> {
                     add(&mut run.steps, [(row, step)], commands);
                     add(&mut run.reads, keys.into_iter().map(|(key, part)| self.read(key, part)), commands);
                     txns += writes.iter().filter(|write| write.keys().nth(1).is_some()).count();
+                    run.needs_replies |= !matches!(
+                        known.map(|known| known.spec.name),
+                        Some("set" | "setex" | "psetex" | "mset")
+                    );
                     add(&mut run.writes, writes, commands);
                     if txns >= RESP_TXNS_TOGETHER_MAX {
                         break;
@@ -474,8 +480,7 @@ impl Runner<'_> {
         let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
         let tracked = self.tracked(&reads);
         let found = if reads.is_empty() { Vec::new() } else { self.node.read_many(reads, deadline).await };
-        let written =
-            if writes.is_empty() { Vec::new() } else { self.node.write_many(&writes, deadline).await };
+        let written = self.node.write_replicated(&writes, self.weakest(!run.needs_replies), deadline).await;
         self.note_versions(&tracked, &found);
         if let Some(tracking) = &mut self.session.tracking {
             let written = writes.iter().zip(&written);

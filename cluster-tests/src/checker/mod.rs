@@ -11,6 +11,7 @@ mod deadline;
 pub mod generate;
 #[cfg(test)]
 mod generated;
+pub mod losses;
 pub mod minimal;
 pub mod model;
 mod observed;

@@ -1,5 +1,7 @@
 //! How a node's process is started.
 
+use std::path::Path;
+
 use anyhow::Context;
 
 use super::Cluster;
@@ -7,6 +9,12 @@ use super::clocks::{self, Clocks};
 use super::memory_limit::MemoryLimit;
 use crate::binary;
 use crate::process::Launch;
+
+/// What to start a process through, so that it sees `file` at `path`.
+pub(super) fn seeing_as(file: &Path, path: &str) -> Vec<String> {
+    let script = format!("mount --bind \"$0\" {path} && exec \"$@\"");
+    ["unshare", "--mount", "--", "sh", "-c", &script, &file.display().to_string()].map(str::to_owned).to_vec()
+}
 
 impl Cluster {
     /// Has the boot clock of a node's next process be so far ahead of the machine's, s.
@@ -36,6 +44,9 @@ impl Cluster {
         let mut through = self.network.as_ref().map(|network| network.enter(id)).unwrap_or_default();
         through.extend(clocks.through());
         through.extend(self.through_names());
+        if self.options.boot_ids {
+            through.extend(seeing_as(&self.boot_id_file(id), "/proc/sys/kernel/random/boot_id"));
+        }
         through.extend(member.limit.iter().flat_map(MemoryLimit::through));
         Ok(Launch {
             through,

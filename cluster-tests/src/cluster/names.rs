@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 
 use super::Cluster;
+use super::launch::seeing_as;
 use crate::ports;
-
-/// Has a process see a file, the first argument, as `/etc/hosts`.
-const WITH_HOSTS: &str = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
 
 impl Cluster {
     /// Gives a node that does not run other addresses.
@@ -38,8 +36,7 @@ impl Cluster {
         if !self.options.names {
             return Vec::new();
         }
-        let hosts = self.hosts().display().to_string();
-        ["unshare", "--mount", "--", "sh", "-c", WITH_HOSTS, &hosts].map(str::to_owned).to_vec()
+        seeing_as(&self.hosts(), "/etc/hosts")
     }
 
     /// Writes where the names lead now, into the same file: running nodes see it too.

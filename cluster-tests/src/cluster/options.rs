@@ -52,6 +52,8 @@ pub struct Options {
     pub wires: Wires,
     /// Whether nodes know each other by names, which a file resolves that only they see. Needs root.
     pub names: bool,
+    /// Whether each node sees a boot id of its own, which changes when it loses power. Needs mount namespaces.
+    pub boot_ids: bool,
     /// Whether the nodes' wall clocks can be stepped ([`super::clocks::fake_time`]).
     pub fake_wall: bool,
     /// How long the whole test may take; `None`: [`super::TEST_TIMEOUT`].

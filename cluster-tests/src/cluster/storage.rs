@@ -31,6 +31,7 @@ impl Cluster {
         ids.iter().try_for_each(|&id| self.kill(id))?;
         if let Some(how) = power {
             self.disks(ids)?.into_iter().for_each(|disk| disk.power_on(how));
+            ids.iter().try_for_each(|&id| self.boot(id))?;
         }
         Ok(())
     }
@@ -41,7 +42,17 @@ impl Cluster {
         let disk = self.disk(id)?;
         disk.power_off();
         disk.power_on(how);
-        Ok(())
+        self.boot(id)
+    }
+
+    /// Gives a node's machine a new boot id.
+    fn boot(&self, id: u64) -> anyhow::Result<()> {
+        std::fs::write(self.boot_id_file(id), format!("{:032x}", rand::random::<u128>()))
+            .context("write a boot id")
+    }
+
+    pub(super) fn boot_id_file(&self, id: u64) -> PathBuf {
+        self.folder().join(format!("boot-{id}"))
     }
 
     /// Everything a node has logged so far.
@@ -60,6 +71,7 @@ impl Cluster {
     /// Mounts the disk of a new node, if it is to have one of its own.
     pub(super) fn make_disk(&self, id: u64) -> anyhow::Result<Option<FaultDisk>> {
         let Storage::Faulty { seed } = self.options.storage else { return Ok(None) };
+        self.boot(id)?;
         let folder = self.folder().join(format!("disk-{id}"));
         std::fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         Ok(Some(FaultDisk::mount(&folder, seed.wrapping_add(id))?))

@@ -6,6 +6,7 @@
 //! the end every key of every history must still be as it was last read.
 
 pub mod audit;
+mod blackout;
 pub mod plan;
 pub mod votes;
 
@@ -50,6 +51,7 @@ pub async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()> {
         snapshot_log: Some(SNAPSHOT_LOG),
         log_segment: Some(LOG_SEGMENT),
         storage: plan.storage,
+        boot_ids: plan.semi_sync,
         limit: Some(ROUND_MAX * (plan.rounds as u32 + 1)),
         keep: plan.keep.clone(),
         ..Options::default()
@@ -64,6 +66,9 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
         for id in cluster.ids() {
             cluster.disk(id)?.fault(|faults| faults.sync_extra = SYNC_EXTRA);
         }
+    }
+    if plan.semi_sync {
+        blackout::choose_semi_sync(cluster).await?;
     }
     let watch = Watch::start(cluster).await?;
     let mut audit = Audit::default();
@@ -101,6 +106,9 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
         audit.remember(&history);
         round = until;
     }
+    if plan.semi_sync {
+        writeln!(out, "all lost power: {}", blackout::strike(cluster).await?)?;
+    }
     audit.check(cluster).await?;
     watch.verdict()?;
     writeln!(out, "{} keys unchanged at the end, {} votes watched", audit.len(), watch.seen())?;
@@ -127,10 +135,13 @@ async fn one(cluster: &mut Cluster, plan: &Plan, round: u64, running: &Running) 
     if let Some(again) = strike.again {
         tokio::time::sleep(again).await;
         let everyone = cluster.ids();
-        cluster.crash(&everyone, strike.fault.power())?;
+        cluster.crash(&everyone, strike.fault.power().filter(|_| !plan.semi_sync))?;
         everyone.iter().try_for_each(|&id| cluster.start(id))?;
     }
     cluster.ready().await?;
+    if plan.semi_sync {
+        blackout::await_recovery(cluster).await?;
+    }
     running.acknowledges(1, SERVED_AGAIN).await.context("writes go on")?;
     Ok(strike.to_string())
 }

@@ -55,6 +55,8 @@ pub struct Plan {
     pub nodes: u64,
     /// What may happen.
     pub faults: Vec<FaultKind>,
+    /// Whether writes are `semi-sync`. Then only minorities lose power, until all do in the end.
+    pub semi_sync: bool,
     /// What nodes store on.
     pub storage: Storage,
     /// Where a failed cluster's folder is kept.
@@ -107,8 +109,9 @@ impl Plan {
     pub fn command(&self) -> String {
         let faults: Vec<String> = self.faults.iter().map(|kind| format!("{kind:?}").to_lowercase()).collect();
         let disk = if self.storage == Storage::Plain { "plain" } else { "faulty" };
+        let semi_sync = if self.semi_sync { " --semi-sync" } else { "" };
         format!(
-            "cargo run -p cluster-tests -- crash --rounds {} --seed {} --nodes {} --faults {} --disk {disk}",
+            "cargo run -p cluster-tests -- crash --rounds {} --seed {} --nodes {} --faults {} --disk {disk}{semi_sync}",
             self.rounds,
             self.seed,
             self.nodes,
@@ -132,6 +135,7 @@ impl Plan {
         let count = match (kind, random.random_range(0..3)) {
             // Without a majority nothing is written any more, and a second disk might never come to fail.
             (FaultKind::Eio, _) | (_, 0) => 1,
+            (FaultKind::Power | FaultKind::Torn, _) if self.semi_sync => ids.len() - majority,
             (_, 1) => majority,
             _ => ids.len(),
         };
@@ -162,6 +166,7 @@ mod tests {
             nodes: 3,
             faults: FaultKind::FAULTY.to_vec(),
             storage: Storage::Faulty { seed: 1 },
+            semi_sync: false,
             keep: None,
         };
         let draw = |seed| plan.strike(&[1, 2, 3], &mut StdRng::seed_from_u64(seed)).to_string();

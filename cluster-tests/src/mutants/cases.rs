@@ -58,10 +58,15 @@ pub(super) const CASES: [Case; Mutant::ALL.len()] = [
     case(Mutant::ForgetInvalidation, 20, Focus::Origin),
     case(Mutant::TrustFences, 20, Focus::Origin),
     case(Mutant::ForgetAnswers, 20, Focus::Origin),
+    case(Mutant::VoteAfterPowerLoss, 60, Focus::SemiSync),
+    case(Mutant::DeferForEver, 20, Focus::Blackout),
+    case(Mutant::ReuseVersions, 20, Focus::Blackout),
+    case(Mutant::AnswerEarlyForEver, 40, Focus::Async),
+    case(Mutant::ReadBeforeEarlyWrites, 10, Focus::Async),
 ];
 
 /// Every focus a case may have.
-pub(super) const FOCUSES: [Focus; 11] = [
+pub(super) const FOCUSES: [Focus; 14] = [
     Focus::All,
     Focus::Leases,
     Focus::Handovers,
@@ -73,6 +78,9 @@ pub(super) const FOCUSES: [Focus; 11] = [
     Focus::Transactions,
     Focus::Slots,
     Focus::Origin,
+    Focus::SemiSync,
+    Focus::Blackout,
+    Focus::Async,
 ];
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use super::machine::Machine;
 use super::net::{Wire, address};
 use super::origin::OriginWork;
 use super::plan::Plan;
+use super::replication::RiskyWriter;
 use super::seed::Seed;
 use super::trace::Trace;
 use super::transactions::TxnClients;
@@ -47,6 +48,7 @@ pub(super) struct Cluster {
     clients: Vec<Client>,
     crowd: Crowd,
     pub(super) origin: OriginWork,
+    pub(super) risky: RiskyWriter,
     requests: Vec<Request>,
     random: StdRng,
     seed: Seed,
@@ -74,6 +76,7 @@ impl Cluster {
             clients,
             crowd: Crowd::new(seed, &plan),
             origin: OriginWork::new(seed, &plan),
+            risky: RiskyWriter::new(seed, &plan),
             requests: Vec::new(),
             random: seed.stream("schedule"),
             seed,
@@ -182,6 +185,7 @@ impl Cluster {
                 |machine: &&Machine| machine.node().is_some() && !self.unreachable.contains(&machine.number);
             let reached: Vec<_> = self.machines.values().filter(reached).collect();
             self.crowd.turn(self.now_ns, &reached);
+            self.risky.turn(self.now_ns, &reached);
             self.origin.turn(self.now_ns, &reached);
         }
     }

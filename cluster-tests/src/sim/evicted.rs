@@ -125,7 +125,11 @@ fn judge(run: &Run, key: &Key, version: u64, found: Option<u64>) -> Result<(), V
 }
 
 /// Reads keys through one node.
-fn read(run: &mut Run, number: u64, keys: Vec<Key>) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
+pub(super) fn read(
+    run: &mut Run,
+    number: u64,
+    keys: Vec<Key>,
+) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
     let (tell, mut told) = oneshot::channel();
     let (consistency, max_staleness) = (Consistency::Linearizable, None);
     let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Head };

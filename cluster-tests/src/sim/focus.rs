@@ -5,7 +5,7 @@ use clap::ValueEnum;
 
 use super::clock::MS;
 use super::net::Link;
-use super::plan::{Fault, Plan};
+use super::plan::{Fault, Plan, Risk};
 
 /// What a simulation is narrowed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -36,6 +36,12 @@ pub enum Focus {
     Slots,
     /// A database behind the cache, while leaders come and go and slots move.
     Origin,
+    /// Everything is `semi-sync`. Beside the faults that were drawn, minorities lose power and any processes are killed.
+    SemiSync,
+    /// Majorities lose power under a `semi-sync` namespace, beside one that is `sync`.
+    Blackout,
+    /// Leaders of an `async` namespace die or are cut off; in some seeds they only hand over.
+    Async,
 }
 
 impl Focus {
@@ -54,6 +60,9 @@ impl Focus {
             Self::Transactions => "transactions",
             Self::Slots => "slots",
             Self::Origin => "origin",
+            Self::SemiSync => "semi-sync",
+            Self::Blackout => "blackout",
+            Self::Async => "async",
         }
     }
 }
@@ -147,6 +156,45 @@ impl Plan {
                 faults: vec![Fault::Transfer, Fault::MoveSlots, Fault::Kill, Fault::Pause, Fault::Snapshot],
                 gap_ns: 600 * MS,
                 lasts_ns: 600 * MS,
+                ..three
+            },
+            Focus::SemiSync => {
+                // A disk that is lost for good would be one more that forgets.
+                let drawn = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);
+                let always = [Fault::PowerLoss, Fault::PowerLossMany, Fault::KillMany, Fault::LonelyLeader];
+                Self { risk: Risk::SemiSync, faults: drawn.chain(always).collect(), ..calm }
+            }
+            Focus::Blackout => Self {
+                risk: Risk::Blackout,
+                faults: vec![
+                    Fault::PowerLossMany,
+                    Fault::PowerLossMany,
+                    Fault::LateSurvivor,
+                    Fault::Snapshot,
+                ],
+                nodes: self.nodes,
+                replication: self.replication,
+                // Each of their writes syncs what came before it.
+                clients: self.txn_clients,
+                pause_ns: 800 * MS,
+                gap_ns: 1500 * MS,
+                lasts_ns: 600 * MS,
+                // A survivor is away for long.
+                faults_ns: 2 * self.faults_ns,
+                link,
+                ..three
+            },
+            Focus::Async => Self {
+                risk: Risk::Async,
+                faults: match self.faults.contains(&Fault::MoveSlots) {
+                    true => vec![Fault::Transfer, Fault::MoveSlots],
+                    false => vec![Fault::Transfer, Fault::Kill, Fault::IsolateLeader, Fault::Pause],
+                },
+                groups: 2,
+                clients: self.txn_clients,
+                pause_ns: 400 * MS,
+                gap_ns: 600 * MS,
+                link,
                 ..three
             },
             Focus::Rest => Self {

@@ -14,7 +14,7 @@ use super::outcome::Violation;
 use super::plan::Fault;
 use super::run::Run;
 use super::transactions::check_free;
-use super::{evicted, keys, origin};
+use super::{evicted, keys, origin, replication};
 use crate::history::{Consistency, Input, Operation, Outcome};
 
 /// How long a healed cluster may take for each step, ns of simulated time. Long enough for the product's own patience: a
@@ -50,6 +50,7 @@ pub(super) fn check(run: &mut Run) -> Result<(), Violation> {
         until_done(run, numbers[nth % numbers.len()], &name, &read)?;
     }
     evicted::check(run)?;
+    replication::check(run, numbers[0])?;
     origin::check(run)?;
     check_free(run)?;
     check_deadline(run, numbers[0])

@@ -46,6 +46,10 @@ pub(super) struct Machine {
     pub(super) number: u64,
     /// How many processes ran here.
     pub(super) starts: u64,
+    /// A number that changes when it loses power.
+    pub(super) boot_id: u64,
+    /// Whether it has lost power, and some replica has not recovered from that when its last process ended.
+    ended_in_doubt: bool,
     pub(super) clock: Rc<Clock>,
     pub(super) disk: FaultyDisk,
     pub(super) snapshots: FaultySnapshots,
@@ -68,6 +72,8 @@ impl Machine {
         Self {
             number: config.id,
             starts: 0,
+            boot_id: 1,
+            ended_in_doubt: false,
             clock: Rc::new(clock),
             disk: FaultyDisk::default(),
             snapshots: FaultySnapshots::default(),
@@ -102,6 +108,8 @@ impl Machine {
 
     /// kill -9, or with `power_lost` the whole machine.
     pub(super) fn crash(&mut self, power_lost: bool) {
+        self.ended_in_doubt =
+            power_lost || (1..=self.config.groups).any(|group| self.may_have_forgotten(group));
         self.wire.crash(self.number, power_lost);
         // The process must not reach the disks any more, whatever it does while it is dropped.
         let mut chance = Chance(self.random.random());
@@ -112,7 +120,13 @@ impl Machine {
         self.life = Life::Off;
         if power_lost {
             self.clock.power_loss();
+            self.boot_id += 1 << 32;
         }
+    }
+
+    /// Whether entries of a group may be missing here that were acknowledged.
+    pub(super) fn may_have_forgotten(&self, group: u32) -> bool {
+        self.process().map_or(self.ended_in_doubt, |process| process.log().may_have_forgotten(group))
     }
 
     /// SIGSTOP.

@@ -37,6 +37,7 @@ mod panics;
 pub mod plan;
 mod probe;
 mod process;
+mod replication;
 mod run;
 pub mod seed;
 pub mod sweep;

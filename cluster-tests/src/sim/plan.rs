@@ -9,6 +9,7 @@ use rand::seq::IndexedRandom;
 
 use super::clock::{MS, SECOND};
 use super::net::Link;
+pub use super::replication::Risk;
 use super::seed::Seed;
 
 /// Something that can happen to a cluster.
@@ -74,6 +75,10 @@ pub enum Fault {
     /// A voter that hears a leader is killed and back within a lease, just when that leader is cut off, while another that
     /// did not hear it waits for a vote. As above.
     ForgetfulVoter,
+    /// One voter falls behind. Then the leader is cut off, just when the voter that it relied on loses power. As above.
+    LonelyLeader,
+    /// A leader is cut off, and the others lose power. It comes back after they have stopped waiting for it. As above.
+    LateSurvivor,
 }
 
 /// Every fault that a swarm draws from.
@@ -138,6 +143,8 @@ pub struct Plan {
     pub crowd_keys_max: u64,
     /// Whether there is a database behind the cache (`origin.rs`).
     pub has_origin: bool,
+    /// Which writes are acknowledged before they are on disk.
+    pub risk: Risk,
     /// Keys of each kind.
     pub keys: u64,
     /// Longest pause of a client between two operations, ns.
@@ -177,6 +184,7 @@ impl Plan {
             txn_clients: one_of(&mut seed.stream("transactions"), &[0, 2, 4]),
             crowd_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
+            risk: Risk::None,
             keys: random.random_range(1..=4),
             pause_ns: one_of(random, &[5 * MS, 20 * MS, 60 * MS]),
             ttl_ms: one_of(random, &[200, 1000, 4000]),

@@ -38,8 +38,8 @@ impl Process {
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         runtime.block_on(async { machine.clock.start(Instant::now()) });
         let config = machine.config.clone();
-        let (log, steps) =
-            SharedLog::open_stepped(machine.log_disk(), wal_options(&config)).context("opening the log")?;
+        let (log, steps) = SharedLog::open_stepped(machine.log_disk(), wal_options(&config, machine.boot_id))
+            .context("opening the log")?;
         let snapshots = SnapshotStore::open_simulated(&machine.snapshots).context("opening the snapshots")?;
         let parts =
             Parts { net: machine.net(), log: log.clone(), snapshots, free_bytes: machine.free_bytes() };

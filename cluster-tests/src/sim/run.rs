@@ -13,7 +13,7 @@ use super::plan::{Fault, Plan};
 use super::seed::Seed;
 use super::trace::Trace;
 use super::watch::Watch;
-use super::{liveness, panics};
+use super::{liveness, panics, replication};
 use crate::checker::{self, bounds::Bounds};
 use crate::history::Operation;
 
@@ -41,6 +41,7 @@ impl Run {
     /// Everything.
     pub(super) fn run_to_the_end(&mut self) -> Result<(), Violation> {
         self.found()?;
+        replication::choose(self)?;
         let until_ns = self.cluster.now_ns + self.cluster.plan.faults_ns;
         while self.cluster.now_ns < until_ns {
             self.nemesis.turn(&mut self.cluster);

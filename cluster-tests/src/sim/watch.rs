@@ -9,7 +9,7 @@ use super::evicted::Evictions;
 use super::invariants::{Id, Invariants, Replica};
 use super::machine::Machine;
 use super::outcome::Violation;
-use super::plan::Plan;
+use super::plan::{Plan, Risk};
 use super::transactions::ListNames;
 use super::{ask, keys};
 
@@ -47,7 +47,9 @@ impl Watch {
     pub(super) fn new(plan: &Plan) -> Self {
         let names = keys::all(plan).into_iter().chain(keys::for_each_group(plan.groups));
         let names = names.chain(ListNames::new(plan).until(0));
-        Self { keys: names.map(|name| ask::key(&name)).collect(), ..Self::default() }
+        let invariants =
+            if plan.risk == Risk::Blackout { Invariants::despite_losses() } else { Invariants::default() };
+        Self { invariants, keys: names.map(|name| ask::key(&name)).collect(), ..Self::default() }
     }
 
     /// Looks at every replica of every node that runs.

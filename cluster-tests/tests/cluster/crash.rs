@@ -8,6 +8,7 @@ use cluster_tests::{crash, seed};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_at_random_moments_lose_nothing() -> anyhow::Result<()> {
     let plan = Plan {
+        semi_sync: false,
         rounds: 4,
         seed: seed::chosen(),
         nodes: 3,

@@ -129,6 +129,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         3 => moving_slots(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
         1 => set_lifetimes(),
+        1 => Just(Command::SkipVersions(SkipVersions)),
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),

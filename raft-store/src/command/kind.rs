@@ -4,6 +4,7 @@
 use super::{Command, Condition, Decide, Once, Prepare, Rejection, Reply};
 use crate::codec::{DecodeError, Decoder};
 use crate::key::Key;
+use crate::limits::TXN_COMMANDS_MAX;
 use crate::map::{At, TtlMap};
 
 /// What a command does with a key.
@@ -199,6 +200,21 @@ impl Command {
     /// Returns whether the command is a step that frees keys, or what a group remembers for that.
     pub fn ends_txn(&self) -> bool {
         matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_))
+    }
+
+    /// Returns whether the command only sets keys, and succeeds whatever they hold. That is so as long as the group owns
+    /// their slots and no transaction holds them.
+    pub fn always_sets(&self) -> bool {
+        match self {
+            Self::Set(set) => set.always_succeeds(),
+            Self::Txn(txn) => {
+                let is_plain = |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
+                txn.watched.is_empty()
+                    && txn.commands.len() <= TXN_COMMANDS_MAX
+                    && txn.commands.iter().all(is_plain)
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether the command may make the map larger.

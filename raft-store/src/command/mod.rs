@@ -44,6 +44,7 @@ mod reply;
 mod set;
 mod set_bit;
 mod set_range;
+mod skip_versions;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -87,6 +88,7 @@ pub use reply::{
 pub use set::Set;
 pub use set_bit::SetBit;
 pub use set_range::SetRange;
+pub use skip_versions::SkipVersions;
 pub use tags::{Tags, WrongTags};
 pub use touch::Touch;
 pub use txn::Txn;
@@ -174,6 +176,8 @@ commands! {
     Once,
     /// Store entries that come from a backup or from another store.
     Import,
+    /// Go on above the versions of lost entries.
+    SkipVersions,
 }
 
 fn put_key(out: &mut Vec<u8>, key: &Key) {

@@ -12,6 +12,8 @@ use crate::limits::{DETACHED_BYTES_MAX, PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX
 
 /// Version of the layout above. A reader refuses every other.
 const FORMAT: u8 = 1;
+/// The bit beside the version which says that replicas may acknowledge the entry before they sync it.
+const DEFERS_SYNC: u8 = 0x80;
 const TIME_AT: usize = 1;
 const WALL_AT: usize = 9;
 const COUNT_AT: usize = 17;
@@ -27,7 +29,7 @@ impl PackedEntry {
         let Some(&format) = bytes.first().filter(|_| bytes.len() >= HEADER_BYTES) else {
             return Err(DecodeError::Short { need: HEADER_BYTES, have: bytes.len() });
         };
-        if format != FORMAT {
+        if format & !DEFERS_SYNC != FORMAT {
             return Err(DecodeError::Unknown { what: "packed entry format", value: format.into() });
         }
         let entry = Self(bytes);
@@ -47,6 +49,11 @@ impl PackedEntry {
     /// Returns the encoded form.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
+    }
+
+    /// Returns whether replicas may acknowledge the entry before they sync it.
+    pub fn defers_sync(&self) -> bool {
+        self.0[0] & DEFERS_SYNC != 0
     }
 
     /// Returns the leader's time when it proposed the entry, ms.
@@ -126,6 +133,7 @@ pub struct Packer {
     /// The encoded commands so far, after room for the header. It is empty until the first command is added.
     buffer: Vec<u8>,
     commands: u32,
+    defers_sync: bool,
 }
 
 impl Packer {
@@ -157,6 +165,11 @@ impl Packer {
         self.commands += count;
     }
 
+    /// Lets replicas acknowledge the entry before they sync it.
+    pub fn defer_sync(&mut self) {
+        self.defers_sync = true;
+    }
+
     /// Returns the number of commands so far.
     pub fn len(&self) -> usize {
         self.commands as usize
@@ -176,8 +189,8 @@ impl Packer {
     /// Returns the entry, stamped with the leader's time and wall clock, and leaves the packer empty.
     pub fn finish(&mut self, time_ms: u64, wall_ms: u64) -> PackedEntry {
         self.reserve_header();
-        let Self { mut buffer, commands } = std::mem::take(self);
-        buffer[0] = FORMAT;
+        let Self { mut buffer, commands, defers_sync } = std::mem::take(self);
+        buffer[0] = if defers_sync { FORMAT | DEFERS_SYNC } else { FORMAT };
         buffer[TIME_AT..WALL_AT].copy_from_slice(&time_ms.to_le_bytes());
         buffer[WALL_AT..COUNT_AT].copy_from_slice(&wall_ms.to_le_bytes());
         buffer[COUNT_AT..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());

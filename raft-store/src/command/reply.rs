@@ -20,7 +20,7 @@ pub enum Reply {
         /// The group's version when this was applied.
         version: u64,
     },
-    /// The group's own state was changed.
+    /// The group's own state was changed. Also the answer to a write that is acknowledged before it is applied.
     Done,
     /// Nothing changed, for this reason.
     Rejected(Rejection),

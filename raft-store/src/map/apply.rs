@@ -195,6 +195,10 @@ impl TtlMap {
         self.discard(slots);
     }
 
+    pub(crate) fn skip_to_version(&mut self, version: u64) {
+        self.state.head.version = version;
+    }
+
     pub(super) fn next_version(&mut self) -> u64 {
         self.state.head.version += 1;
         self.state.head.version

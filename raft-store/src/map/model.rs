@@ -216,6 +216,10 @@ impl Model {
             Command::ForgetInvalidated(c) => self.forget_invalidated(c),
             Command::Once(c) => self.once(c),
             Command::Import(c) => self.import(c),
+            Command::SkipVersions(_) => {
+                self.version = SkipVersions::after(self.version);
+                Ok(Reply::Done)
+            }
         }
     }
 

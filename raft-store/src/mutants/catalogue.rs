@@ -104,6 +104,16 @@ catalogue! {
         "a write under a lock is carried out though the lock has moved on",
     35 ForgetAnswers "forget-answers"
         "a request that comes again is carried out again",
+    36 VoteAfterPowerLoss "vote-after-power-loss"
+        "a voter that lost power votes by its log, though it may have acknowledged more",
+    37 DeferForEver "defer-for-ever"
+        "the log does not sync semi-sync entries when their time is over",
+    38 ReuseVersions "reuse-versions"
+        "versions that lost entries had given out are given out again",
+    39 AnswerEarlyForEver "answer-early-for-ever"
+        "a leader that commits nothing any more goes on answering async writes",
+    40 ReadBeforeEarlyWrites "read-before-early-writes"
+        "a read does not wait for the async writes that were answered before it",
 }
 
 impl Mutant {
@@ -145,6 +155,6 @@ mod tests {
             assert_eq!(mutant.number().to_string().parse(), Ok(mutant));
         }
         assert_eq!("0".parse::<Mutant>(), Err(UnknownMutant("0".to_owned())));
-        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=35));
+        assert!(Mutant::ALL.iter().map(|mutant| mutant.number()).eq(1..=40));
     }
 }

@@ -1,7 +1,8 @@
 //! openraft's log storage for one group, on the node's shared log.
 //!
 //! This module only converts types. [`crate::wal`] keeps the contract: entries are readable on return, and
-//! reported in order after the sync. Entries that are no longer in memory are read from disk on a thread that
+//! reported in order after the sync, unless they defer it.
+//! Entries that are no longer in memory are read from disk on a thread that
 //! may block. Reads that may be long are cut into parts of [`READ_BYTES_MAX`].
 
 mod parts;
@@ -120,10 +121,17 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<LogEntry> = entries.into_iter().map(to_stored).collect();
+        let mut deferred = true;
+        let entries = entries.into_iter().inspect(|entry| {
+            deferred &= matches!(&entry.payload, Payload::Normal(packed) if packed.defers_sync());
+        });
+        let entries: Vec<LogEntry> = entries.map(to_stored).collect();
         let last = entries.last().map(|entry| entry.id.index);
         let done = Box::new(|result| callback.io_completed(result));
-        self.log.append(self.group, entries, done).await?;
+        match deferred && last.is_some() {
+            true => self.log.append_deferred(self.group, entries, done).await?,
+            false => self.log.append(self.group, entries, done).await?,
+        }
         if let Some(last) = last {
             self.submitted.send_replace(last);
         }

@@ -36,7 +36,7 @@ impl LogShared {
         source: impl FnOnce(&Arc<Self>, Pool, u64) -> io::Result<Box<dyn SegmentSource>>,
     ) -> io::Result<(Arc<Self>, Writer)> {
         let spares = std::mem::take(&mut recovered.spares);
-        let pool = Pool::new(disk, recovered.home.salt, spares, &options);
+        let pool = Pool::new(disk.clone(), recovered.home.salt, spares, &options);
         let shared = Arc::new(Self {
             memory: Mutex::default(),
             work: Condvar::new(),
@@ -45,7 +45,7 @@ impl LogShared {
             supply: Arc::new(Supply::new(recovered.prepared.take())),
         });
         let source = source(&shared, pool, recovered.home.segment + 1)?;
-        let (writer, memory) = Writer::new(recovered, source, options)?;
+        let (writer, memory) = Writer::new(disk, recovered, source, options)?;
         *shared.memory.lock() = memory;
         Ok((shared, writer))
     }
@@ -63,6 +63,7 @@ pub(super) struct Driven(pub(super) Arc<LogShared>);
 /// The next step of the writer's thread.
 enum Next {
     Flush,
+    Sync,
     Seal,
     Stop,
 }
@@ -71,8 +72,9 @@ impl Driven {
     /// Drives `writer` until the log closes.
     pub(super) fn run(self, mut writer: Writer) {
         loop {
-            let flushed = match self.next(writer.is_sealed()) {
+            let flushed = match self.next(&writer) {
                 Next::Flush => writer.flush(&self.0.memory),
+                Next::Sync => writer.sync(&self.0.memory),
                 Next::Seal => writer.seal(&self.0.memory),
                 Next::Stop => break,
             };
@@ -94,7 +96,7 @@ impl Driven {
         flushed.complete();
     }
 
-    fn next(&self, sealed: bool) -> Next {
+    fn next(&self, writer: &Writer) -> Next {
         let mut memory = self.0.memory.lock();
         loop {
             if memory.has_work() {
@@ -103,7 +105,11 @@ impl Driven {
             if memory.closing {
                 return Next::Stop;
             }
-            if sealed || memory.failure.is_some() || !memory.waiting.is_empty() {
+            if let Some(left) = writer.sync_due_in() {
+                if self.0.work.wait_for(&mut memory, left).timed_out() {
+                    return Next::Sync;
+                }
+            } else if writer.is_sealed() || memory.failure.is_some() || !memory.waiting.is_empty() {
                 self.0.work.wait(&mut memory);
             } else if self.0.work.wait_for(&mut memory, IDLE_BEFORE_SEAL).timed_out() {
                 return Next::Seal;

@@ -23,6 +23,8 @@ pub(super) const ALIGN: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QRWAL\r\n\0";
 const BATCH_MAGIC: [u8; 4] = *b"QRBa";
+/// The magic of a batch that was written while the one before it was not synced. No single byte makes it the other one.
+const UNSYNCED_MAGIC: [u8; 4] = *b"QRud";
 const VERSION: u32 = 2;
 const SUFFIX: &str = ".wal";
 
@@ -102,12 +104,22 @@ pub(super) fn seal(buffer: &mut Vec<u8>, home: Home, batch: u64) -> io::Result<(
     Ok(())
 }
 
-/// The intact head of a batch. It proves that every earlier batch was whole on disk when this one was
-/// written.
+/// Notes in a sealed batch that the one before it is not synced yet.
+pub(super) fn follow_unsynced(batch: &mut [u8]) {
+    batch[..4].copy_from_slice(&UNSYNCED_MAGIC);
+}
+
+fn has_magic(bytes: &[u8]) -> bool {
+    bytes.starts_with(&BATCH_MAGIC) || bytes.starts_with(&UNSYNCED_MAGIC)
+}
+
+/// The intact head of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameHead {
     /// The number of the batch.
     pub(super) batch: u64,
+    /// Whether every earlier batch was whole on disk when this one was written.
+    pub(super) follows_sync: bool,
     length: u32,
     records: u32,
 }
@@ -135,11 +147,16 @@ pub(super) struct LogFrame {
 /// Returns the head at `at`, if there is an intact one that belongs to `home`.
 pub(super) fn head(home: Home, bytes: &[u8], at: usize) -> Option<FrameHead> {
     let head = bytes.get(at..at + FRAME_BYTES)?;
-    if head[..4] != BATCH_MAGIC || u64_at(head, 8) != home.salt || u64_at(head, 16) != home.segment {
+    if !has_magic(head) || u64_at(head, 8) != home.salt || u64_at(head, 16) != home.segment {
         return None;
     }
     let intact = crc32fast::hash(&head[8..]) == u32_at(head, 4);
-    intact.then(|| FrameHead { batch: u64_at(head, 24), length: u32_at(head, 32), records: u32_at(head, 36) })
+    intact.then(|| FrameHead {
+        batch: u64_at(head, 24),
+        follows_sync: head.starts_with(&BATCH_MAGIC),
+        length: u32_at(head, 32),
+        records: u32_at(head, 36),
+    })
 }
 
 /// Returns the batch at the start of `bytes`, if there is one that belongs to `home` and its checksums are
@@ -157,7 +174,7 @@ pub(super) fn parse(home: Home, bytes: &[u8]) -> Option<LogFrame> {
 /// bytes are.
 pub(super) fn next_head(home: Home, bytes: &[u8], from: usize) -> Option<(usize, FrameHead)> {
     let places = bytes.get(from..)?.as_chunks::<ALIGN>().0.iter().zip((from..).step_by(ALIGN));
-    let mut marked = places.filter(|(place, _)| place.starts_with(&BATCH_MAGIC));
+    let mut marked = places.filter(|(place, _)| has_magic(*place));
     marked.find_map(|(_, at)| head(home, bytes, at).map(|head| (at, head)))
 }
 

@@ -2,13 +2,14 @@
 //! are still needed.
 //!
 //! Only [`Index::apply`] changes it. The writer calls it once a batch is durable, and recovery calls it when
-//! it reads the same batch back. So the index is never ahead of the disk, and writer and recovery agree by
-//! construction.
+//! it reads the same batch back. So writer and recovery agree by construction, and the index is ahead of the disk
+//! only by appends whose sync is deferred.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::deferred::DeferringGroups;
 use super::entries::{Entries, Freed};
 use super::error::WalError;
 use super::live::Live;
@@ -34,6 +35,7 @@ pub(super) struct GroupIndex {
 pub(super) struct Index {
     groups: BTreeMap<GroupId, GroupIndex>,
     live: Live,
+    deferring: DeferringGroups,
 }
 
 impl Index {
@@ -45,6 +47,11 @@ impl Index {
     /// Returns the bytes of live entries, by segment.
     pub(super) fn live(&self) -> &Live {
         &self.live
+    }
+
+    /// Returns the groups that defer syncs.
+    pub(super) fn deferring(&self) -> &DeferringGroups {
+        &self.deferring
     }
 
     /// Returns the memory that the positions of all entries take, in bytes.
@@ -72,6 +79,7 @@ impl Index {
             }
             Effect::Clear { group } => self.clear(group),
             Effect::Committed { group, id } => self.group(group).committed = Some(id),
+            Effect::Defers { group, boot } => self.deferring.set(group, boot),
             Effect::Checkpoint => {}
         }
     }

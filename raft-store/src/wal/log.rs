@@ -111,7 +111,30 @@ impl SharedLog {
     /// leave a gap, if they take more than [`super::APPEND_BYTES_MAX`] bytes, or if the log has failed or is
     /// closed.
     pub async fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: Done) -> io::Result<()> {
-        self.submit(LogChange::Append { group, entries }, Some(done)).await
+        self.submit(LogChange::Append { group, entries, deferred: false }, Some(done)).await
+    }
+
+    /// Appends entries like [`Self::append`], but may call `done` as soon as they would survive the end of the process.
+    /// Their sync begins within [`WalOptions::sync_within`].
+    pub async fn append_deferred(
+        &self,
+        group: GroupId,
+        entries: Vec<LogEntry>,
+        done: Done,
+    ) -> io::Result<()> {
+        self.submit(LogChange::Append { group, entries, deferred: true }, Some(done)).await
+    }
+
+    /// Returns whether deferred appends of a group may be missing, because the machine lost power or a sync failed. This
+    /// holds over restarts, until [`Self::recovered`]. Meanwhile the group's syncs are not deferred.
+    pub fn may_have_forgotten(&self, group: GroupId) -> bool {
+        let memory = self.memory();
+        memory.index.deferring().get(group).is_some_and(|boot| boot != memory.boot)
+    }
+
+    /// Notes that nobody relies any more on what a group may have forgotten. This is durable on return.
+    pub async fn recovered(&self, group: GroupId) -> io::Result<()> {
+        self.submit_and_wait(LogChange::Recovered { group }).await
     }
 
     /// Notes that a group has committed `id` and all entries before it. The group's next append writes this
@@ -173,7 +196,8 @@ impl SharedLog {
             LogChange::Vote { .. }
             | LogChange::Truncate { .. }
             | LogChange::Purge { .. }
-            | LogChange::Clear { .. } => 0,
+            | LogChange::Clear { .. }
+            | LogChange::Recovered { .. } => 0,
         };
         let permits = u32::try_from(charged).unwrap_or(u32::MAX);
         let permit = match permits {

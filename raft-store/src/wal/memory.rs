@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::deferred::Boot;
 use super::disk::DiskFile;
 use super::entries::Entries;
 use super::error::LogFailure;
@@ -73,29 +74,38 @@ pub(super) fn closed() -> io::Error {
 /// A change that a caller requests.
 #[derive(Debug, Clone)]
 pub(super) enum LogChange {
-    Append { group: GroupId, entries: Vec<LogEntry> },
+    Append { group: GroupId, entries: Vec<LogEntry>, deferred: bool },
     Vote { group: GroupId, vote: Bytes },
     Truncate { group: GroupId, from: u64 },
     Purge { group: GroupId, upto: EntryId },
     Clear { group: GroupId },
+    Recovered { group: GroupId },
 }
 
 impl LogChange {
     /// Returns an upper bound of the bytes that the change takes in a batch.
     pub(super) fn stored_bytes(&self) -> usize {
         match self {
-            // The group's last committed entry may be recorded together with the append.
-            Self::Append { entries, .. } => {
-                RECORD_BYTES_MAX + entries.iter().map(LogEntry::stored_bytes).sum::<usize>()
+            // The group's last committed entry may be recorded together with the append, and its mark.
+            Self::Append { entries, deferred, .. } => {
+                RECORD_BYTES_MAX * (1 + usize::from(*deferred))
+                    + entries.iter().map(LogEntry::stored_bytes).sum::<usize>()
             }
             Self::Vote { vote, .. } => RECORD_BYTES_MAX + vote.len(),
-            Self::Truncate { .. } | Self::Purge { .. } | Self::Clear { .. } => RECORD_BYTES_MAX,
+            Self::Truncate { .. } | Self::Purge { .. } | Self::Clear { .. } | Self::Recovered { .. } => {
+                RECORD_BYTES_MAX
+            }
         }
     }
 
     /// Returns the bytes that the change is charged in the queue.
     pub(super) fn cost(&self) -> usize {
         OPERATION_COST + self.stored_bytes()
+    }
+
+    /// Returns the group of an append whose sync may be deferred.
+    fn deferring_group(&self) -> Option<GroupId> {
+        matches!(self, Self::Append { deferred: true, .. }).then(|| self.group())
     }
 
     /// Returns the group that the change belongs to.
@@ -105,7 +115,8 @@ impl LogChange {
             | Self::Vote { group, .. }
             | Self::Truncate { group, .. }
             | Self::Purge { group, .. }
-            | Self::Clear { group } => *group,
+            | Self::Clear { group }
+            | Self::Recovered { group } => *group,
         }
     }
 }
@@ -127,6 +138,7 @@ pub(super) struct LogOperation {
 pub(super) struct Memory {
     pub(super) view: View,
     pub(super) index: Index,
+    pub(super) boot: Boot,
     /// The open segments, oldest first.
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     pub(super) queue: VecDeque<LogOperation>,
@@ -149,8 +161,8 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Creates the state right after recovery.
-    pub(super) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>) -> Self {
-        Self { view: View::new(&index), index, files, ..Self::default() }
+    pub(super) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>, boot: Boot) -> Self {
+        Self { view: View::new(&index), index, files, boot, ..Self::default() }
     }
 
     /// Returns the first failure as an error, if there was one.
@@ -186,14 +198,14 @@ impl Memory {
         }
         let stored = self.index.groups().get(&change.group()).map(|state| &state.entries);
         match change {
-            LogChange::Append { group, entries } => {
+            LogChange::Append { group, entries, .. } => {
                 self.view.append(*group, entries, self.enqueued + 1, now_ns)?;
             }
             LogChange::Truncate { group, from } => self.view.truncate(*group, *from, stored),
             LogChange::Purge { group, upto } => self.view.purge(*group, *upto, stored),
             LogChange::Clear { group } => self.view.clear(*group),
-            // A vote becomes visible once it is durable.
-            LogChange::Vote { .. } => {}
+            // These become visible once they are durable.
+            LogChange::Vote { .. } | LogChange::Recovered { .. } => {}
         }
         Ok(())
     }
@@ -259,6 +271,24 @@ impl Memory {
             Some(Effect::Committed { group, id })
         });
         taken.collect()
+    }
+
+    /// Returns whether the sync of all these operations may be deferred: they ask for it, and their groups are marked.
+    pub(super) fn may_defer(&self, operations: &VecDeque<LogOperation>) -> bool {
+        let is_marked = |group| self.index.deferring().get(group) == Some(self.boot);
+        operations.iter().all(|operation| operation.change.deferring_group().is_some_and(is_marked))
+    }
+
+    /// Returns the marks that these operations ask for. A group that may have forgotten entries keeps its old one.
+    pub(super) fn new_marks(&self, operations: &VecDeque<LogOperation>) -> impl Iterator<Item = Effect> {
+        let groups = operations.iter().filter_map(|operation| operation.change.deferring_group());
+        let unmarked = groups.filter(|group| self.index.deferring().get(*group).is_none());
+        unmarked.map(|group| Effect::Defers { group, boot: Some(self.boot) })
+    }
+
+    /// Returns the records that follow a sync of everything, so that groups of this boot are no longer marked.
+    pub(super) fn settled_marks(&self) -> impl ExactSizeIterator<Item = Effect> {
+        self.index.deferring().settled(self.boot)
     }
 
     /// Applies the effects of a batch that is durable now. If `upto` is given, all operations up to that

@@ -9,6 +9,7 @@
 //!
 //! Guarantees:
 //! - Everything reaches the disk in the order it was enqueued. Nothing is reported durable before it is.
+//!   Only an append that asks for it is reported before its sync (`deferred`).
 //! - A batch is on disk whole or not at all. After a crash the log ends at a batch boundary.
 //! - Damage that a crash cannot explain is never served: the log refuses to open, and names the file and the
 //!   offset. Only damage to the last batch looks like a torn write. A batch stops being the last one when the
@@ -33,6 +34,7 @@
 //!   threads, for simulation.
 
 mod background;
+mod deferred;
 mod disk;
 mod driver;
 mod entries;

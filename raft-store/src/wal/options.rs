@@ -65,6 +65,10 @@ pub struct WalOptions {
     /// A monotonic clock in nanoseconds. It serves [`super::WalStats`], and limits how long entries stay in
     /// memory. If it stands still, there is no such limit. This crate reads no clock itself.
     pub clock: fn() -> u64,
+    /// The longest time from a deferred append to the start of its sync. Later appends wait for that sync.
+    pub sync_within: Duration,
+    /// A number that is different after each boot of the machine.
+    pub boot_id: u64,
 }
 
 impl WalOptions {
@@ -91,6 +95,8 @@ impl Default for WalOptions {
             queue_bytes: 32 << 20,
             salt: 0,
             clock: || 0,
+            sync_within: Duration::ZERO,
+            boot_id: 0,
         }
     }
 }

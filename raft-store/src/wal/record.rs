@@ -4,9 +4,11 @@
 //! from it. So the state of a running log cannot differ from what recovery finds after a crash.
 
 use std::io;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use super::deferred::Boot;
 use super::fields::FieldReader;
 use super::frame;
 use crate::GroupId;
@@ -19,6 +21,7 @@ const PURGE: u8 = 4;
 const CHECKPOINT: u8 = 5;
 const CLEAR: u8 = 6;
 const COMMITTED: u8 = 7;
+const DEFERS: u8 = 8;
 
 /// The bytes of an entry's record besides its payload: kind, crc, group, id, the entry's kind, length.
 pub(super) const ENTRY_OVERHEAD: usize = 1 + 4 + 4 + 24 + 1 + 4;
@@ -81,6 +84,8 @@ pub(super) enum Effect {
     Clear { group: GroupId },
     /// A group has committed this entry and all entries before it.
     Committed { group: GroupId, id: EntryId },
+    /// A group defers syncs during this boot, or no longer does.
+    Defers { group: GroupId, boot: Option<Boot> },
     /// The votes and purges of all groups follow in this batch. No older records are needed for them.
     Checkpoint,
 }
@@ -149,6 +154,10 @@ impl LogBatch {
                 begin(out, COMMITTED, *group);
                 put_id(out, id);
             }
+            Effect::Defers { group, boot } => {
+                begin(out, DEFERS, *group);
+                put_u64(out, boot.map_or(0, |boot| boot.0.get()));
+            }
             Effect::Checkpoint => out.push(CHECKPOINT),
         }
         self.effects.push(effect);
@@ -200,6 +209,7 @@ pub(super) fn for_each_effect(
             PURGE => Effect::Purge { group: input.u32()?, upto: input.id()? },
             CLEAR => Effect::Clear { group: input.u32()? },
             COMMITTED => Effect::Committed { group: input.u32()?, id: input.id()? },
+            DEFERS => Effect::Defers { group: input.u32()?, boot: NonZeroU64::new(input.u64()?).map(Boot) },
             CHECKPOINT => Effect::Checkpoint,
             kind => return Err(unknown_kind(kind)),
         });

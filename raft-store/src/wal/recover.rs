@@ -6,11 +6,15 @@
 //! damage, and the log is refused. A last batch that is damaged looks the same as a torn one. Therefore the
 //! log writes an empty batch after it when it is idle or closed (`writer`), and from then on it is no longer
 //! the last.
+//!
+//! Batches that follow a deferred sync are the exception, and their heads say so. They prove nothing, and a crash may
+//! keep any of them. Those behind the end of the log are erased, so that they cannot continue it later.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use super::deferred::Boot;
 use super::disk::{Disk, DiskFile};
 use super::error::WalError;
 use super::frame::{
@@ -48,6 +52,7 @@ pub(super) struct Recovered {
     pub(super) prepared: Option<Arc<dyn DiskFile>>,
     /// The names of files that may become segments.
     pub(super) spares: Vec<String>,
+    pub(super) boot: Boot,
 }
 
 /// Reads the log in `disk`. Creates the first segment if the directory is empty.
@@ -56,9 +61,11 @@ pub(super) fn recover(
     options: &WalOptions,
     progress: ReportProgress,
 ) -> Result<Recovered, WalError> {
-    let (segments, spares) = list(disk)?;
+    let names = disk.list().map_err(WalError::io("the log directory"))?;
+    let boot = Boot::of(options.boot_id, &names);
+    let (segments, spares) = sort_out(disk, names)?;
     let Some(&oldest) = segments.first() else {
-        return empty(disk, spares, options);
+        return empty(disk, spares, boot, options);
     };
     let mut files = BTreeMap::new();
     for segment in segments {
@@ -71,10 +78,15 @@ pub(super) fn recover(
     let prepared = cut(disk, &scan, &mut files, options.segment_bytes)?;
     let SegmentScan { index, home, offset, next_batch, last, .. } = scan;
     let sealed = last.is_some_and(|(from, to)| to - from == FRAME_BYTES);
-    Ok(Recovered { index, files, home, offset: offset as u64, next_batch, sealed, prepared, spares })
+    Ok(Recovered { index, files, home, offset: offset as u64, next_batch, sealed, prepared, spares, boot })
 }
 
-fn empty(disk: &dyn Disk, spares: Vec<String>, options: &WalOptions) -> Result<Recovered, WalError> {
+fn empty(
+    disk: &dyn Disk,
+    spares: Vec<String>,
+    boot: Boot,
+    options: &WalOptions,
+) -> Result<Recovered, WalError> {
     for spare in spares {
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
@@ -90,12 +102,12 @@ fn empty(disk: &dyn Disk, spares: Vec<String>, options: &WalOptions) -> Result<R
         sealed: false,
         prepared: None,
         spares: Vec::new(),
+        boot,
     })
 }
 
 /// Returns the existing segments, in order, and the spares. Removes segments that were not complete.
-fn list(disk: &dyn Disk) -> Result<(Vec<u64>, Vec<String>), WalError> {
-    let names = disk.list().map_err(WalError::io("the log directory"))?;
+fn sort_out(disk: &dyn Disk, names: Vec<String>) -> Result<(Vec<u64>, Vec<String>), WalError> {
     for name in names.iter().filter(|name| name.ends_with(UNFINISHED_SUFFIX)) {
         disk.remove(name).map_err(WalError::io(name))?;
     }
@@ -118,8 +130,10 @@ struct SegmentScan {
     home: Home,
     offset: usize,
     next_batch: u64,
-    /// The start and the end of the last valid batch.
+    /// The start and the end of the last valid batches: those that are not known to be synced.
     last: Option<(usize, usize)>,
+    /// The offsets of batches behind the end of the log that followed a deferred sync.
+    strays: Vec<usize>,
     /// The first place with an intact head but no valid batch. It is a torn batch unless another one follows.
     broken: Option<(u64, usize)>,
     /// The highest batch number in an intact head.
@@ -138,6 +152,7 @@ impl SegmentScan {
             offset: HEADER_BYTES,
             next_batch: FIRST_BATCH,
             last: None,
+            strays: Vec::new(),
             broken: None,
             newest: 0,
             groups: BTreeMap::new(),
@@ -159,6 +174,8 @@ impl SegmentScan {
             let bytes = window.at(at, head.batch_bytes())?;
             let Some(frame) = frame::parse(home, bytes) else { break };
             self.batch(home, at, frame, &bytes[frame.records..frame.records_end])?;
+            let unsynced = self.last.filter(|_| !head.follows_sync);
+            self.last = Some((unsynced.map_or(at, |(from, _)| from), at + frame.records_end));
             at += frame.end;
         }
         self.rest(home, at, window)
@@ -193,7 +210,6 @@ impl SegmentScan {
         self.next_batch = frame.batch + 1;
         self.newest = self.newest.max(frame.batch);
         (self.home, self.offset) = (home, at + frame.end);
-        self.last = Some((at, at + frame.records_end));
         Ok(())
     }
 
@@ -211,10 +227,14 @@ impl SegmentScan {
                 from += last / frame::ALIGN * frame::ALIGN + frame::ALIGN;
                 continue;
             };
-            if from + behind > at {
+            if from + behind == at {
+                self.newest = self.newest.max(head.batch);
+            } else if !head.follows_sync && self.last.is_some() && home == self.home {
+                self.strays.push(from + behind);
+            } else {
+                // The first batch of a segment is never deferred, so it was synced too.
                 return Err(self.damage(home.segment, at, "no valid batch here, but one behind it"));
             }
-            self.newest = self.newest.max(head.batch);
             self.broken.get_or_insert((home.segment, at));
             from += behind + frame::ALIGN;
         }
@@ -286,6 +306,8 @@ fn renew(scan: &SegmentScan, file: &dyn DiskFile) -> io::Result<()> {
     if let Some((segment, at)) = scan.broken {
         tracing::warn!(file = segment_name(segment), at, "cutting a torn batch off the end of the log");
     }
-    segment::blank(file, scan.offset as u64)?;
+    for &at in scan.strays.iter().chain([&scan.offset]) {
+        segment::blank(file, at as u64)?;
+    }
     file.sync_data()
 }

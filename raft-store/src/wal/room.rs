@@ -66,7 +66,10 @@ impl WaitingForRoom {
         match change {
             LogChange::Append { .. } => false,
             LogChange::Purge { upto, .. } => first.is_none_or(|&first| upto.index < first),
-            LogChange::Vote { .. } | LogChange::Truncate { .. } | LogChange::Clear { .. } => first.is_none(),
+            LogChange::Vote { .. }
+            | LogChange::Truncate { .. }
+            | LogChange::Clear { .. }
+            | LogChange::Recovered { .. } => first.is_none(),
         }
     }
 
@@ -89,7 +92,8 @@ fn lowest_index(change: &LogChange) -> u64 {
         LogChange::Vote { .. }
         | LogChange::Truncate { .. }
         | LogChange::Purge { .. }
-        | LogChange::Clear { .. } => 0,
+        | LogChange::Clear { .. }
+        | LogChange::Recovered { .. } => 0,
     }
 }
 
@@ -105,7 +109,7 @@ mod tests {
             kind: 0,
             payload: vec![0; 10].into(),
         };
-        operation(number, LogChange::Append { group, entries: vec![entry] })
+        operation(number, LogChange::Append { group, entries: vec![entry], deferred: false })
     }
 
     fn vote(number: u64, group: GroupId) -> LogOperation {

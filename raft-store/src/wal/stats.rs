@@ -31,7 +31,7 @@ pub struct WalStats {
     pub index_bytes: u64,
     /// The number of segments made ready, both new and reused ones.
     pub segments_prepared: u64,
-    /// The number of batches written, which is also the number of syncs.
+    /// The number of batches written.
     pub batches: u64,
     /// The number of operations written.
     pub operations: u64,
@@ -59,7 +59,8 @@ pub(super) struct BatchStats {
     pub(super) operations: usize,
     pub(super) bytes: usize,
     pub(super) relocated: usize,
-    pub(super) sync_ns: u64,
+    /// The time of its sync, unless that was deferred.
+    pub(super) sync_ns: Option<u64>,
 }
 
 impl WalStats {
@@ -75,10 +76,15 @@ impl WalStats {
         self.operations += operations as u64;
         self.written_bytes += bytes as u64;
         self.relocated_bytes += relocated as u64;
+        sync_ns.into_iter().for_each(|sync_ns| self.count_sync(sync_ns));
+        self.batch_operations.record(operations as u64);
+        self.batch_bytes.record(bytes as u64);
+    }
+
+    /// Counts a sync that took so long.
+    pub(super) fn count_sync(&mut self, sync_ns: u64) {
         self.sync_ns += sync_ns;
         self.sync_ns_max = self.sync_ns_max.max(sync_ns);
         self.sync.record(sync_ns);
-        self.batch_operations.record(operations as u64);
-        self.batch_bytes.record(bytes as u64);
     }
 }

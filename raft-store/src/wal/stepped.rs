@@ -52,12 +52,19 @@ impl LogSteps {
         if busy {
             self.driven.complete(self.writer.flush(&self.driven.0.memory));
         }
+        if self.is_sync_due() {
+            self.driven.complete(self.writer.sync(&self.driven.0.memory));
+        }
         busy
+    }
+
+    fn is_sync_due(&self) -> bool {
+        self.writer.sync_due_in().is_some_and(|left| left.is_zero())
     }
 
     /// Returns whether [`Self::step`] has nothing to do.
     pub fn is_idle(&self) -> bool {
-        !self.driven.0.memory.lock().has_work()
+        !self.driven.0.memory.lock().has_work() && !self.is_sync_due()
     }
 
     /// Returns the number of the last operation enqueued, if it is not written yet, and whether a caller

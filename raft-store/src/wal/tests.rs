@@ -5,6 +5,7 @@ mod after;
 mod commits;
 mod crash;
 mod damage;
+mod deferred;
 mod fixture;
 mod full;
 mod rig;

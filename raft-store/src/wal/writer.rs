@@ -7,9 +7,12 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::disk::Disk;
 use super::error::while_doing;
 use super::flushed::Flushed;
 use super::found::FoundSegment;
@@ -18,7 +21,7 @@ use super::head::SegmentHead;
 use super::memory::{LogChange, LogOperation, Memory};
 use super::moving::{self, Cursor, Movable};
 use super::options::{BUFFER_KEPT_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
-use super::record::{Effect, LogBatch, LogEntry};
+use super::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use super::recover::Recovered;
 use super::room;
 use super::stats::BatchStats;
@@ -32,11 +35,14 @@ const SPARSE_PARTS: u64 = 4;
 #[derive(Debug)]
 pub(super) struct Writer {
     options: WalOptions,
+    disk: Arc<dyn Disk>,
     source: Box<dyn SegmentSource>,
     head: SegmentHead,
     next_batch: u64,
     /// Whether the last batch is an empty one.
     sealed: bool,
+    /// When the oldest batch was written that is not synced yet, by the log's clock.
+    unsynced_since_ns: Option<u64>,
     /// Whether the last flush found no room.
     stalled: bool,
     /// The place up to which the oldest segment was emptied.
@@ -47,16 +53,28 @@ pub(super) struct Writer {
 impl Writer {
     /// Creates a writer that continues a recovered log. Also returns the initial [`Memory`].
     pub(super) fn new(
+        disk: Arc<dyn Disk>,
         recovered: Recovered,
         source: Box<dyn SegmentSource>,
         options: WalOptions,
     ) -> io::Result<(Self, Memory)> {
-        let Recovered { index, files, home, offset, next_batch, sealed, .. } = recovered;
+        let Recovered { index, files, home, offset, next_batch, sealed, boot, .. } = recovered;
         let file = files.get(&home.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
         let head = SegmentHead::new(home, file, offset)?;
         let (moved, buffer) = (Cursor::default(), Vec::new());
-        let writer = Self { options, source, head, next_batch, sealed, stalled: false, moved, buffer };
-        Ok((writer, Memory::new(index, files)))
+        let writer = Self {
+            options,
+            disk,
+            source,
+            head,
+            next_batch,
+            sealed,
+            unsynced_since_ns: None,
+            stalled: false,
+            moved,
+            buffer,
+        };
+        Ok((writer, Memory::new(index, files, boot)))
     }
 
     /// Writes and syncs everything that waits, as one batch. If there is no room for all of it, writes only
@@ -71,14 +89,61 @@ impl Writer {
         drop(locked);
         match self.write(memory, &mut operations) {
             Ok(()) => Flushed::new(operations, None),
-            Err(error) => {
-                let mut memory = memory.lock();
-                let mut all = memory.waiting.take();
-                all.append(&mut operations);
-                all.append(&mut memory.fail(&error));
-                Flushed::new(all, memory.failure.clone())
-            }
+            Err(error) => self.fail(memory, operations, &error),
         }
+    }
+
+    /// Ends the log. Fails `operations`, and all that wait.
+    fn fail(
+        &mut self,
+        memory: &Mutex<Memory>,
+        mut operations: VecDeque<LogOperation>,
+        error: &io::Error,
+    ) -> Flushed {
+        if self.unsynced_since_ns.take().is_some() {
+            let boot = memory.lock().boot;
+            boot.end(&*self.disk);
+        }
+        let mut memory = memory.lock();
+        let mut all = memory.waiting.take();
+        all.append(&mut operations);
+        all.append(&mut memory.fail(error));
+        Flushed::new(all, memory.failure.clone())
+    }
+
+    /// Returns the time until [`Self::sync`] is due, or `None` if everything is synced.
+    pub(super) fn sync_due_in(&self) -> Option<Duration> {
+        let since_ns = self.unsynced_since_ns.filter(|_| !mutant!(DeferForEver))?;
+        let waited = Duration::from_nanos((self.options.clock)().saturating_sub(since_ns));
+        Some(self.options.sync_within.saturating_sub(waited))
+    }
+
+    /// Syncs the batches whose sync was deferred. A failure ends the log.
+    pub(super) fn sync(&mut self, memory: &Mutex<Memory>) -> Flushed {
+        match self.sync_deferred(memory) {
+            Ok(()) => Flushed::default(),
+            Err(error) => self.fail(memory, VecDeque::new(), &error),
+        }
+    }
+
+    fn sync_deferred(&mut self, memory: &Mutex<Memory>) -> io::Result<()> {
+        if self.unsynced_since_ns.is_some() {
+            let synced = self.sync_head();
+            let sync_ns =
+                synced.map_err(while_doing(format!("syncing {}", segment_name(self.head.home.segment))))?;
+            memory.lock().stats.count_sync(sync_ns);
+        }
+        Ok(())
+    }
+
+    /// Syncs all that was written. Returns the time that it took, in ns.
+    fn sync_head(&mut self) -> io::Result<u64> {
+        let started = (self.options.clock)();
+        if !mutant!(FlushedBeforeFsync) {
+            self.head.file.sync_data()?;
+        }
+        self.unsynced_since_ns = None;
+        Ok((self.options.clock)().saturating_sub(started))
     }
 
     /// Writes operations, and leaves in `operations` those that it wrote. The others wait.
@@ -111,7 +176,15 @@ impl Writer {
     ) -> io::Result<()> {
         let begun = (self.options.clock)();
         let mut batch = self.begin(memory);
-        memory.lock().take_commits(operations).into_iter().for_each(|effect| batch.push(effect));
+        let mut locked = memory.lock();
+        let commits = locked.take_commits(operations);
+        commits.into_iter().chain(locked.new_marks(operations)).for_each(|effect| batch.push(effect));
+        // Old segments go once a checkpoint or moved entries are written, so those have to be durable.
+        let deferred = locked.may_defer(operations)
+            && moved.is_empty()
+            && !self.head.is_fresh()
+            && !self.sync_due_in().unwrap_or(self.options.sync_within).is_zero();
+        drop(locked);
         for (group, entry) in moved {
             batch.entry(*group, entry)?;
         }
@@ -119,7 +192,7 @@ impl Writer {
             encode(&operation.change, &mut batch)?;
         }
         let relocated = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
-        let (effects, bytes, sync_ns) = self.commit(batch)?;
+        let (effects, bytes, sync_ns) = self.commit(batch, deferred)?;
         self.sealed = false;
         let mut memory = memory.lock();
         for operation in operations {
@@ -134,7 +207,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes an empty batch. It proves that the batch before it was whole on disk, so that later damage to
+    /// Writes a batch without operations. It proves that the batch before it was whole on disk, so that later damage to
     /// that batch is not mistaken for a torn write. Also evicts old entries from memory, because nobody has
     /// asked for more for a while. Does nothing if the log is already sealed, or if there is no room. A
     /// failure ends the log, and fails the operations that were enqueued meanwhile.
@@ -143,20 +216,25 @@ impl Writer {
             return Flushed::default();
         }
         self.sealed = true;
-        let batch = self.begin(memory);
-        let committed = self.commit(batch);
+        match self.write_seal(memory) {
+            Ok(()) => Flushed::default(),
+            Err(error) => self.fail(memory, VecDeque::new(), &error),
+        }
+    }
+
+    fn write_seal(&mut self, memory: &Mutex<Memory>) -> io::Result<()> {
+        self.sync_deferred(memory)?;
+        let mut batch = self.begin(memory);
+        let room = self.head.room(FRAME_BYTES + ALIGN) / RECORD_BYTES_MAX;
+        memory.lock().settled_marks().take(room).for_each(|effect| batch.push(effect));
+        let (effects, bytes, sync_ns) = self.commit(batch, false)?;
         let mut memory = memory.lock();
+        effects.into_iter().for_each(|effect| memory.index.apply(effect));
+        memory.stats.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
         let evicted = memory.evict(self.options.kept());
-        let flushed = match committed {
-            Ok((_, bytes, sync_ns)) => {
-                memory.stats.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
-                Flushed::default()
-            }
-            Err(error) => Flushed::new(memory.fail(&error), memory.failure.clone()),
-        };
         drop(memory);
         drop(evicted);
-        flushed
+        Ok(())
     }
 
     /// Tries again to make the next segment, and makes the next flush check again whether there is room.
@@ -184,6 +262,7 @@ impl Writer {
         let needed = HEADER_BYTES + FRAME_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
         let needed = needed as u64 + room::reserve(self.options.segment_bytes);
         let Some(file) = self.source.take(segment, needed)? else { return Ok(false) };
+        self.sync_deferred(memory)?;
         if self.head.is_fresh() {
             self.write_batch(memory, &[], &VecDeque::new(), None)?;
         }
@@ -204,27 +283,39 @@ impl Writer {
         let buffer = std::mem::take(&mut self.buffer);
         let mut batch = LogBatch::begin(self.head.home.segment, self.head.offset, buffer);
         if self.head.is_fresh() {
-            memory.lock().index.checkpoint().into_iter().for_each(|effect| batch.push(effect));
+            let memory = memory.lock();
+            memory
+                .index
+                .checkpoint()
+                .into_iter()
+                .chain(memory.settled_marks())
+                .for_each(|effect| batch.push(effect));
         }
         batch
     }
 
-    /// Writes the batch and syncs it. Returns the effects that are now durable, the number of bytes written,
+    /// Writes the batch, and syncs it unless that is deferred. Returns its effects, the number of bytes written,
     /// and the time of the sync in ns.
-    fn commit(&mut self, mut batch: LogBatch) -> io::Result<(Vec<Effect>, usize, u64)> {
+    fn commit(
+        &mut self,
+        mut batch: LogBatch,
+        deferred: bool,
+    ) -> io::Result<(Vec<Effect>, usize, Option<u64>)> {
         frame::seal(&mut batch.bytes, self.head.home, self.next_batch)?;
-        let (bytes, offset) = (batch.bytes.len(), self.head.offset);
-        let place = |what| {
-            format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(self.head.home.segment))
-        };
+        if self.unsynced_since_ns.is_some() {
+            frame::follow_unsynced(&mut batch.bytes);
+        }
+        let (bytes, offset, segment) = (batch.bytes.len(), self.head.offset, self.head.home.segment);
+        let place = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
         mutant!(FlushedBeforeFsync => self.head.file.sync_data()?);
         let written = self.head.file.write_at(offset, &batch.bytes);
         written.map_err(|error| while_doing(place("writing"))(error))?;
-        let started = (self.options.clock)();
-        if !mutant!(FlushedBeforeFsync) {
-            self.head.file.sync_data().map_err(|error| while_doing(place("syncing"))(error))?;
-        }
-        let sync_ns = (self.options.clock)().saturating_sub(started);
+        let sync_ns = if deferred {
+            self.unsynced_since_ns.get_or_insert_with(self.options.clock);
+            None
+        } else {
+            Some(self.sync_head().map_err(|error| while_doing(place("syncing"))(error))?)
+        };
         self.head.offset += bytes as u64;
         self.next_batch += 1;
         self.buffer = batch.bytes;
@@ -270,18 +361,20 @@ fn stored_bytes(operations: &VecDeque<LogOperation>) -> usize {
 }
 
 fn checkpoint_bytes(memory: &Mutex<Memory>) -> usize {
-    memory.lock().index.checkpoint_bytes()
+    let memory = memory.lock();
+    memory.index.checkpoint_bytes() + memory.settled_marks().len() * RECORD_BYTES_MAX
 }
 
 fn encode(change: &LogChange, batch: &mut LogBatch) -> io::Result<()> {
     match change {
-        LogChange::Append { group, entries } => {
+        LogChange::Append { group, entries, .. } => {
             entries.iter().try_for_each(|entry| batch.entry(*group, entry))?;
         }
         LogChange::Vote { group, vote } => batch.push(Effect::Vote { group: *group, vote: vote.clone() }),
         LogChange::Truncate { group, from } => batch.push(Effect::Truncate { group: *group, from: *from }),
         LogChange::Purge { group, upto } => batch.push(Effect::Purge { group: *group, upto: *upto }),
         LogChange::Clear { group } => batch.push(Effect::Clear { group: *group }),
+        LogChange::Recovered { group } => batch.push(Effect::Defers { group: *group, boot: None }),
     }
     Ok(())
 }

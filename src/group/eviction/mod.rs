@@ -56,6 +56,8 @@ pub(crate) struct NamespaceBounds {
     pub(crate) keys_max: u64,
     /// The time after which a key goes that nobody uses, ms.
     pub(crate) idle_ms: Option<u64>,
+    /// Whether its changes are synced before anybody sees them.
+    pub(crate) is_sync: bool,
 }
 
 impl Default for Bounds {
@@ -156,6 +158,13 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
+    /// Returns whether the map has keys of a `sync` namespace. No power loss may bring one back that was evicted.
+    pub(super) fn has_sync_keys(&self, map: &TtlMap) -> bool {
+        let bounds = self.bounds.read();
+        let others = bounds.namespaces.iter().filter(|(_, own)| !own.is_sync);
+        others.map(|(namespace, _)| map.count_of(*namespace).keys).sum::<u64>() < map.count_all().keys
+    }
+
     /// Changes the bounds.
     pub(super) fn keep_to(&self, bounds: Bounds, map: &TtlMap) {
         if **self.bounds.read() != bounds {

@@ -25,7 +25,7 @@ struct Cache {
 impl Cache {
     fn new(eviction: Eviction, keys_max: u64) -> Self {
         let (map, evictor) = (TtlMap::owning_all(), Evictor::default());
-        let own = NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None };
+        let own = NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
         let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
         evictor.keep_to(bounds, &map);
         Self { map, evictor, time_ms: 1 }
@@ -139,7 +139,13 @@ fn keys_that_a_transaction_holds_stay_and_nobody_looks_for_others_for_ever() {
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn { watched: Vec::new(), commands: keys.iter().map(delete).collect() };
     cache.apply(&[Command::Prepare(Prepare { id: TxnId(1), decider: 2, in_order: false, txn })]);
-    let own = NamespaceBounds { eviction: Eviction::Lru, bytes_max: u64::MAX, keys_max: 10, idle_ms: None };
+    let own = NamespaceBounds {
+        eviction: Eviction::Lru,
+        bytes_max: u64::MAX,
+        keys_max: 10,
+        idle_ms: None,
+        is_sync: true,
+    };
     let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
     cache.evictor.keep_to(bounds, &cache.map);
     assert!(cache.evictor.is_over() && cache.evictor.make_room(&cache.map).is_none());
@@ -152,7 +158,8 @@ fn keys_whose_eviction_was_lost_are_chosen_again() {
     for eviction in [Eviction::S3Fifo, Eviction::Lru, Eviction::Lfu] {
         let mut cache = Cache::new(eviction, 30);
         (0..30).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
-        let own = NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None };
+        let own =
+            NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None, is_sync: true };
         let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
         cache.evictor.keep_to(bounds, &cache.map);
         for lost in 0..20 {
@@ -168,8 +175,13 @@ fn a_bound_that_is_lowered_much_keeps_what_is_read() {
     (0..6_000).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let is_read = |key: &u64| key.is_multiple_of(20);
     (0..3).for_each(|_| (0..6_000).filter(is_read).for_each(|key| assert!(cache.has(&format!("{key}")))));
-    let own =
-        NamespaceBounds { eviction: Eviction::S3Fifo, bytes_max: u64::MAX, keys_max: 600, idle_ms: None };
+    let own = NamespaceBounds {
+        eviction: Eviction::S3Fifo,
+        bytes_max: u64::MAX,
+        keys_max: 600,
+        idle_ms: None,
+        is_sync: true,
+    };
     let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
     cache.evictor.keep_to(bounds, &cache.map);
     while let Some(evict) = cache.evictor.make_room(&cache.map) {

@@ -27,6 +27,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use crate::group::applied::Progress;
 use crate::group::gaps::lease::{Passing, Promises};
 use crate::group::gaps::log_floor::Floor;
+use crate::group::gaps::power_loss::Recovery;
 use crate::group::gaps::rest::Rest;
 use crate::group::reads::is_majority;
 use crate::group::{GroupMetrics, Raft, metrics_of, wire};
@@ -84,6 +85,7 @@ pub(in crate::group) struct Election {
     /// the replica does not stand, and refuses candidates whose log ends before it.
     pub(in crate::group) floor: Option<Floor>,
     pub(in crate::group) progress: Progress,
+    pub(in crate::group) recovery: Arc<Recovery>,
     /// How long a voter may take to answer.
     pub(in crate::group) answer_within: Duration,
 }
@@ -154,7 +156,18 @@ impl Election {
 
     fn may_stand(&self) -> bool {
         let votes = metrics_of(&self.raft).membership_config.voter_ids().any(|voter| voter == self.node);
-        votes && self.floor.is_none_or(|floor| self.progress.is_at(floor))
+        votes && self.lacks_nothing()
+    }
+
+    /// Returns whether this replica's log is as good as any that it has had, so that it may lead.
+    pub(in crate::group) fn lacks_nothing(&self) -> bool {
+        self.recovery.may_stand() && self.floor.is_none_or(|floor| self.progress.is_at(floor))
+    }
+
+    /// Returns whether a log that ends at `last` has what this replica once held and no longer does. openraft compares it
+    /// with the rest.
+    pub(in crate::group) fn may_vote_for(&self, last: Option<LogId>) -> bool {
+        self.recovery.may_vote_for(last) && last.map(Floor::from) >= self.floor
     }
 
     /// Asks the other voters whether they would vote for this replica. Returns whether a majority of each
@@ -224,11 +237,10 @@ impl Election {
 
     /// Returns whether this voter sees the same leader gone and would vote for the replica that asks.
     pub(in crate::group) async fn would_follow(&self, poll: &Poll) -> bool {
-        let floor_ok = self.floor.is_none_or(|floor| poll.last.map(Floor::from) >= Some(floor));
         let agrees = self
             .lost_leader()
             .is_some_and(|lost_leader| lost_leader.leader == poll.leader && lost_leader.is_open());
-        let may_vote = floor_ok && agrees && self.promises.until().is_none();
+        let may_vote = self.may_vote_for(poll.last) && agrees && self.promises.until().is_none();
         may_vote && self.last_log().await.is_ok_and(|own| poll.last >= own)
     }
 

@@ -47,6 +47,7 @@ use crate::clock::suspended_ms;
 use crate::group::Raft;
 use crate::group::applied::Progress;
 use crate::group::gaps::log_floor::Floor;
+use crate::group::gaps::power_loss::Recovery;
 use crate::group::leadership::Leadership;
 use crate::limits::{LEASE_WANTED_FOR, SUSPEND_TOLERANCE_MS};
 
@@ -78,16 +79,27 @@ impl Embargo {
     }
 
     /// Keeps `raft` from standing for election while the embargo holds, and until the replica has reached its
-    /// `floor`. Must be called before `raft.run()`.
-    pub(crate) fn enforce(self, raft: &Raft, floor: Option<Floor>, progress: &Progress) {
-        if self.until.is_none() && floor.is_none() {
+    /// `floor` and `recovery` lets it. Must be called before `raft.run()`.
+    pub(crate) fn enforce(
+        self,
+        raft: &Raft,
+        floor: Option<Floor>,
+        progress: &Progress,
+        recovery: &Arc<Recovery>,
+    ) {
+        if self.until.is_none() && floor.is_none() && recovery.may_stand() {
             return;
         }
         raft.runtime_config().elect(false);
-        let (raft, progress) = (raft.clone(), progress.clone());
+        let (raft, progress, recovery) = (raft.clone(), progress.clone(), recovery.clone());
         tokio::spawn(async move {
             if let Some(until) = self.until {
                 tokio::time::sleep_until(until).await;
+            }
+            tokio::select! {
+                biased;
+                () = recovery.await_candidacy() => {}
+                () = progress.stopped() => return,
             }
             let reached = match floor {
                 Some(floor) => progress.reached_floor(floor).await,

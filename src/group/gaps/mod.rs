@@ -9,6 +9,7 @@
 //! | waits for a lease and an election timeout when a leader dies | A new leader could come as soon as a majority sees that the old one is gone | [`election`] | `group::tests::succession` |
 //! | forgets its promises at a restart, measures leases by one clock, promises them always | Reads by lease could be stale, and elections wait for leases that nobody uses | [`lease`] | `group::tests::embargo`, `leases` |
 //! | votes by the log it has | A node that gave its log back could help to elect a leader without committed entries | [`log_floor`] remembers where the log ended | `group::tests::leaving` |
+//! | takes every acknowledged entry for durable | With `semi-sync`, a voter that lost power may have forgotten some | [`power_loss`] keeps it out of elections until it has recovered | `sim --focus semi-sync`, `blackout` |
 //! | sends heartbeats for each group | A thousand idle groups are 40,000 messages a second | [`rest`] stops them, [`quiescence`] decides when, [`keepalive`] replaces them | `group::tests::rest` |
 
 pub(super) mod acknowledgements;
@@ -19,5 +20,6 @@ pub(super) mod election;
 pub(super) mod keepalive;
 pub(super) mod lease;
 pub(super) mod log_floor;
+pub(super) mod power_loss;
 mod quiescence;
 pub(super) mod rest;

@@ -190,6 +190,8 @@ impl Cluster {
         let replica = self.storage.replica(group)?;
         replica.confirm(Proof::Quorum).await.map_err(|error| not_led(group, error))?;
         let map = replica.map().read().still();
+        // The next backup relies on the versions in this one, so no power loss may take them back.
+        replica.tick().await.map_err(|error| not_led(group, error))?;
         let view = CutView { node: self.id, slots: map.owned().1.spans(), version: map.version() };
         self.storage.cuts.keep((id, group), (map, replica.hot_keys()), known)?;
         Ok(view)

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::doc::ClusterDoc;
 use crate::group::{Bounds, Group, HeatPart, NamespaceBounds};
 use crate::limits::{RECONCILE_INTERVAL, log_memory_max};
-use crate::namespace::NamespaceSettings;
+use crate::namespace::{NamespaceSettings, Replication};
 use crate::node::Cluster;
 use crate::node::peer::Ask;
 
@@ -148,6 +148,7 @@ impl<'a> Shares<'a> {
                     bytes_max,
                     keys_max,
                     idle_ms: settings.idle_ttl_ms,
+                    is_sync: self.doc.replication_of(id) == Replication::Sync,
                 },
             )
         };
@@ -185,8 +186,13 @@ mod tests {
         assert_eq!((bytes_max(1), bytes_max(2)), (third(4 << 30), third(8 << 30)));
         let bounds = shares.bounds_of(1).unwrap();
         assert_eq!(bounds.eviction, Eviction::S3Fifo);
-        let expected =
-            NamespaceBounds { eviction: Eviction::S3Fifo, bytes_max: u64::MAX, keys_max: 250, idle_ms: None };
+        let expected = NamespaceBounds {
+            eviction: Eviction::S3Fifo,
+            bytes_max: u64::MAX,
+            keys_max: 250,
+            idle_ms: None,
+            is_sync: true,
+        };
         assert_eq!(bounds.namespaces[&7], expected);
         assert_eq!(shares.bounds_of(9), None);
     }

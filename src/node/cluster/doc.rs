@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupSchedule;
 use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
-use crate::namespace::{Eviction, NamespaceSettings};
+use crate::namespace::{Eviction, NamespaceSettings, Replication};
 use crate::ring::SlotTable;
 use crate::views::{MemberSpec, Operation, OperationState, SlotRange};
 
@@ -179,6 +179,11 @@ impl ClusterDoc {
     /// Returns how keys of a namespace are chosen that make room. A namespace that does not say so is like the default one.
     pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> Eviction {
         self.setting_of(namespace, |settings| settings.eviction).unwrap_or_default()
+    }
+
+    /// Returns when writes to a namespace are acknowledged. No namespace inherits that: each has to ask for less.
+    pub(crate) fn replication_of(&self, namespace: NamespaceId) -> Replication {
+        self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
     }
 
     /// Returns a setting of a namespace, or that of the default one if it has none of its own.

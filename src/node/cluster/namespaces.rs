@@ -39,6 +39,9 @@ impl Cluster {
             if wanted.loader.is_some() {
                 self.requests.all_nodes_know("loaders")?;
             }
+            if wanted.replication.is_some() {
+                self.requests.all_nodes_know("kinds of replication")?;
+            }
             let id = doc.namespace(name).map_or_else(|| create(doc, name), Ok)?;
             let settings = doc.settings.entry(id).or_default();
             change(settings);

@@ -39,6 +39,18 @@ impl Cluster {
         }
     }
 
+    /// Clears the replicas that have applied what their group lost with its power. Their leaders then fill them anew.
+    pub(in crate::node) async fn clear_diverged(&self) {
+        let diverged = self.storage.data_groups().filter(|group| group.recovery().has_diverged());
+        for group in diverged.map(|group| group.id()).collect::<Vec<_>>() {
+            tracing::error!(group, "this replica holds writes that its group has lost, and begins anew");
+            let note = |floor| self.storage.identity.lock().set_floor(group, floor);
+            if let Err(error) = self.storage.replicas.retire(group, async { true }, note).await {
+                tracing::error!(group, "the replica was not cleared: {error:#}");
+            }
+        }
+    }
+
     /// Returns a group as its leader sees it, if the leader is another node and answers.
     async fn leaders_view(self: &Arc<Self>, group: GroupId) -> Option<GroupView> {
         let ask = Ask::Group { group, digest: false };

@@ -21,6 +21,23 @@ pub(super) fn metrics(groups: &[Arc<Group>], text: &mut Exposition) {
     states(groups, text);
     replication(groups, text);
     timing(groups, text);
+    losses(groups, text);
+}
+
+/// Writes what `semi-sync` and `async` have put at risk.
+fn losses(groups: &[Arc<Group>], text: &mut Exposition) {
+    let sum = |value: fn(&Arc<Group>) -> u64| groups.iter().map(value).sum::<u64>();
+    let help = "Replicas here that lost power, and do not vote as usual yet.";
+    text.one(
+        "quorate_replicas_recovering",
+        "gauge",
+        help,
+        sum(|group| group.recovery().is_under_way().into()),
+    );
+    let help = "Groups that this node began to lead after a majority lost power: their last semi-sync writes may be lost.";
+    text.one("quorate_majority_power_losses_total", "counter", help, sum(|group| group.recovery().losses()));
+    let help = "Async writes that this node answered and could not commit.";
+    text.one("quorate_async_writes_failed_total", "counter", help, sum(|group| group.early_writes_failed()));
 }
 
 /// Writes the metrics that every replica knows about itself.

@@ -26,6 +26,7 @@ use super::route::{is_again, millis_until, moving};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::group::{Batch, GroupQuery};
 use crate::limits::ROUTE_PAUSE;
+use crate::namespace::Replication;
 use crate::node::peer::GroupRead;
 use crate::node::{Consistency, Read, ReadOk, WriteOk};
 use crate::random;
@@ -114,7 +115,7 @@ impl Requests {
     }
 
     async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        let written = Box::pin(self.write_many(&[command], deadline)).await.pop();
+        let written = Box::pin(self.write_many(&[command], Replication::Sync, deadline)).await.pop();
         written.unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "no reply")))
     }
 

@@ -17,6 +17,7 @@ use super::route::{is_again, moving};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Batch;
 use crate::limits::TXNS_AT_ONCE_MAX;
+use crate::namespace::Replication;
 use crate::node::WriteOk;
 
 /// The results so far, in the order asked. A result is `None` while the write has to be sent, or sent again.
@@ -35,10 +36,11 @@ struct GroupWrites {
 
 impl Requests {
     /// Carries out writes. Those of one group keep their order. A write that met an outdated slot table, or a key that a
-    /// transaction holds, is sent again until the deadline.
+    /// transaction holds, is sent again until the deadline. `weakest` bounds the replication that namespaces may choose.
     pub(in crate::node) async fn write_many<W: Encode + Sync>(
         &self,
         writes: &[W],
+        weakest: Replication,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
         let mut results: WriteResults = writes.iter().map(|_| None).collect();
@@ -48,14 +50,15 @@ impl Requests {
             let across = across.into_iter().filter_map(|place| Some((place, writes[place].command()?)));
             let across = across.map(async |(place, write)| (place, self.write_across(write, deadline).await));
             let last = groups.pop();
-            let others = groups.into_iter().map(|group| self.write_in_order(group, writes, deadline));
+            let others =
+                groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
             // Most requests are about one group, which needs no more than its own future.
             let (done, crossed) = match last {
                 Some(only) if others.len() == 0 && !crosses => {
-                    (vec![self.write_in_order(only, writes, deadline).await], Vec::new())
+                    (vec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())
                 }
                 last => {
-                    let last = last.map(|group| self.write_in_order(group, writes, deadline));
+                    let last = last.map(|group| self.write_in_order(group, writes, weakest, deadline));
                     join(join_all(others.chain(last)), join_all(across)).await
                 }
             };
@@ -129,13 +132,17 @@ impl Requests {
         &self,
         mut of: GroupWrites,
         writes: &[W],
+        weakest: Replication,
         deadline: Instant,
     ) -> GroupWrites {
+        let keys = of.places.iter().flat_map(|&place| writes[place].keys());
+        let asked = self.doc().and_then(|doc| keys.map(|key| doc.replication_of(key.namespace())).min());
+        let replication = asked.unwrap_or_default().min(weakest);
         let mut sent = 0;
         while sent < of.places.len() {
             let from = |namespace| self.compress_from(namespace);
             let (batch, count) = next_batch(writes, &of.places[sent..], &from);
-            let answer = self.write_group(of.group, batch, deadline).await;
+            let answer = self.write_group(of.group, batch.replicated(replication), deadline).await;
             let replies = answer.as_ref().map_or(&[][..], |answer| &answer.replies);
             let is_removed = answer.as_ref().is_err_and(|error| is_again(error, deadline));
             of.is_moving = is_removed || replies.iter().any(is_not_owned);

@@ -74,7 +74,8 @@ impl Simulated {
         let _here = enter(world.clone());
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let config = cluster.config(id);
-        let (log, mut steps) = SharedLog::open_stepped(Arc::new(disk.clone()), wal_options(&config)).unwrap();
+        let (log, mut steps) =
+            SharedLog::open_stepped(Arc::new(disk.clone()), wal_options(&config, 1)).unwrap();
         let parts = Parts {
             net: Arc::new(cluster.wires.clone()),
             log,

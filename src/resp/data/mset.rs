@@ -57,7 +57,7 @@ fn all_set(reply: Reply, answer: Value) -> Value {
         Reply::Rejected(Rejection::TooLarge) => {
             Value::err(format_args!("at most {TXN_COMMANDS_MAX} keys are set together"))
         }
-        Reply::Written(_) => answer,
+        Reply::Written(_) | Reply::Done => answer,
         Reply::Many(replies) => {
             let refused = replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_)));
             refused.map_or(answer, otherwise)

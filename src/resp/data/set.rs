@@ -143,7 +143,7 @@ fn written(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Comm
 
 fn done(reply: Reply, written: Value, unmet: Value) -> Value {
     match reply {
-        Reply::Written(_) | Reply::Deleted { .. } => written,
+        Reply::Written(_) | Reply::Deleted { .. } | Reply::Done => written,
         Reply::Rejected(Rejection::VersionMismatch { .. }) => unmet,
         reply => otherwise(reply),
     }

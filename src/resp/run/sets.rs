@@ -10,6 +10,7 @@ use raft_store::map::KeyRef;
 
 use super::{Runner, joins};
 use crate::auth::Verb;
+use crate::namespace::Replication;
 use crate::resp::data::set;
 use crate::resp::parse::Frame;
 use crate::resp::session::Face;
@@ -36,7 +37,7 @@ impl Runner<'_> {
         self.operation = known.spec.name;
         self.session.client.called(Some(known.row));
         let took = self.began.elapsed();
-        let written = self.node.write_many(&sets, self.deadline()).await;
+        let written = self.node.write_replicated(&sets, self.weakest(true), self.deadline()).await;
         if let Some(tracking) = &mut self.session.tracking {
             for (set, written) in sets.iter().zip(&written) {
                 let version = written.as_ref().ok().and_then(|written| version_of(&written.reply));
@@ -49,6 +50,12 @@ impl Runner<'_> {
             self.session.answer(&answer, out);
         }
         sets.len()
+    }
+
+    /// Returns the weakest replication that writes may have. An early answer has no version, so it is only for commands
+    /// that answer `OK`, of a client that tracks no keys.
+    pub(super) fn weakest(&self, answer_ok: bool) -> Replication {
+        if answer_ok && self.session.tracking.is_none() { Replication::Async } else { Replication::SemiSync }
     }
 
     /// Returns the key and the value that a frame sets. Returns `None` for another command, and for a `SET`

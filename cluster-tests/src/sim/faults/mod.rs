@@ -43,10 +43,11 @@ enum Undo {
     NoDrift(u64),
     Room(u64),
     FastSync(u64),
-    /// No end but the second step of [`Fault::ForgetfulVoter`].
+    /// No end but the second step of [`Fault::ForgetfulVoter`] and [`Fault::LonelyLeader`].
     Forget {
         leader: u64,
         voter: u64,
+        power_lost: bool,
     },
 }
 
@@ -115,8 +116,8 @@ impl Nemesis {
 
     fn end(&mut self, undo: Undo, cluster: &mut Cluster) {
         cluster.trace.event(format!("{undo:?}"));
-        if let Undo::Forget { leader, voter } = undo {
-            return self.forget(cluster, leader, voter);
+        if let Undo::Forget { leader, voter, power_lost } = undo {
+            return self.forget(cluster, leader, voter, power_lost);
         }
         if let Undo::Mend(links) = undo {
             let usual = cluster.plan.link;
@@ -174,7 +175,9 @@ impl Nemesis {
             Fault::Replace => self.replace(cluster, number),
             Fault::MoveSlots => self.move_slots(cluster, number),
             Fault::LateAnswers => self.late_answers(cluster),
-            Fault::ForgetfulVoter => self.cut_one_voter_off(cluster),
+            Fault::ForgetfulVoter => self.cut_one_voter_off(cluster, false),
+            Fault::LonelyLeader => self.cut_one_voter_off(cluster, true),
+            Fault::LateSurvivor => self.outlive_majority(cluster),
             Fault::Pause
             | Fault::ClockJump
             | Fault::Drift
@@ -224,6 +227,7 @@ impl Nemesis {
 
     fn crash(&mut self, cluster: &mut Cluster, numbers: &[u64], power_lost: bool, lasts_ns: u64) {
         for &number in numbers {
+            let power_lost = power_lost && cluster.may_lose_power(number);
             if let Some(machine) = cluster.machines.get_mut(&number) {
                 machine.crash(power_lost);
             }

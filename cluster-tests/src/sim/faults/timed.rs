@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate::limits::RECOVERY_WAIT_MAX;
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -52,7 +53,7 @@ impl Nemesis {
 
     /// One voter does not hear the leader any more, and stands for election before long. The rest comes when it has stood
     /// in vain for a while, because another voter hears the leader.
-    pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster) {
+    pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster, power_lost: bool) {
         let Some(Led { leader, others }) = self.led(cluster) else { return };
         let [candidate, voter, ..] = others[..] else { return };
         let [_, election_min, election_max] = cluster.plan.timing_ms;
@@ -60,15 +61,26 @@ impl Nemesis {
         let links = vec![(leader, candidate), (candidate, leader)];
         let cut = Link { cut: true, ..cluster.plan.link };
         self.relink(cluster, links, cut, stands_ns + 2 * election_max * MS);
-        self.later(cluster, stands_ns, Undo::Forget { leader, voter });
+        self.later(cluster, stands_ns, Undo::Forget { leader, voter, power_lost });
     }
 
     /// The voter is killed and comes back at once; from now on nobody hears the leader.
-    pub(super) fn forget(&mut self, cluster: &mut Cluster, leader: u64, voter: u64) {
+    pub(super) fn forget(&mut self, cluster: &mut Cluster, leader: u64, voter: u64, power_lost: bool) {
         let [.., election_max] = cluster.plan.timing_ms;
+        // Without power the voter closes no connection, so the other one finds it again later.
+        let leases = if power_lost { 6 } else { 2 };
         let all: Vec<u64> = cluster.machines.keys().copied().collect();
         let cut = Link { cut: true, ..cluster.plan.link };
-        self.relink(cluster, around(&all, leader), cut, 2 * election_max * MS);
-        self.crash(cluster, &[voter], false, AWAY_NS);
+        self.relink(cluster, around(&all, leader), cut, leases * election_max * MS);
+        self.crash(cluster, &[voter], power_lost, AWAY_NS);
+    }
+
+    /// All but the leader lose power, and do not hear it until they have elected another. No other fault begins meanwhile.
+    pub(super) fn outlive_majority(&mut self, cluster: &mut Cluster) {
+        let Some(Led { leader, others }) = self.led(cluster) else { return };
+        let away_ns = (RECOVERY_WAIT_MAX + 3 * PATIENCE).as_nanos() as u64;
+        self.relink(cluster, around(&others, leader), Link { cut: true, ..cluster.plan.link }, away_ns);
+        self.crash(cluster, &others, true, AWAY_NS);
+        self.next_ns += away_ns;
     }
 }

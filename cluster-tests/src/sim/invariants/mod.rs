@@ -132,6 +132,14 @@ impl Default for Invariants {
 }
 
 impl Invariants {
+    /// Those that also hold where committed entries are lost, and others take their indexes.
+    pub(super) fn despite_losses() -> Self {
+        let by_index = ["leader-completeness", "state-machine-safety", "time-and-versions"];
+        Self(
+            Self::default().0.into_iter().filter(|invariant| !by_index.contains(&invariant.name())).collect(),
+        )
+    }
+
     /// Shows a replica that changed to all of them; the first that is broken, and how.
     pub(super) fn see(&mut self, replica: &Replica) -> Result<(), (&'static str, String)> {
         for invariant in &mut self.0 {

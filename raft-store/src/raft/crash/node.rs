@@ -22,6 +22,8 @@ const OPTIONS: WalOptions = WalOptions {
     queue_bytes: 1 << 20,
     salt: 99,
     clock: || 0,
+    sync_within: std::time::Duration::ZERO,
+    boot_id: 1,
 };
 
 /// What a node's replicas share.

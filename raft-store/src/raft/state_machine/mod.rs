@@ -84,8 +84,9 @@ pub trait ApplyObserver: Send + Sync {
         false
     }
 
-    /// Called with all changes by one log entry, before [`Self::applied`]. Entries that a start applies are left out.
-    fn changed(&self, _log_id: &LogId, _changes: Vec<WatchedChange>) {}
+    /// Called with all changes by one log entry and the map's version after it, before [`Self::applied`]. Entries
+    /// that a start applies are left out.
+    fn changed(&self, _log_id: &LogId, _version: u64, _changes: Vec<WatchedChange>) {}
 }
 
 /// An observer that does nothing.
@@ -178,7 +179,7 @@ impl GroupStateMachine {
             }
         }
         let map = self.map.read();
-        self.observer.changed(&log_id, Vec::new());
+        self.observer.changed(&log_id, map.version(), Vec::new());
         self.publish(log_id, &map);
         Ok(Replies { time_ms: map.time_ms(), replies: Vec::new() })
     }
@@ -191,7 +192,7 @@ impl GroupStateMachine {
         let (replies, dropped, events) = (map.apply(packed), map.take_dropped(), map.take_events());
         if replies.is_ok() {
             // Under the lock, so that a reader of the map finds the changes and the log id that belong to its content.
-            self.observer.changed(&log_id, map.take_watched());
+            self.observer.changed(&log_id, map.version(), map.take_watched());
             self.publish(log_id, &map);
         }
         drop(map);

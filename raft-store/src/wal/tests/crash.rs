@@ -130,7 +130,7 @@ fn a_failed_seal_ends_what_waits_and_gives_its_space_back() {
     let mut rig = Rig::open(&disk).unwrap();
     rig.append(1, vec![entry(0, 10)]);
     assert!(rig.flush());
-    let change = LogChange::Append { group: 1, entries: vec![entry(1, 10)] };
+    let change = LogChange::Append { group: 1, entries: vec![entry(1, 10)], deferred: false };
     let charged = change.cost();
     rig.change(change).unwrap();
     disk.fault_at(1, Fault::Fail(std::io::ErrorKind::Other));

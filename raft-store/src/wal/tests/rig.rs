@@ -28,6 +28,8 @@ pub(super) const OPTIONS: WalOptions = WalOptions {
     queue_bytes: 1 << 20,
     salt: 99,
     clock: || 0,
+    sync_within: std::time::Duration::ZERO,
+    boot_id: 1,
 };
 
 /// What one group should hold.
@@ -50,7 +52,7 @@ impl Model {
 
     pub(super) fn apply(&mut self, change: &LogChange) {
         match change {
-            LogChange::Append { group, entries } => {
+            LogChange::Append { group, entries, .. } => {
                 let all = &mut self.0.entry(*group).or_default().entries;
                 all.extend(entries.iter().map(|entry| (entry.id.index, entry.clone())));
             }
@@ -64,6 +66,7 @@ impl Model {
                 let vote = self.0.remove(group).and_then(|state| state.vote);
                 self.0.insert(*group, ModelGroup { vote, ..ModelGroup::default() });
             }
+            LogChange::Recovered { .. } => {}
             LogChange::Purge { group, upto } => {
                 let state = self.0.entry(*group).or_default();
                 if state.purged.is_none_or(|purged| purged.index < upto.index) {
@@ -83,7 +86,7 @@ impl Model {
             0..6 => {
                 let next = last.map_or(0, |last| last + 1);
                 let entries = (next..next + 1 + chance.below(3)).map(|index| random_entry(index, chance));
-                LogChange::Append { group, entries: entries.collect() }
+                LogChange::Append { group, entries: entries.collect(), deferred: false }
             }
             6 => LogChange::Vote { group, vote: chance.below(1 << 30).to_le_bytes().to_vec().into() },
             7 if chance.below(6) == 0 => LogChange::Clear { group },
@@ -151,7 +154,8 @@ impl Rig {
         let memory = Arc::<Mutex<Memory>>::default();
         let inline = Inline::new(supply.clone(), pool, next, options.segment_bytes);
         let source = source(inline, memory.clone());
-        let (writer, known) = Writer::new(recovered, source, options).map_err(WalError::io("the log"))?;
+        let (writer, known) = Writer::new(Arc::new(disk.clone()), recovered, source, options)
+            .map_err(WalError::io("the log"))?;
         *memory.lock() = known;
         Ok(Self { memory, writer, supply, told: Arc::default() })
     }
@@ -175,7 +179,7 @@ impl Rig {
 
     /// Enqueues an append.
     pub(super) fn append(&self, group: GroupId, entries: Vec<LogEntry>) {
-        self.change(LogChange::Append { group, entries }).unwrap();
+        self.change(LogChange::Append { group, entries, deferred: false }).unwrap();
     }
 
     /// Flushes what waits; whether all of it was reported durable.

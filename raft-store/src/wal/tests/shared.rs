@@ -20,6 +20,8 @@ const OPTIONS: WalOptions = WalOptions {
     queue_bytes: 4 << 10,
     salt: 99,
     clock: || 0,
+    sync_within: std::time::Duration::ZERO,
+    boot_id: 1,
 };
 
 fn open(dir: &Path) -> SharedLog {
