@@ -8,18 +8,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use bytes::BytesMut;
 use parking_lot::Mutex;
 use raft_store::command::SkipVersions;
-use raft_store::key::Key;
 use raft_store::map::{TtlMap, WatchedChange, WhatChanged};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use crate::limits::{CHANGES_KEPT_BYTES_MAX, CHANGES_PAGE_MAX};
-
-/// Bytes of changed keys that are remembered in one allocation. A key of the largest size fits.
-const CHANGED_KEYS_TOGETHER_BYTES: usize = 16 << 10;
 
 /// The place of a change in a group's log, or one between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -124,30 +119,6 @@ struct KeptChanges {
     forgotten: ChangePlace,
     changes: VecDeque<(ChangePlace, WatchedChange)>,
     bytes: usize,
-    /// Room for the next keys. Many share one allocation: each in its own would keep a page of memory from being given back that
-    /// otherwise has only what was deleted.
-    room: BytesMut,
-}
-
-impl KeptChanges {
-    /// Returns the change with its key where the others are.
-    fn compact(&mut self, change: WatchedChange) -> WatchedChange {
-        let WatchedChange { what, version, time_ms } = change;
-        let what = match what {
-            WhatChanged::Put(key) => WhatChanged::Put(self.copied(key)),
-            WhatChanged::Removed(key, cause) => WhatChanged::Removed(self.copied(key), cause),
-            other => other,
-        };
-        WatchedChange { what, version, time_ms }
-    }
-
-    fn copied(&mut self, key: Key) -> Key {
-        if self.room.capacity() < key.as_bytes().len() {
-            self.room = BytesMut::with_capacity(CHANGED_KEYS_TOGETHER_BYTES);
-        }
-        self.room.extend_from_slice(key.as_bytes());
-        Key::from_stored(self.room.split().freeze()).unwrap_or(key)
-    }
 }
 
 impl RecentChanges {
@@ -166,7 +137,6 @@ impl RecentChanges {
         }
         kept.next = index + 1;
         for (item, change) in (0..).zip(changes) {
-            let change = kept.compact(change);
             kept.bytes += bytes_of(&change);
             kept.changes.push_back((ChangePlace { index, item }, change));
         }
@@ -235,6 +205,8 @@ fn bytes_of(change: &WatchedChange) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use raft_store::key::Key;
+
     use super::*;
 
     fn put(number: u64) -> WatchedChange {

@@ -93,6 +93,9 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> Result<R
             );
             return Err(refused(ErrorKind::TooLarge, detail));
         }
+        if copied.key.namespace() == namespace {
+            return Ok(copied);
+        }
         let key = Key::new(namespace, copied.key.user_key());
         Ok(CopiedKey { key: key.map_err(|error| refused(ErrorKind::BadKey, error.to_string()))?, ..copied })
     };

@@ -486,6 +486,8 @@ pub const SNAPSHOT_CHANGES_PARTS: u64 = 4;
 /// Most log that is kept for a follower while it receives a snapshot, as a multiple of the log that makes the
 /// next snapshot due.
 pub const SNAPSHOT_HELD_TIMES_MAX: u64 = 4;
+/// A node is being filled while its maps grow by this many bytes in a [`SNAPSHOT_CHECK_INTERVAL`].
+pub const FILLING_BYTES_MIN: u64 = 8 << 20;
 /// A snapshot is not replaced for its age alone while the new log is smaller than the snapshot divided by
 /// this number.
 pub const SNAPSHOT_WORTH_PARTS: u64 = 64;

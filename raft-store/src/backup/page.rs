@@ -52,7 +52,8 @@ impl BackupPage {
         known: impl Fn(Slot) -> u64,
         is_hot: impl Fn(Position) -> bool,
     ) -> Self {
-        let (mut records, mut unchanged, mut keys) = (Vec::new(), Vec::new(), 0);
+        let mut records = Vec::with_capacity(BACKUP_PAGE_BYTES + BACKUP_PAGE_BYTES / 8);
+        let (mut unchanged, mut keys) = (Vec::new(), 0);
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let (mut before, mut next) = (from, None);
         for (position, found) in map.client_entries(from, last) {

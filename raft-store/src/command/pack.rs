@@ -118,7 +118,11 @@ pub fn encode_commands<'a>(commands: impl IntoIterator<Item = &'a Command, IntoI
 /// Returns the bytes to reserve for an encoded command: enough for the usual ones.
 fn about_bytes(command: &Command) -> usize {
     const FIELDS_BYTES: usize = 40;
-    let value = if let Command::Set(set) = command { set.value.len() } else { 0 };
+    let value = match command {
+        Command::Set(set) => set.value.len(),
+        Command::Import(_) | Command::CopySlots(_) => command.bytes(),
+        _ => 0,
+    };
     FIELDS_BYTES + value + command.keys().map(|key| key.as_bytes().len()).sum::<usize>()
 }
 

@@ -33,7 +33,7 @@ use crate::command::{
     AssignSlots, CopySlots, DEADLINE_MS_MAX, Rejection, TakeSlots, TxnId, put_txn_id, txn_id,
 };
 use crate::key::Key;
-use crate::limits::{SLOTS_COPY_KEPT_MS, VALUE_BYTES_CEILING};
+use crate::limits::{PACKED_COMMANDS_MAX, SLOTS_COPY_KEPT_MS, VALUE_BYTES_CEILING};
 use crate::slot::{SLOTS, Slot};
 
 /// About how many bytes an entry takes in a command beside its key and value.
@@ -100,11 +100,16 @@ pub fn put_copied_keys(out: &mut Vec<u8>, keys: &[CopiedKey]) {
 
 /// Reads what [`put_copied_keys`] wrote. The keys and their values share the input's buffer.
 pub fn copied_keys(input: &mut Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
-    (0..input.count()?).map(|_| copied(input)).collect()
+    let count = input.count()?;
+    let mut keys = Vec::with_capacity(count.min(PACKED_COMMANDS_MAX));
+    for _ in 0..count {
+        keys.push(copied(input)?);
+    }
+    Ok(keys)
 }
 
 /// Appends a copied key.
-pub(crate) fn put_copied(out: &mut Vec<u8>, copied: &CopiedKey) {
+pub fn put_copied(out: &mut Vec<u8>, copied: &CopiedKey) {
     put_bytes(out, copied.key.as_bytes());
     out.push(u8::from(copied.is_lock));
     put_option(out, copied.entry.as_ref(), put_entry);

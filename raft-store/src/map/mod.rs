@@ -61,7 +61,7 @@ pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lo
 pub use events::{EventClass, KeyEvent};
 pub use evict::Resident;
 pub use frozen::Frozen;
-pub use handover::{CopiedKey, copied_keys, put_copied_keys};
+pub use handover::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub use hash::KeyRef;
 pub use held::Overdue;
 pub use in_place::FoundInPlace;
@@ -79,7 +79,7 @@ pub(crate) use apply::Change;
 pub(crate) use builder::SlotsBuilder;
 pub(crate) use due::{Due, DueIndex};
 pub(crate) use frozen::MapHead;
-pub(crate) use handover::{copied, put_copied};
+pub(crate) use handover::copied;
 pub(crate) use hash::{At, KeyHash, hash_of};
 pub(crate) use held::{GroupTxns, put_txns, txns};
 pub(crate) use invalidated::{Invalidated, invalidated, put_invalidated};
@@ -109,7 +109,7 @@ pub struct TtlMap {
     /// The keys that changed in slots that are being copied.
     changed: Option<ChangedKeys>,
     /// Every change, if somebody may watch the keys.
-    watched: Option<Vec<WatchedChange>>,
+    watched: Option<watched::NotedChanges>,
 }
 
 /// Entries that the map no longer holds. Dropping this frees them.

@@ -3,11 +3,36 @@
 //! A [`KeyEvent`](super::KeyEvent) has Redis's name for a command, and some commands have several or none. Here each entry
 //! that is put or removed counts once. Only the owner of a slot notes anything. This is not part of the replicated state.
 
-use super::{At, SlotSet, TtlMap, put_slot_set, slot_set};
+use bytes::BytesMut;
+
+use super::{At, KeyRef, SlotSet, TtlMap, put_slot_set, slot_set};
 use crate::GroupId;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64};
 use crate::command::{Invalidation, invalidation, put_invalidation};
-use crate::key::{Key, NamespaceId};
+use crate::key::{Key, NAMESPACE_BYTES, NamespaceId};
+
+/// Bytes of changed keys that share one allocation.
+const KEYS_TOGETHER_BYTES: usize = 16 << 10;
+
+/// The changes that nobody has taken yet.
+#[derive(Debug, Clone, Default)]
+pub(super) struct NotedChanges {
+    changes: Vec<WatchedChange>,
+    /// Room for the next keys. They are remembered for a while: each in an allocation of its own would keep a page of
+    /// memory from being given back that otherwise has only what was deleted.
+    room: BytesMut,
+}
+
+impl NotedChanges {
+    fn copied(&mut self, key: KeyRef<'_>) -> Key {
+        if self.room.capacity() < NAMESPACE_BYTES + key.user_key().len() {
+            self.room = BytesMut::with_capacity(KEYS_TOGETHER_BYTES);
+        }
+        self.room.extend_from_slice(&key.namespace().to_be_bytes());
+        self.room.extend_from_slice(key.user_key());
+        Key::from_stored(self.room.split().freeze()).expect("a stored key is within its bounds")
+    }
+}
 
 /// One change of a group's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,13 +86,13 @@ impl TtlMap {
     /// Notes from now on every change, or does so no longer.
     pub(crate) fn watch(&mut self, is_wanted: bool) {
         if is_wanted != self.watched.is_some() {
-            self.watched = is_wanted.then(Vec::new);
+            self.watched = is_wanted.then(NotedChanges::default);
         }
     }
 
     /// Returns what has changed since the last call.
     pub(crate) fn take_watched(&mut self) -> Vec<WatchedChange> {
-        self.watched.as_mut().map(std::mem::take).unwrap_or_default()
+        self.watched.as_mut().map(|noted| std::mem::take(&mut noted.changes)).unwrap_or_default()
     }
 
     /// Notes that a key was put.
@@ -90,7 +115,8 @@ impl TtlMap {
     fn note_key(&mut self, at: At<'_>, version: u64, what: impl FnOnce(Key) -> WhatChanged) {
         let (owned, time_ms) = (&self.state.head.owned, self.state.head.time_ms);
         if let Some(watched) = self.watched.as_mut().filter(|_| owned.contains(at.slot)) {
-            watched.push(WatchedChange { what: what(at.key.to_key()), version, time_ms });
+            let what = what(watched.copied(at.key));
+            watched.changes.push(WatchedChange { what, version, time_ms });
         }
     }
 
@@ -98,7 +124,7 @@ impl TtlMap {
     pub(super) fn note_many(&mut self, what: WhatChanged, version: u64) {
         let time_ms = self.state.head.time_ms;
         if let Some(watched) = &mut self.watched {
-            watched.push(WatchedChange { what, version, time_ms });
+            watched.changes.push(WatchedChange { what, version, time_ms });
         }
     }
 }

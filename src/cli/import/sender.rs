@@ -1,15 +1,16 @@
 //! Sends many keys to a cluster: together, some requests at once, and at a bounded rate.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use hyper::Method;
-use raft_store::map::{CopiedKey, put_copied_keys};
+use raft_store::codec::put_varint;
+use raft_store::map::{CopiedKey, put_copied};
+use raft_store::slot::Slot;
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cli::client::failure;
@@ -18,11 +19,13 @@ use crate::cli::session::ApiSession;
 use crate::client::{ApiRequest, Client, ClientError};
 
 /// So many bytes of keys are put in order of slot before they are sent. A cluster takes neighbours faster.
-const SORTED_BYTES: usize = 128 << 20;
+const SORTED_BYTES: usize = 256 << 20;
 /// About how many bytes of keys travel in one request.
 const TOGETHER_BYTES: usize = 1 << 20;
 /// Requests that are under way at once.
 const AT_ONCE: usize = 8;
+/// With a bounded rate, so many requests share the keys of a second.
+const PACED_REQUESTS_PER_SECOND: u64 = 10;
 /// How long a cluster may be without a leader before the import ends.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -39,11 +42,43 @@ pub(in crate::cli) struct SentCounts {
     pub(in crate::cli) expired: u64,
 }
 
-/// Keys that wait to be sent to one namespace.
+/// Keys that wait to be sent to one namespace, encoded as they will be.
 #[derive(Debug, Default)]
 struct WaitingKeys {
-    keys: Vec<CopiedKey>,
-    bytes: usize,
+    encoded: Vec<u8>,
+    /// The slot of each key, and its place in `encoded`.
+    places: Vec<(Slot, Range<u32>)>,
+    /// Whether a key came after one of a later slot.
+    needs_sorting: bool,
+}
+
+impl WaitingKeys {
+    /// Adds a key. Returns how many bytes it takes.
+    fn push(&mut self, copied: &CopiedKey) -> usize {
+        let (slot, start) = (copied.key.slot(), self.encoded.len());
+        self.needs_sorting |= self.places.last().is_some_and(|(before, _)| *before > slot);
+        put_copied(&mut self.encoded, copied);
+        self.places.push((slot, start as u32..self.encoded.len() as u32));
+        self.encoded.len() - start
+    }
+
+    /// Returns the bodies of requests with all keys in order of slot, each with its number of keys.
+    fn bodies(&mut self, keys_max: usize) -> impl Iterator<Item = (Bytes, u64)> {
+        self.places.sort_unstable_by_key(|(slot, place)| (*slot, place.start));
+        let (encoded, mut left) = (&self.encoded, &self.places[..]);
+        std::iter::from_fn(move || {
+            let (mut count, mut bytes) = (0, 0);
+            while count < left.len().min(keys_max) && bytes < TOGETHER_BYTES {
+                (count, bytes) = (count + 1, bytes + left[count].1.len());
+            }
+            let mut body = Vec::with_capacity(size_of::<u64>() + bytes);
+            put_varint(&mut body, count as u64);
+            for (_, place) in left.split_off(..count)? {
+                body.extend_from_slice(&encoded[place.start as usize..place.end as usize]);
+            }
+            (count > 0).then(|| (body.into(), count as u64))
+        })
+    }
 }
 
 /// Sends keys to a cluster.
@@ -55,7 +90,8 @@ pub(in crate::cli) struct KeySender {
     began: Instant,
     sent: u64,
     waiting: BTreeMap<String, WaitingKeys>,
-    under_way: FuturesUnordered<BoxFuture<'static, Result<SentCounts, ClientError>>>,
+    waiting_bytes: usize,
+    under_way: JoinSet<Result<SentCounts, ClientError>>,
     counts: SentCounts,
 }
 
@@ -69,7 +105,8 @@ impl KeySender {
             began: Instant::now(),
             sent: 0,
             waiting: BTreeMap::new(),
-            under_way: FuturesUnordered::new(),
+            waiting_bytes: 0,
+            under_way: JoinSet::new(),
             counts: SentCounts::default(),
         }
     }
@@ -80,69 +117,61 @@ impl KeySender {
             self.waiting.insert(namespace.to_owned(), WaitingKeys::default());
         }
         let Some(waiting) = self.waiting.get_mut(namespace) else { return Ok(()) };
-        waiting.bytes += key.bytes();
-        waiting.keys.push(key);
-        if waiting.bytes >= SORTED_BYTES {
-            let all = std::mem::take(waiting);
-            self.send_sorted(namespace, all).await?;
+        self.waiting_bytes += waiting.push(&key);
+        // The keys of a backup come in order, so they need not wait for others.
+        if !waiting.needs_sorting && waiting.encoded.len() >= TOGETHER_BYTES {
+            let keys = std::mem::take(waiting);
+            self.send_sorted(namespace, keys).await?;
+        } else if self.waiting_bytes >= SORTED_BYTES {
+            self.send_all().await?;
         }
         Ok(())
     }
 
     /// Sends what is left, and waits until everything was taken.
     pub(in crate::cli) async fn flush(&mut self) -> Result<SentCounts, Failure> {
-        for (namespace, all) in std::mem::take(&mut self.waiting) {
-            self.send_sorted(&namespace, all).await?;
-        }
+        self.send_all().await?;
         self.settle(0).await?;
         Ok(self.counts)
     }
 
-    /// Sends keys in order of slot. What travels at the same time is from all over, so that all groups have work.
-    async fn send_sorted(
-        &mut self,
-        namespace: &str,
-        WaitingKeys { mut keys, bytes }: WaitingKeys,
-    ) -> Result<(), Failure> {
-        keys.sort_by_cached_key(|copied| copied.key.slot());
-        let requests = bytes.div_ceil(TOGETHER_BYTES).next_multiple_of(AT_ONCE);
-        let each = keys.len().div_ceil(requests.max(1)).max(1);
-        let mut parts: Vec<Vec<CopiedKey>> = Vec::with_capacity(requests);
-        let mut keys = keys.into_iter().peekable();
-        while keys.peek().is_some() {
-            parts.push(keys.by_ref().take(each).collect());
-        }
-        let apart = parts.len().div_ceil(AT_ONCE);
-        for first in 0..apart {
-            for at in (first..parts.len()).step_by(apart) {
-                let keys = std::mem::take(&mut parts[at]);
-                self.send(namespace, keys).await?;
-            }
+    async fn send_all(&mut self) -> Result<(), Failure> {
+        for (namespace, keys) in std::mem::take(&mut self.waiting) {
+            self.send_sorted(&namespace, keys).await?;
         }
         Ok(())
     }
 
-    async fn send(&mut self, namespace: &str, keys: Vec<CopiedKey>) -> Result<(), Failure> {
+    async fn send_sorted(&mut self, namespace: &str, mut keys: WaitingKeys) -> Result<(), Failure> {
+        self.waiting_bytes -= keys.encoded.len();
+        let keys_max =
+            self.rate.map_or(usize::MAX, |rate| (rate / PACED_REQUESTS_PER_SECOND).max(1) as usize);
+        for (body, count) in keys.bodies(keys_max) {
+            self.send(namespace, body, count).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, namespace: &str, body: Bytes, keys: u64) -> Result<(), Failure> {
         self.settle(AT_ONCE - 1).await?;
-        self.sent += keys.len() as u64;
+        self.sent += keys;
         if let Some(rate) = self.rate {
             sleep_until(self.began + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
         }
-        let mut body = Vec::with_capacity(TOGETHER_BYTES + TOGETHER_BYTES / 8);
-        put_copied_keys(&mut body, &keys);
         let path =
             format!("/v1/import/{}?replace={}", crate::client::encode(namespace.as_bytes()), self.replaces);
-        let request =
-            ApiRequest::new(Method::POST, path).bytes(Bytes::from(body)).repeatable().timeout(PATIENCE);
-        self.under_way.push(Box::pin(sent(self.client.clone(), request, keys.len() as u64)));
+        let request = ApiRequest::new(Method::POST, path).bytes(body).repeatable().timeout(PATIENCE);
+        self.under_way.spawn(sent(self.client.clone(), request, keys));
         Ok(())
     }
 
     /// Waits until at most so many requests are under way.
     async fn settle(&mut self, at_most: usize) -> Result<(), Failure> {
         while self.under_way.len() > at_most {
-            let Some(done) = self.under_way.next().await else { return Ok(()) };
-            let done = done.map_err(|error| failure(error, true, &About::Cluster))?;
+            let Some(done) = self.under_way.join_next().await else { return Ok(()) };
+            let done = done
+                .map_err(std::io::Error::other)?
+                .map_err(|error| failure(error, true, &About::Cluster))?;
             self.counts.written += done.written;
             self.counts.kept += done.kept;
             self.counts.expired += done.expired;

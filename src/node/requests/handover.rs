@@ -121,6 +121,7 @@ impl<'a> Receiver<'a> {
         let begin = Command::CopySlots(CopySlots { id, begins, keys: Vec::new() });
         receiver.apply(begin).await.map_err(not_applied)?;
         receiver.compare_clocks(followed.replica()).await?;
+        receiver.since = (Instant::now(), requests.entries_written());
         Ok(receiver)
     }
 
@@ -178,12 +179,14 @@ impl<'a> Receiver<'a> {
     /// Pauses for a while if others write to the disk of this node too, so that the copy takes only what they leave.
     async fn yield_to_others(&mut self) {
         let (began, before) = self.since;
-        let are_others = self.requests.entries_written() - before > 2 * self.parts_at_once as u64;
+        // This node may write the copy's own entries later than the majority that has answered.
+        let own = before + self.parts_at_once as u64;
+        let are_others = self.requests.entries_written() > own + self.parts_at_once as u64;
         self.parts_at_once = if are_others { 1 } else { SLOTS_PARTS_AT_ONCE };
         if are_others {
             sleep(began.elapsed() * SLOTS_YIELDED_SHARE).await;
         }
-        self.since = (Instant::now(), self.requests.entries_written());
+        self.since = (Instant::now(), self.requests.entries_written().max(own));
     }
 
     /// Divides keys into parts, by the clock of this group.

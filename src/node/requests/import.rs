@@ -38,8 +38,8 @@ impl Requests {
         while !left.is_empty() {
             let parts = self.parts_of(std::mem::take(&mut left))?;
             let done = parts.into_iter().map(async |(group, keys)| {
-                let import = Import { replaces, keys };
-                let batch = Batch::new(&[Command::Import(import.clone())]);
+                let import = Command::Import(Import { replaces, keys });
+                let batch = Batch::new(&[&import]);
                 (group, import, self.write_group(group, batch, deadline).await)
             });
             for (group, import, answer) in join_all(done).await {
@@ -48,7 +48,11 @@ impl Requests {
                         counts.written += written;
                         counts.kept += kept;
                     }
-                    None => left.extend(import.keys),
+                    None => {
+                        if let Command::Import(import) = import {
+                            left.extend(import.keys);
+                        }
+                    }
                 }
             }
             if !left.is_empty() {
@@ -61,7 +65,7 @@ impl Requests {
     /// Divides keys by their groups, and into parts that make good log entries.
     fn parts_of(&self, mut keys: Vec<CopiedKey>) -> Result<Vec<(GroupId, Vec<CopiedKey>)>> {
         // A map takes entries that come in its own order several times as fast.
-        keys.sort_by_cached_key(|copied| (Position::of(&copied.key), copied.key.clone()));
+        keys.sort_by_cached_key(|copied| Position::of(&copied.key));
         let mut parts: Vec<(GroupId, Vec<CopiedKey>)> = Vec::new();
         // For each group, the part that is not full, and its size.
         let mut open: BTreeMap<GroupId, (usize, usize)> = BTreeMap::new();

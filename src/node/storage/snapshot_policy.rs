@@ -12,6 +12,9 @@
 //! log takes at most a time in proportion to its snapshot, and at most four entries are written to snapshots
 //! for each change.
 //!
+//! While a node is filled fast, by an import or by slots that come, a snapshot would only write again what the log holds,
+//! and be outdated at once. So its logs may then grow as long as they may for a follower.
+//!
 //! A node keeps 12 bytes in memory for each entry of its logs. So if it has more than
 //! [`SNAPSHOT_GROUPS_FULL`] groups, they share the log that this many groups may have. Neither memory nor
 //! disk grows with the number of groups.
@@ -58,6 +61,8 @@ pub(in crate::node) struct Seen {
     /// Whether a follower is receiving its snapshot. If so, a new snapshot would not allow any log to be
     /// purged.
     pub(in crate::node) under_way: bool,
+    /// Whether maps of its node grow fast.
+    pub(in crate::node) filling: bool,
     /// Whether its snapshot is damaged on disk.
     pub(in crate::node) damaged: bool,
 }
@@ -106,6 +111,7 @@ impl Policy {
         }
         let by_bytes = seen.new_bytes as f64 / self.threshold(seen.snapshot_bytes) as f64;
         let by_log = by_bytes.max(seen.changes as f64 / self.changes(seen.items) as f64);
+        let by_log = if seen.filling { by_log / SNAPSHOT_HELD_TIMES_MAX as f64 } else { by_log };
         let by_time = seen.waited.as_secs_f64() / self.interval.as_secs_f64();
         let worth = seen.new_bytes >= seen.snapshot_bytes / SNAPSHOT_WORTH_PARTS;
         let urgency = if worth { by_log.max(by_time) } else { by_log };
@@ -177,6 +183,12 @@ mod tests {
         assert!(!POLICY.gives_up(&held(4000)));
         assert!(POLICY.gives_up(&held(4001)));
         assert!(!POLICY.gives_up(&seen(4001, 0, 0)), "nothing to give up");
+    }
+
+    #[test]
+    fn a_node_that_is_being_filled_collects_more_log() {
+        let filling = |bytes| POLICY.urgency(&Seen { filling: true, ..seen(bytes, 0, 0) });
+        assert_eq!((filling(3999), filling(4000)), (None, Some(1.0)));
     }
 
     #[test]

@@ -8,8 +8,8 @@
 //! least L and at most 4 L.
 //!
 //! - The log of a group holds at most L / 4 + T(g) + W(g). W(g) is what is written until the group's turn
-//!   comes and its snapshot is written. While a follower receives the group's snapshot, the log holds at most
-//!   4 T(g) + W(g).
+//!   comes and its snapshot is written. While a follower receives the group's snapshot, or the node is filled fast,
+//!   the log holds at most 4 T(g) + W(g).
 //! - With small changes the log stays smaller: a snapshot is also due after max(500,000, a quarter of the
 //!   group's entries) changes, because a start applies them again one by one. Many groups share the 500,000
 //!   as they share L (`snapshot_policy.rs`).
@@ -39,7 +39,8 @@ use tokio::time::Instant;
 use super::snapshot_policy::{Policy, Seen};
 use crate::group::{ChangeError, Group};
 use crate::limits::{
-    SNAPSHOT_ASKED_AGAIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_SPREAD_PARTS,
+    FILLING_BYTES_MIN, SNAPSHOT_ASKED_AGAIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_INSTALL_TIMEOUT,
+    SNAPSHOT_SPREAD_PARTS,
 };
 use crate::node::Storage;
 use crate::node::metrics::Exposition;
@@ -96,15 +97,17 @@ impl Storage {
     pub(in crate::node) async fn take_snapshots(self: Arc<Self>) {
         let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
+            let before = self.map_bytes();
             tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL).await;
-            let groups = self.replicas.all();
+            let (groups, filling) =
+                (self.replicas.all(), grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN);
             let policy = Policy::new(self.config.snapshot_log, interval, groups.len());
             self.forget_closed(&groups);
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
             for group in &groups {
                 group.purge_behind_snapshot(policy.kept()).await;
-                let seen = self.look_at(group, &policy);
+                let seen = self.look_at(group, &policy, filling);
                 let urgency = policy.urgency(&seen);
                 if seen.damaged && urgency.is_some() {
                     tracing::error!(group = group.id(), "the snapshot is damaged on disk: another is taken");
@@ -119,6 +122,10 @@ impl Storage {
         }
     }
 
+    fn map_bytes(&self) -> BTreeMap<GroupId, u64> {
+        self.data_groups().map(|group| (group.id(), group.map().read().bytes())).collect()
+    }
+
     fn forget_closed(&self, groups: &[Arc<Group>]) {
         let open: BTreeSet<GroupId> = groups.iter().map(|group| group.id()).collect();
         self.snapshots.taken.lock().retain(|id, _| open.contains(id));
@@ -126,7 +133,7 @@ impl Storage {
 
     /// Returns what the policy needs to know about a group. If the log has grown too long because a follower
     /// is slow to receive a snapshot, it is no longer kept for that follower.
-    fn look_at(&self, group: &Group, policy: &Policy) -> Seen {
+    fn look_at(&self, group: &Group, policy: &Policy, filling: bool) -> Seen {
         let spread = Duration::from_secs(self.config.snapshot_interval)
             * (group.id() % SNAPSHOT_SPREAD_PARTS)
             / SNAPSHOT_SPREAD_PARTS;
@@ -145,6 +152,7 @@ impl Storage {
             waited: taken.at.elapsed(),
             failures: taken.failures,
             under_way: group.snapshot_under_way(policy.kept()).is_some(),
+            filling,
             damaged: self.replicas.deps().snapshots.is_damaged(group.id()),
         };
         if !policy.gives_up(&seen) {
@@ -228,6 +236,11 @@ impl Storage {
             age,
         );
     }
+}
+
+/// Returns the bytes by which those maps have grown that did. Slots that move make another one shrink.
+fn grown(before: &BTreeMap<GroupId, u64>, now: &BTreeMap<GroupId, u64>) -> u64 {
+    now.iter().filter_map(|(group, bytes)| bytes.checked_sub(*before.get(group)?)).sum()
 }
 
 /// Waits for a requested snapshot, but gives up while the store has no room: other groups wait for their

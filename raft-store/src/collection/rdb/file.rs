@@ -120,7 +120,7 @@ impl DumpReader {
             self.rest = self.pieces.remove(0);
         } else {
             let pieces = std::iter::once(&self.rest).chain(&self.pieces);
-            self.rest = pieces.flat_map(|piece| piece.chunk()).copied().collect();
+            self.rest = pieces.map(Buf::chunk).collect::<Vec<_>>().concat().into();
             self.pieces.clear();
         }
         self.pieces_len = 0;

@@ -266,22 +266,11 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 /// Returns the CRC-64 that Redis has for this (Jones's polynomial, reflected), of what has this sum and these bytes behind it.
 fn checksum_on(sum: u64, bytes: &[u8]) -> u64 {
-    const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
-    const TABLE: [u64; 256] = {
-        let mut table = [0; 256];
-        let mut byte = 0;
-        while byte < 256 {
-            let (mut sum, mut bit) = (byte as u64, 0);
-            while bit < 8 {
-                sum = if sum & 1 == 1 { sum >> 1 ^ POLYNOMIAL } else { sum >> 1 };
-                bit += 1;
-            }
-            table[byte] = sum;
-            byte += 1;
-        }
-        table
-    };
-    bytes.iter().fold(sum, |sum, byte| TABLE[(sum as u8 ^ byte) as usize] ^ sum >> 8)
+    static CRC: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_REDIS);
+    // The library reflects the value that it begins with.
+    let mut digest = CRC.digest_with_initial(sum.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
 }
 
 #[cfg(test)]

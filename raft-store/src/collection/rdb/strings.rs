@@ -83,7 +83,10 @@ fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
         let [near, behind @ ..] = behind else { return Err(INVALID) };
         let from = out.len().checked_sub((far << 8 | usize::from(*near)) + 1).ok_or(INVALID)?;
         // The copy may reach into itself.
-        (from..from + count + more + 2).for_each(|at| out.push(out[at]));
+        let end = out.len() + count + more + 2;
+        while out.len() < end {
+            out.extend_from_within(from..out.len().min(from + end - out.len()));
+        }
         packed = behind;
     }
     if out.len() as u64 == len { Ok(out.into()) } else { Err(INVALID) }
