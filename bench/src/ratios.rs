@@ -27,6 +27,8 @@ struct Repeats {
     per_second: Vec<f64>,
     p50_us: Vec<f64>,
     p99_us: Vec<f64>,
+    cpu_us: Vec<f64>,
+    switches: Vec<f64>,
     errors: u64,
 }
 
@@ -65,6 +67,8 @@ fn add(session: &mut Session, report: &Report) {
         repeats.per_second.push(row.per_second);
         repeats.p50_us.push(row.latencies.p50_us);
         repeats.p99_us.push(row.latencies.p99_us);
+        repeats.cpu_us.extend(run.cost.map(|cost| cost.cpu_us));
+        repeats.switches.extend(run.cost.map(|cost| cost.switches));
         repeats.errors += run.errors;
     }
 }
@@ -73,8 +77,8 @@ fn table(session: &Session, baseline: &str) -> String {
     let mut text = format!("ratio: operations a second of {baseline} for one of the system\n");
     for (workload, systems) in session {
         text += &format!(
-            "\n{workload:<24}{:>9}{:>21}{:>9}{:>9}{:>7}  RATIO\n",
-            "OPS/S", "MIN–MAX", "P50 µs", "P99 µs", "ERRORS"
+            "\n{workload:<26}{:>9}{:>21}{:>9}{:>9}{:>9}{:>10}{:>7}  RATIO\n",
+            "OPS/S", "MIN–MAX", "P50 µs", "P99 µs", "CPU µs", "SWITCHES", "ERRORS"
         );
         for (system, repeats) in systems {
             let ratio = systems.get(baseline).map(|base| ratio(base, repeats));
@@ -89,8 +93,13 @@ fn row(system: &str, repeats: &Repeats, ratio: &str) -> String {
     let [_, p50, _] = spread(&repeats.p50_us);
     let [_, p99, _] = spread(&repeats.p99_us);
     let range = format!("{min:.0}–{max:.0}");
+    let known =
+        |figures: &[f64]| if figures.is_empty() { "-".into() } else { format!("{:.1}", spread(figures)[1]) };
+    let (cpu, switches) = (known(&repeats.cpu_us), known(&repeats.switches));
     let errors = repeats.errors;
-    format!("  {system:<22}{median:>9.0}{range:>21}{p50:>9.0}{p99:>9.0}{errors:>7}  {ratio}\n")
+    format!(
+        "  {system:<24}{median:>9.0}{range:>21}{p50:>9.0}{p99:>9.0}{cpu:>9}{switches:>10}{errors:>7}  {ratio}\n"
+    )
 }
 
 /// Of the medians, and the least and the most that any two repeats give.
@@ -128,7 +137,7 @@ mod tests {
         let table = table(&session(), "ours");
         let row = |system| table.lines().find(|line| line.trim_start().starts_with(system)).unwrap();
         let cells: Vec<&str> = row("theirs").split_whitespace().collect();
-        assert_eq!(cells, ["theirs", "50", "40–60", "1", "3", "3", "2.00", "(1.50–2.75)"]);
+        assert_eq!(cells, ["theirs", "50", "40–60", "1", "3", "40.0", "0.5", "3", "2.00", "(1.50–2.75)"]);
         assert!(row("ours ").ends_with("1.00 (0.82–1.22)"), "{table}");
     }
 

@@ -48,6 +48,15 @@ fn transactions_over_groups_are_strictly_serialisable() {
     assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&told));
 }
 
+#[test]
+fn semi_sync_and_async_lose_no_more_than_they_say() {
+    for focus in [Focus::SemiSync, Focus::Blackout, Focus::Async] {
+        let (mut told, options) = (Vec::new(), Options { focus, ..options() });
+        let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut told).unwrap();
+        assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&told));
+    }
+}
+
 /// One of three founders asked for votes and lost its disk before it told the others who the voters are.
 #[test]
 fn founders_begin_a_group_whose_candidate_was_lost() {

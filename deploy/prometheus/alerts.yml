@@ -195,3 +195,10 @@ groups:
         annotations:
           summary: "No backup was taken for more than twice the {{ $value | humanizeDuration }} that should lie between two"
           runbook_url: docs/runbook.md#quoratebackuplate
+      - alert: QuorateWritesMayBeLost
+        # The node that counts has mostly just started, so its first sample is already above 0.
+        expr: quorate_majority_power_losses_total > 0 unless (quorate_majority_power_losses_total == quorate_majority_power_losses_total offset 1h and min_over_time(up[1h]) == 1)
+        labels: {severity: ticket}
+        annotations:
+          summary: "A majority lost power: groups that {{ $labels.instance }} leads may lack their last semi-sync writes"
+          runbook_url: docs/runbook.md#quoratewritesmaybelost

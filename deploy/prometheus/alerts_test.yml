@@ -637,3 +637,22 @@ tests:
       - eval_time: 50m
         alertname: QuorateBackupLate
         exp_alerts: []
+
+  - name: a majority that lost power is told of for an hour, also if the count is the same as before
+    interval: 1m
+    input_series:
+      - series: 'quorate_majority_power_losses_total{instance="a:7070"}'
+        values: '1x70 _x5 1x90'
+      - series: 'up{instance="a:7070"}'
+        values: '1x70 0x4 1x90'
+    alert_rule_test:
+      - eval_time: 80m
+        alertname: QuorateWritesMayBeLost
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "a:7070"}
+            exp_annotations:
+              summary: "A majority lost power: groups that a:7070 leads may lack their last semi-sync writes"
+              runbook_url: docs/runbook.md#quoratewritesmaybelost
+      - eval_time: 150m
+        alertname: QuorateWritesMayBeLost
+        exp_alerts: []

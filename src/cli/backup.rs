@@ -23,6 +23,8 @@ use crate::backup::{
 use crate::client::{ApiRequest, Client, encode};
 use crate::clock::wall_ms;
 use crate::config::units;
+use crate::namespace::{Eviction, NamespaceSettings};
+use crate::views::NamespaceView;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
@@ -303,7 +305,13 @@ async fn restore(
     sender.flush().await
 }
 
-/// Makes the namespaces of a backup that are missing, with their settings. Returns the names of those that are wanted.
+/// Returns whether a namespace is as a new cluster has it.
+fn is_untouched(namespace: &NamespaceView) -> bool {
+    let founded = NamespaceSettings { eviction: Some(Eviction::S3Fifo), ..NamespaceSettings::default() };
+    namespace.keys == 0 && [founded, NamespaceSettings::default()].contains(&namespace.settings)
+}
+
+/// Gives the namespaces of a backup their settings, unless they are in use here. Returns the names of those that are wanted.
 async fn make_namespaces(
     session: &ApiSession,
     head: &BackupHead,
@@ -313,14 +321,17 @@ async fn make_namespaces(
     let mut names: BTreeMap<NamespaceId, String> =
         (DEFAULT_NAMESPACE..NUMBERED_NAMESPACES).map(|number| (number, number.to_string())).collect();
     names.insert(DEFAULT_NAMESPACE, "default".to_owned());
+    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", About::Cluster)).await?;
+    let there: Vec<NamespaceView> = listed.rows("namespaces")?;
     for (id, saved) in &head.namespaces {
         names.insert(*id, saved.name.clone());
-        if only.is_some_and(|only| only != saved.name) || *id < NUMBERED_NAMESPACES {
+        if only.is_some_and(|only| only != saved.name) {
             continue;
         }
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
         let failed = |error| failure(error, true, &About::Cluster);
-        if client.call(&ApiRequest::new(Method::GET, path.as_str())).await.is_err() {
+        let known = there.iter().find(|known| known.name == saved.name);
+        if known.is_none_or(|known| is_untouched(known) && known.settings != saved.settings) {
             let make = ApiRequest::new(Method::PUT, path).json(&json!(saved.settings)).repeatable();
             client.call(&make).await.map_err(failed)?;
         }

@@ -1,7 +1,7 @@
-//! Packs the commands that wait into one Raft entry at a time. It needs no timer (natural batching).
+//! Packs the commands that wait into one Raft entry at a time.
 //!
-//! While an entry is on its way, the next commands gather. An entry also takes the commands that arrive
-//! within a few turns of the scheduler. A bounded number of entries is in flight.
+//! While an entry is on its way, the next commands gather. The entries of a busy node leave together
+//! ([`Waves`]). A bounded number of entries is in flight.
 //!
 //! After [`ProposeError::Unknown`] a proposal may have been appended. After every other error it certainly
 //! was not. Nothing here proposes a batch twice.
@@ -22,12 +22,12 @@ use raft_store::command::{Command, PackedEntry, Packer, Replies, SkipVersions, e
 use raft_store::raft::{LeaderId, TypeConfig};
 use raft_store::wal::Numbers;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::task::yield_now;
 use tokio::time::Instant;
 use tracing::Span;
 
 use super::early::{BacklogTicket, EarlyWrites};
 use super::leadership::{Leadership, NotLeader};
+use super::waves::Waves;
 use crate::clock::wall_ms;
 use crate::limits::*;
 use crate::namespace::Replication;
@@ -144,6 +144,7 @@ type Answered = (ProposeResult, Duration);
 #[derive(Clone)]
 pub(crate) struct Batcher {
     pub(super) early: Arc<EarlyWrites>,
+    waves: Arc<Waves>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -158,12 +159,13 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(crate) fn spawn(leadership: Leadership) -> Self {
+    pub(crate) fn spawn(leadership: Leadership, waves: Arc<Waves>) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued::default());
         let early = Arc::new(EarlyWrites::new(leadership.clone()));
         let worker = BatchWorker {
             begun: None,
+            waves: waves.clone(),
             leadership,
             proposals,
             queued: queued.clone(),
@@ -172,7 +174,7 @@ impl Batcher {
             ahead: super::mutants::Ahead::default(),
         };
         tokio::spawn(worker.run());
-        Self { early, queue, queued }
+        Self { early, waves, queue, queued }
     }
 
     /// Proposes a batch and waits for the replies. The commands are applied in order within one entry, with
@@ -192,6 +194,7 @@ impl Batcher {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
+        self.waves.arrive();
         let enqueue = |batch, ticket| room.send(Proposal { batch, since, span, ticket, reply });
         if let Some(replies) = self.early.take(batch, since, enqueue) {
             return Ok(replies);
@@ -242,6 +245,7 @@ struct BatchWorker {
     proposals: mpsc::Receiver<Proposal>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
+    waves: Arc<Waves>,
     #[cfg(feature = "mutants")]
     ahead: super::mutants::Ahead,
 }
@@ -261,7 +265,9 @@ impl BatchWorker {
     async fn run(mut self) {
         while let Some(first) = self.proposals.recv().await {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
-            self.gather().await;
+            if self.queued.bytes.load(Ordering::Relaxed) < WAVE_BYTES_MAX {
+                self.waves.next().await;
+            }
             self.leadership.rest.confirm(&self.leadership.raft).await;
             match self.begin().await {
                 Ok(leader) => {
@@ -302,19 +308,6 @@ impl BatchWorker {
         self.submit(leader, entry).await.await
     }
 
-    /// Lets other tasks add their proposals in this turn of the scheduler, since one poll of the sockets
-    /// wakes many tasks. This goes on while each turn brings more proposals. Then the node is busy, and a
-    /// larger entry saves more than the turns cost.
-    async fn gather(&self) {
-        for _ in 0..GATHERING_TURNS_MAX {
-            let before = self.proposals.len();
-            yield_now().await;
-            if self.proposals.len() == before {
-                return;
-            }
-        }
-    }
-
     fn refuse(&mut self, first: Proposal, error: &ProposeError) {
         let mut next = Some(first);
         while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
@@ -343,10 +336,11 @@ impl BatchWorker {
         let (entry, waiters) = self.pack(first);
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.answer(leader, &self.leadership.map, &entry, waiters);
+        let part = self.waves.join(waiters.len());
         let outcome = self.submit(leader, entry).await;
         tokio::spawn(async move {
             let outcome = outcome.await;
-            drop(permit);
+            drop((permit, part));
             hand_out(outcome, waiters);
         });
     }

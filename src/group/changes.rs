@@ -205,6 +205,7 @@ fn bytes_of(change: &WatchedChange) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use raft_store::command::{Command, Packer};
     use raft_store::key::Key;
 
     use super::*;
@@ -238,6 +239,19 @@ mod tests {
         assert_eq!(page(one), Some(vec![1]));
         let ahead = recent.page(&map, 2, &after(7, 3, b"")).unwrap();
         assert_eq!((ahead.changes.len(), ahead.end), (0, ChangePlace { index: 7, item: 3 }), "it is behind");
+    }
+
+    #[test]
+    fn a_place_in_lost_entries_is_forgotten_though_its_index_is_used_again() {
+        let (mut map, recent, mut packer) =
+            (TtlMap::new(), RecentChanges::new(Arc::default()), Packer::new());
+        recent.add(0, vec![]);
+        packer.push(&Command::SkipVersions(SkipVersions));
+        map.apply(&packer.finish(1, 1)).unwrap();
+        (1..=9).for_each(|index| recent.add(ChangePlace::index_of(index, map.version()), vec![put(index)]));
+        assert_eq!(recent.page(&map, 9, &after(5, u32::MAX, b"")), None);
+        let since = after(ChangePlace::index_of(8, map.version()), u32::MAX, b"");
+        assert_eq!(versions(recent.page(&map, 9, &since)), Some(vec![9]));
     }
 
     #[test]

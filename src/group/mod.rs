@@ -28,6 +28,7 @@ mod snapshots;
 mod status;
 #[cfg(test)]
 mod tests;
+mod waves;
 pub(crate) mod wire;
 
 use std::fmt;
@@ -96,6 +97,8 @@ pub(crate) struct GroupDeps {
     pub(crate) pace: Arc<Pace>,
     /// The times that followers take to store entries.
     pub(crate) appends: Arc<AppendTimes>,
+    /// Lets the entries of all groups leave together.
+    pub(crate) waves: Arc<waves::Waves>,
     /// The time without requests after which a group rests, or zero if no group does.
     pub(crate) rest_after: Duration,
     /// What happens to keys, for those who tell subscribers of it.
@@ -218,6 +221,7 @@ impl Group {
     /// With `lease` it relies on its lease while that holds, and otherwise it asks a quorum.
     pub(crate) async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
         self.leadership.rest.disturb(&self.raft);
+        self.batcher.early.await_end().await;
         if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
     }
 
@@ -225,8 +229,12 @@ impl Group {
     /// clock). Then notes that the replica was up to date at that time.
     pub(crate) async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
         self.applied(index).await?;
-        let mut fresh_at = self.fresh_at.lock();
-        *fresh_at = (*fresh_at).max(Some(started_ms));
+        // An older leader's entry at that index may be one that the group has lost (`gaps::power_loss`).
+        let leader = self.leadership.seen(|metrics| metrics.vote.leader_id);
+        if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
+            let mut fresh_at = self.fresh_at.lock();
+            *fresh_at = (*fresh_at).max(Some(started_ms));
+        }
         Ok(())
     }
 

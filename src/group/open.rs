@@ -131,7 +131,7 @@ impl Group {
     ) -> Self {
         let raft = leadership.raft.clone();
         let held_lease = Arc::new(HeldLease::new(deps.lease(), demand));
-        let batcher = Batcher::spawn(leadership.clone());
+        let batcher = Batcher::spawn(leadership.clone(), deps.waves.clone());
         let ticker = tokio::spawn(clock::tick(leadership.clone(), batcher.clone())).abort_handle();
         Self {
             id,

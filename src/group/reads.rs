@@ -65,7 +65,10 @@ impl Group {
     /// is the group's.
     pub(crate) async fn confirm(&self, proof: Proof) -> Result<(), ReadIndexError> {
         let (lease, asked) = (proof == Proof::Lease, Instant::now());
-        self.batcher.early.await_end().await;
+        if proof != Proof::Quorum {
+            // A round does this itself.
+            self.batcher.early.await_end().await;
+        }
         let proven = match proof {
             Proof::Lease if self.leads_by_lease() => return Ok(()),
             Proof::Follower(follower) => {

@@ -105,6 +105,16 @@ pub const NEW_KEYS_PARTS: usize = 10;
 pub const LOCKS_SPARED_PARTS: u64 = 10;
 /// Most turns of the scheduler for which an entry waits while further commands keep arriving for it.
 pub const GATHERING_TURNS_MAX: usize = 4;
+/// With so many proposals under way on a node, new ones wait for the next wave.
+pub const WAVE_PROPOSALS_MIN: usize = 8;
+/// The longest time for which a wave holds up the next one.
+pub const WAVE_WAIT_MAX: Duration = Duration::from_millis(5);
+/// The share of a wave's clients that the next one waits for, in percent.
+pub const WAVE_RETURNING_PERCENT: usize = 80;
+/// How long it waits for them. Timers add up to a millisecond.
+pub const WAVE_LINGER_MAX: Duration = Duration::from_micros(500);
+/// A group with so many waiting bytes waits for no wave: they are worth an entry by themselves.
+pub const WAVE_BYTES_MAX: usize = 256 << 10;
 /// Most reads that wait for the next read-index round of a group. Further ones get `queue-full`.
 pub const READS_QUEUED_MAX: usize = 65_536;
 /// Most backups that a node reads from at once.

@@ -98,8 +98,20 @@ impl NodeParts {
                 self.open_in_background(group);
                 Ok(())
             }
+            // A voter that was cleared after a power loss is needed if its leader dies before it has filled it again.
+            None if self.is_cleared_member(group) => {
+                self.open_in_background(group);
+                Ok(())
+            }
             None => Ok(()),
         }
+    }
+
+    fn is_cleared_member(&self, group: GroupId) -> bool {
+        let doc = self.requests.doc();
+        let is_member = doc
+            .is_some_and(|doc| doc.groups.get(&group).is_some_and(|nodes| nodes.contains(&self.storage.id)));
+        is_member && self.storage.replicas.has_left(group).unwrap_or(false)
     }
 
     fn open_in_background(&self, group: GroupId) {

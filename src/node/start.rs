@@ -83,6 +83,7 @@ impl Node {
             pace: Arc::new(Pace::new(config.snapshot_rate)),
             appends: Arc::default(),
             rest_after: Duration::from_millis(config.rest_after),
+            waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
         };

@@ -480,7 +480,7 @@ impl Runner<'_> {
         let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
         let tracked = self.tracked(&reads);
         let found = if reads.is_empty() { Vec::new() } else { self.node.read_many(reads, deadline).await };
-        let written = self.node.write_replicated(&writes, self.weakest(!run.needs_replies), deadline).await;
+        let written = self.write(&writes, !run.needs_replies).await;
         self.note_versions(&tracked, &found);
         if let Some(tracking) = &mut self.session.tracking {
             let written = writes.iter().zip(&written);

@@ -118,6 +118,10 @@ pub(super) struct Session {
     pub(super) subscriptions: Option<Subscriptions>,
     /// What the client tracks. Its mailbox is that of `subscriptions`.
     pub(super) tracking: Option<Tracking>,
+    /// Whether a write was answered early (`async`) that no `WAIT` has reported.
+    pub(super) wrote_early: bool,
+    /// Whether the client has used `WAIT`. It gets no early answers then.
+    pub(super) counts_replicas: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
 }
@@ -141,6 +145,8 @@ impl Session {
             blocked: None,
             subscriptions: None,
             tracking: None,
+            wrote_early: false,
+            counts_replicas: false,
             value_bytes_max: config.value_max,
             consistency_default: config.resp_consistency,
         }

@@ -45,11 +45,16 @@ fn exported(cluster: &Cluster) -> Vec<String> {
     lines
 }
 
+/// Returns a deadline that is far from where [`exported`] rounds the other way.
+fn whole_second_in(seconds: u64) -> u64 {
+    quorate::clock::wall_ms() / 1000 + seconds
+}
+
 async fn fill(cluster: &Cluster) -> Redis {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for command in [
         "set text hello",
-        "set later x ex 5000",
+        &format!("set later x exat {}", whole_second_in(5000)),
         "hset hash f v g w",
         "rpush list a b a",
         "sadd set x y",
@@ -82,8 +87,15 @@ async fn a_backup_goes_into_clusters_of_any_size_and_versions_go_on() {
     let (source, folder) = (Cluster::of(3).await, tempfile::tempdir().unwrap());
     let place = folder.path().to_str().unwrap();
     let mut redis = fill(&source).await;
+    text(&source, &["namespace", "set", "default", "--eviction=none"], b"");
     text(&source, &["backup", "create", place], b"");
-    for command in ["set text new", "del list", "hset hash f 2", "expire key:1 9000", "set added 1"] {
+    for command in [
+        "set text new",
+        "del list",
+        "hset hash f 2",
+        &format!("expireat key:1 {}", whole_second_in(9000)),
+        "set added 1",
+    ] {
         redis.ask(command).await;
     }
     text(&source, &["backup", "create", "--changes", place], b"");
@@ -94,6 +106,7 @@ async fn a_backup_goes_into_clusters_of_any_size_and_versions_go_on() {
         text(&target, &["backup", "restore", place], b"");
         assert_eq!(exported(&target), expected, "{count} groups");
         assert!(version(&target, "text").await > before);
+        assert_eq!(target.client(0).get("/v1/namespaces/default").await.json(200)["eviction"], "none");
         let again = text(&target, &["backup", "restore", place], b"");
         assert!(again.starts_with("0 keys written"), "{again}");
     }

@@ -11,6 +11,7 @@ mod many;
 mod pipelines;
 mod queues;
 mod redirects;
+mod replication;
 mod scans;
 mod scripts;
 mod sessions;

@@ -130,6 +130,9 @@ pub(crate) struct LoadArguments {
     /// Reads keys as they are there, without writing them first.
     #[arg(long)]
     pub(crate) no_fill: bool,
+    /// A server's process on this machine; the report then says what an operation costs all of them.
+    #[arg(long = "server-pid", value_name = "PID")]
+    pub(crate) server_pids: Vec<u32>,
     /// Where keys, operations and the value come from.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,

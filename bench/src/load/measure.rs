@@ -1,10 +1,12 @@
 //! One run: connect, warm up, measure, and what was seen while it went on.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::arguments::LoadArguments;
 use super::choose::Choice;
+use super::cost::Cost;
 use super::crew::Crew;
 use super::progress::Progress;
 use super::recorder::Recorder;
@@ -23,6 +25,8 @@ pub(crate) struct Measured {
     pub(crate) recorder: Recorder,
     /// Open loop: operations that were due and never begun, as no connection was free.
     pub(crate) unsent: u64,
+    /// What the servers used within the window, if they are known.
+    pub(crate) cost: Option<Cost>,
     /// What was seen over time.
     pub(crate) series: Vec<Sample>,
 }
@@ -39,6 +43,7 @@ pub(crate) fn measure<D: Driver>(
     let mut crew = Crew::connect(driver, load, rate, choice)?;
     let window = Window::from_now(load.warmup, load.duration);
     progress.say("warming up");
+    let cost = (!load.server_pids.is_empty()).then(|| Cost::during(window, load.server_pids.clone()));
     let recorders = crew.start(window)?;
     let mut sampler = Sampler::new(window.start, load.interval);
     while !crew.ended_by(sampler.next_at()) {
@@ -50,5 +55,6 @@ pub(crate) fn measure<D: Driver>(
     for recorder in recorders {
         all.add(recorder.lock().clone())?;
     }
-    Ok(Measured { rate, elapsed: load.duration, recorder: all, unsent, series: sampler.finish() })
+    let cost = cost.map(|cost| cost.join().unwrap_or_else(|panic| resume_unwind(panic))).transpose()?;
+    Ok(Measured { rate, cost, elapsed: load.duration, recorder: all, unsent, series: sampler.finish() })
 }

@@ -4,6 +4,7 @@
 pub(crate) mod arguments;
 mod arrivals;
 mod choose;
+pub(crate) mod cost;
 mod crew;
 mod fill;
 mod inserted;

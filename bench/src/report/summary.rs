@@ -7,6 +7,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::load::arguments::{Label, LoadArguments};
+use crate::load::cost::Cost;
 use crate::load::mix::Kind;
 use crate::load::recorder::{Counted, histogram};
 use crate::load::series::Sample;
@@ -69,6 +70,8 @@ pub(crate) struct Run {
     pub(crate) rate: Option<u64>,
     /// One row for each kind that came up, and one for all where there are several.
     pub(crate) operations: Vec<Row>,
+    /// What each operation cost the servers, if they are known.
+    pub(crate) cost: Option<Cost>,
     pub(crate) errors: u64,
     pub(crate) error_samples: Vec<String>,
     /// Operations that were due and never begun.
@@ -155,7 +158,7 @@ impl Load {
 
 impl Run {
     fn new(measured: &Measured) -> anyhow::Result<Self> {
-        let Measured { rate, elapsed, recorder, unsent, series } = measured;
+        let Measured { rate, elapsed, recorder, unsent, cost, series } = measured;
         let seen =
             Kind::ALL.into_iter().zip(&recorder.kinds).filter(|(_, counted)| !counted.latencies.is_empty());
         let row = |name: &str, counted: &Counted| Row {
@@ -176,6 +179,7 @@ impl Run {
         Ok(Self {
             rate: *rate,
             operations,
+            cost: cost.and_then(|cost| cost.each_of(all.within)),
             errors: recorder.errors,
             error_samples: recorder.error_samples.clone(),
             unsent: *unsent,
@@ -215,6 +219,7 @@ pub(crate) fn sample(system: &str, workload: &str, per_second: f64, rate: Option
     let run = Run {
         rate,
         operations: vec![row],
+        cost: Some(Cost { cpu_us: 40.0, switches: 0.5 }),
         errors: 1,
         error_samples: vec!["<busy>".into()],
         unsent: 0,

@@ -34,6 +34,12 @@ fn of_run(run: &Run) -> String {
     if let Some(wait) = &run.wait {
         text += &line(cells(["wait".into(), String::new(), String::new()], wait));
     }
+    if let Some(cost) = run.cost {
+        text += &format!(
+            "servers, for each: {:.1} µs of processors, {:.2} context switches\n",
+            cost.cpu_us, cost.switches
+        );
+    }
     if run.unsent > 0 {
         text += &format!("never begun, as no connection was free: {}\n", run.unsent);
     }

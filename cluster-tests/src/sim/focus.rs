@@ -158,6 +158,17 @@ impl Plan {
                 lasts_ns: 600 * MS,
                 ..three
             },
+            // Other writes sync the log, and other faults disturb this rare one. So some seeds do without.
+            Focus::SemiSync if self.txn_clients == 0 => Self {
+                risk: Risk::SemiSync,
+                faults: vec![Fault::LonelyLeader],
+                timing_ms: [20, 100, 200],
+                ttl_ms: 4000,
+                pause_ns: 20 * MS,
+                gap_ns: 2000 * MS,
+                link,
+                ..three
+            },
             Focus::SemiSync => {
                 // A disk that is lost for good would be one more that forgets.
                 let drawn = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);

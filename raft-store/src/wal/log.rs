@@ -1,9 +1,11 @@
 //! The public side of the log: a handle, a bounded queue, and the thread that drives the writer.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::task::Poll;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -31,7 +33,30 @@ pub struct SharedLog {
 
 struct Inner {
     shared: Arc<LogShared>,
+    has_thread: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// Wakes the log's thread when it is dropped, so also if its caller is cancelled.
+struct WakeWriter<'a>(&'a LogShared);
+
+impl Drop for WakeWriter<'_> {
+    fn drop(&mut self) {
+        self.0.work.notify_one();
+    }
+}
+
+/// Goes to the end of the scheduler's queue. tokio's `yield_now` would wait for a poll of the sockets too.
+async fn let_ready_tasks_run() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 impl SharedLog {
@@ -92,7 +117,7 @@ impl SharedLog {
 
     /// Returns a handle to the log of `shared`. Closing the log joins `thread`.
     pub(super) fn of(shared: Arc<LogShared>, thread: Option<JoinHandle<()>>) -> Self {
-        Self { inner: Arc::new(Inner { shared, thread: Mutex::new(thread) }) }
+        Self { inner: Arc::new(Inner { shared, has_thread: thread.is_some(), thread: Mutex::new(thread) }) }
     }
 
     /// Returns all groups that the log knows, even if it has only a purge or a vote of them.
@@ -205,10 +230,18 @@ impl SharedLog {
             _ => Some(shared.space.acquire_many(permits).await.map_err(|_| closed())?),
         };
         let (done, enqueued_ns) = (Callback::new(done), (shared.options.clock)());
-        shared.memory.lock().enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;
+        let is_first = {
+            let mut memory = shared.memory.lock();
+            memory.enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;
+            memory.queue.len() == 1
+        };
         // The permits are returned once the operation is complete.
         permit.into_iter().for_each(SemaphorePermit::forget);
-        shared.work.notify_one();
+        if is_first && self.inner.has_thread {
+            // Other groups that are ready to append do so first. They then share the wake-up and the sync.
+            let _wake = WakeWriter(shared);
+            let_ready_tasks_run().await;
+        }
         Ok(())
     }
 

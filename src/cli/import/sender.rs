@@ -194,3 +194,30 @@ async fn sent(client: Client, request: ApiRequest, keys: u64) -> Result<SentCoun
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_store::codec::Decoder;
+    use raft_store::key::Key;
+    use raft_store::map::copied_keys;
+
+    use super::*;
+
+    #[test]
+    fn keys_leave_in_order_of_slot_and_no_more_at_once_than_a_rate_allows() {
+        let key = |number: u32| CopiedKey {
+            key: Key::new(0, &number.to_be_bytes()).unwrap(),
+            entry: None,
+            is_lock: false,
+        };
+        let (mut keys, mut waiting): (Vec<_>, _) = ((0..25).map(key).collect(), WaitingKeys::default());
+        for key in &keys {
+            waiting.push(key);
+        }
+        let (bodies, counts): (Vec<Bytes>, Vec<u64>) = waiting.bodies(10).unzip();
+        let sent: Vec<_> =
+            bodies.into_iter().flat_map(|body| copied_keys(&mut Decoder::new(body)).unwrap()).collect();
+        keys.sort_by_key(|copied| copied.key.slot());
+        assert_eq!((sent, counts), (keys, vec![10, 10, 5]));
+    }
+}

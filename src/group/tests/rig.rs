@@ -293,6 +293,7 @@ impl Replica {
             pace,
             appends,
             rest_after,
+            waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
         };

@@ -190,8 +190,11 @@ impl Cluster {
         let replica = self.storage.replica(group)?;
         replica.confirm(Proof::Quorum).await.map_err(|error| not_led(group, error))?;
         let map = replica.map().read().still();
-        // The next backup relies on the versions in this one, so no power loss may take them back.
-        replica.tick().await.map_err(|error| not_led(group, error))?;
+        // The next backup relies on the versions in this one, so no power loss may take them back. Otherwise nothing is
+        // written, so that a cluster with full disks can be backed up.
+        if self.doc().is_none_or(|doc| doc.defers_syncs()) {
+            replica.tick().await.map_err(|error| not_led(group, error))?;
+        }
         let view = CutView { node: self.id, slots: map.owned().1.spans(), version: map.version() };
         self.storage.cuts.keep((id, group), (map, replica.hot_keys()), known)?;
         Ok(view)

@@ -186,6 +186,11 @@ impl ClusterDoc {
         self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
     }
 
+    /// Returns whether writes to any namespace are acknowledged before their sync.
+    pub(crate) fn defers_syncs(&self) -> bool {
+        self.settings.keys().any(|namespace| self.replication_of(*namespace) != Replication::Sync)
+    }
+
     /// Returns a setting of a namespace, or that of the default one if it has none of its own.
     pub(super) fn setting_of<'a, T>(
         &'a self,

@@ -5,12 +5,14 @@
 //! this module leaves.
 
 use bytes::BytesMut;
-use raft_store::command::PlainSet;
+use raft_store::command::{Encode, PlainSet, Reply};
 use raft_store::map::KeyRef;
 
 use super::{Runner, joins};
 use crate::auth::Verb;
+use crate::error::Result;
 use crate::namespace::Replication;
+use crate::node::WriteOk;
 use crate::resp::data::set;
 use crate::resp::parse::Frame;
 use crate::resp::session::Face;
@@ -37,7 +39,7 @@ impl Runner<'_> {
         self.operation = known.spec.name;
         self.session.client.called(Some(known.row));
         let took = self.began.elapsed();
-        let written = self.node.write_replicated(&sets, self.weakest(true), self.deadline()).await;
+        let written = self.write(&sets, true).await;
         if let Some(tracking) = &mut self.session.tracking {
             for (set, written) in sets.iter().zip(&written) {
                 let version = written.as_ref().ok().and_then(|written| version_of(&written.reply));
@@ -52,10 +54,19 @@ impl Runner<'_> {
         sets.len()
     }
 
-    /// Returns the weakest replication that writes may have. An early answer has no version, so it is only for commands
-    /// that answer `OK`, of a client that tracks no keys.
-    pub(super) fn weakest(&self, answer_ok: bool) -> Replication {
-        if answer_ok && self.session.tracking.is_none() { Replication::Async } else { Replication::SemiSync }
+    /// Carries out writes. An early answer has no version, so it is only for commands that answer `OK`, of a client that
+    /// neither tracks keys nor counts replicas.
+    pub(super) async fn write<W: Encode + Sync>(
+        &mut self,
+        writes: &[W],
+        answer_ok: bool,
+    ) -> Vec<Result<WriteOk>> {
+        let may_be_early = answer_ok && self.session.tracking.is_none() && !self.session.counts_replicas;
+        let weakest = if may_be_early { Replication::Async } else { Replication::SemiSync };
+        let written = self.node.write_replicated(writes, weakest, self.deadline()).await;
+        self.session.wrote_early |=
+            may_be_early && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        written
     }
 
     /// Returns the key and the value that a frame sets. Returns `None` for another command, and for a `SET`

@@ -15,15 +15,19 @@ pub(in crate::resp) fn time(now_ms: u64) -> Value {
     Value::Array(vec![part(now_ms / 1000), part(now_ms % 1000 * 1000)])
 }
 
-/// `WAIT replicas timeout`: returns how many replicas besides the leader have every acknowledged write on
-/// disk, at least.
-pub(super) fn wait(call: &Call<'_>) -> Value {
+/// `WAIT replicas timeout`: returns how many replicas besides the leader have every acknowledged write, at
+/// least. Nobody knows that of one that was answered early.
+pub(super) fn wait(call: &mut Call<'_>) -> Value {
     let [replicas, timeout] = call.arguments else { return Value::err("syntax error") };
     match (number(replicas), number(timeout)) {
         (None, _) => Value::err("value is not an integer or out of range"),
         (_, None) => Value::err("timeout is not an integer or out of range"),
         (_, Some(..0)) => Value::err("timeout is negative"),
-        _ => Value::Int(durable_beside_leader(call.node.voters_min())),
+        _ => {
+            call.session.counts_replicas = true;
+            let is_known = !std::mem::take(&mut call.session.wrote_early);
+            Value::Int(if is_known { durable_beside_leader(call.node.voters_min()) } else { 0 })
+        }
     }
 }
 

@@ -391,7 +391,7 @@ pub(super) const COMMANDS: &[(Spec, Server)] = &[
     (about("transactions", "unwatch", 1, "2.2.0", "Watch no keys any more."), Server::Unwatch),
     (
         about("generic", "wait", 3, "3.0.0", "How many replicas have the writes so far.").differs(
-            "Every write is durable on most replicas before it is acknowledged: answers at once with that number, less the leader.",
+            "A write is on most replicas before it is acknowledged: answers at once with that number, less the leader. 0 after `async` writes.",
         ),
         Server::Wait,
     ),

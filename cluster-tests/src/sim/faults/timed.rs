@@ -28,6 +28,12 @@ struct Led {
     others: Vec<u64>,
 }
 
+/// For how many leases a leader stays cut off. A voter without power closes no connection, so the other one finds it again
+/// later.
+fn leases_alone(power_lost: bool) -> u64 {
+    if power_lost { 8 } else { 2 }
+}
+
 impl Nemesis {
     fn led(&mut self, cluster: &Cluster) -> Option<Led> {
         let leader = cluster.leader_of(1)?;
@@ -60,18 +66,16 @@ impl Nemesis {
         let stands_ns = (2 * election_max + self.random.random_range(0..=election_min)) * MS;
         let links = vec![(leader, candidate), (candidate, leader)];
         let cut = Link { cut: true, ..cluster.plan.link };
-        self.relink(cluster, links, cut, stands_ns + 2 * election_max * MS);
+        self.relink(cluster, links, cut, stands_ns + leases_alone(power_lost) * election_max * MS);
         self.later(cluster, stands_ns, Undo::Forget { leader, voter, power_lost });
     }
 
     /// The voter is killed and comes back at once; from now on nobody hears the leader.
     pub(super) fn forget(&mut self, cluster: &mut Cluster, leader: u64, voter: u64, power_lost: bool) {
         let [.., election_max] = cluster.plan.timing_ms;
-        // Without power the voter closes no connection, so the other one finds it again later.
-        let leases = if power_lost { 6 } else { 2 };
         let all: Vec<u64> = cluster.machines.keys().copied().collect();
         let cut = Link { cut: true, ..cluster.plan.link };
-        self.relink(cluster, around(&all, leader), cut, leases * election_max * MS);
+        self.relink(cluster, around(&all, leader), cut, leases_alone(power_lost) * election_max * MS);
         self.crash(cluster, &[voter], power_lost, AWAY_NS);
     }
 

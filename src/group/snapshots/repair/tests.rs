@@ -51,6 +51,7 @@ impl Disk {
             pace: Arc::new(Pace::new(u64::MAX)),
             appends: Arc::default(),
             rest_after: Duration::ZERO,
+            waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
         };

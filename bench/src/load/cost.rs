@@ -1,0 +1,78 @@
+//! What a load costs servers on this machine. Unlike a rate, that does not depend on how many cores they share.
+
+use std::fs;
+use std::thread::{JoinHandle, sleep, spawn};
+use std::time::Instant;
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+
+use super::window::Window;
+
+/// What all server processes have used together.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+pub(crate) struct Cost {
+    /// Processor time, the kernel's included.
+    pub(crate) cpu_us: f64,
+    /// Context switches of the threads that still live.
+    pub(crate) switches: f64,
+}
+
+impl Cost {
+    /// Begins to measure these processes over a window.
+    pub(super) fn during(window: Window, pids: Vec<u32>) -> JoinHandle<anyhow::Result<Self>> {
+        spawn(move || {
+            let at = |moment: Instant| {
+                sleep(moment.saturating_duration_since(Instant::now()));
+                Self::so_far(&pids)
+            };
+            let (before, after) = (at(window.start)?, at(window.end)?);
+            Ok(Self { cpu_us: after.cpu_us - before.cpu_us, switches: after.switches - before.switches })
+        })
+    }
+
+    /// Returns the share of each of so many operations, if there were any.
+    pub(crate) fn each_of(self, operations: u64) -> Option<Self> {
+        let count = operations as f64;
+        (operations > 0).then(|| Self { cpu_us: self.cpu_us / count, switches: self.switches / count })
+    }
+
+    fn so_far(pids: &[u32]) -> anyhow::Result<Self> {
+        let mut cost = Self::default();
+        for pid in pids {
+            let stat =
+                fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
+            cost.cpu_us += ticks(&stat) * 1e6 / rustix::param::clock_ticks_per_second() as f64;
+            for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+                // A thread may end meanwhile.
+                cost.switches +=
+                    switches(&fs::read_to_string(thread?.path().join("status")).unwrap_or_default());
+            }
+        }
+        Ok(cost)
+    }
+}
+
+/// Returns `utime` and `stime` of proc_pid_stat(5) together. The name before them may hold anything.
+fn ticks(stat: &str) -> f64 {
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum()
+}
+
+fn switches(status: &str) -> f64 {
+    status.lines().filter_map(|line| line.split_once("ctxt_switches:")?.1.trim().parse::<f64>().ok()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernels_figures_are_found() {
+        assert_eq!(ticks("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 30 12 500 600 20"), 42.0);
+        assert_eq!(
+            switches("Threads:\t9\nvoluntary_ctxt_switches:\t5\nnonvoluntary_ctxt_switches:\t2\n"),
+            7.0
+        );
+    }
+}

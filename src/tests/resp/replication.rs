@@ -1,0 +1,47 @@
+//! Namespaces that acknowledge writes before they are on disk answer as all others do.
+
+use crate::support::{Cluster, Redis, eventually};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_shows_what_was_acknowledged_early() {
+    let cluster = Cluster::of(3).await;
+    let client = cluster.client(0);
+    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.json(400);
+    for kind in ["semi-sync", "async"] {
+        let set = client.put("/v1/namespaces/default", &format!(r#"{{"replication":"{kind}"}}"#)).await;
+        assert_eq!(set.json(200)["replication"], kind);
+        for (writer, reader) in [(0, 1), (1, 2), (2, 0)] {
+            let mut writer = Redis::connect(cluster.servers[writer].resp).await;
+            let mut reader = Redis::connect(cluster.servers[reader].resp).await;
+            for (value, command) in
+                ["SET k", "SETEX k 900", "MSET {k}2 v k", "MSET a v b v c v k"].iter().enumerate()
+            {
+                assert_eq!(writer.ask(&format!("{command} {value}")).await, "+OK");
+                assert_eq!(reader.ask("GET k").await, format!("\"{value}\""));
+            }
+            assert_eq!(writer.ask("SET k 7 GET").await, "\"3\"");
+            assert_ne!(writer.ask("SET k 9 NX").await, "+OK");
+            assert_eq!(reader.ask("INCR k").await, ":8");
+        }
+        let written = client.put("/v1/kv/default/k", r#"{"value":1}"#).await.json(200);
+        assert!(written["version"].as_u64() > Some(0), "HTTP answers with a version, so it is never early");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_counts_no_replica_for_an_early_answer() {
+    let cluster = Cluster::of(3).await;
+    cluster.client(0).put("/v1/namespaces/default", r#"{"replication":"async"}"#).await.json(200);
+    let write_and_wait = async |redis: &mut Redis| {
+        for _ in 0..5 {
+            assert_eq!(redis.ask("SET k v").await, "+OK");
+        }
+        redis.ask("WAIT 1 0").await
+    };
+    let mut redis = eventually("a write is answered early", || async {
+        let mut redis = Redis::connect(cluster.servers[0].resp).await;
+        (write_and_wait(&mut redis).await == ":0").then_some(redis)
+    })
+    .await;
+    assert_eq!(write_and_wait(&mut redis).await, ":1");
+}
