@@ -4,7 +4,7 @@
 //! It is right if
 //! - no read that began after a key was taken out shows what the database had before,
 //! - the fences under which a log was written only grow,
-//! - a counter has counted each request at most once, and each that was answered exactly once.
+//! - a counter has counted each request at most once, and each that was answered exactly once, while answers are kept.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use raft_store::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
 };
 use raft_store::key::{Key, NamespaceId};
+use raft_store::limits::ANSWERS_KEPT_MS;
 use raft_store::map::ValuePart;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -26,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::clock::SECOND;
 use super::machine::Machine;
 use super::outcome::Violation;
-use super::plan::Plan;
+use super::plan::{Fault, Plan};
 use super::run::Run;
 use super::seed::Seed;
 
@@ -149,11 +150,21 @@ pub(super) fn check(run: &mut Run) -> Result<(), Violation> {
     }
     let (sent, answered) =
         (known.answered.len() as u64, known.answered.iter().filter(|one| **one).count() as u64);
-    if !(answered..=sent).contains(&counted) {
+    if counted < answered || counted > sent && !have_answers_expired(run) {
         let detail = format!("{answered} requests of {sent} were answered, and {counted} were counted");
         return Err(Violation::new("repeated", detail));
     }
     Ok(())
+}
+
+/// Whether group time has moved on for longer than answers are kept. It does if a whole group was down, and its next
+/// leader's wall clock was set ahead.
+fn have_answers_expired(run: &Run) -> bool {
+    let times = || {
+        run.cluster.history.iter().filter_map(|operation| operation.time_ms).filter(|time_ms| *time_ms > 0)
+    };
+    let passed_ms = times().max().zip(times().min()).map(|(last, first)| last - first);
+    run.cluster.plan.faults.contains(&Fault::ClockJump) && passed_ms >= Some(ANSWERS_KEPT_MS)
 }
 
 fn key(name: &str) -> Key {

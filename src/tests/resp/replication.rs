@@ -6,7 +6,7 @@ use crate::support::{Cluster, Redis, eventually};
 async fn every_node_shows_what_was_acknowledged_early() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
-    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.json(400);
+    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.refused(400, "bad-request");
     for kind in ["semi-sync", "async"] {
         let set = client.put("/v1/namespaces/default", &format!(r#"{{"replication":"{kind}"}}"#)).await;
         assert_eq!(set.json(200)["replication"], kind);

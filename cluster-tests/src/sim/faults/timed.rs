@@ -63,7 +63,9 @@ impl Nemesis {
         let Some(Led { leader, others }) = self.led(cluster) else { return };
         let [candidate, voter, ..] = others[..] else { return };
         let [_, election_min, election_max] = cluster.plan.timing_ms;
-        let stands_ns = (2 * election_max + self.random.random_range(0..=election_min)) * MS;
+        // Power goes soon, while clients still write: after a while they all wait at the voter that is cut off.
+        let earliest_ms = if power_lost { 0 } else { 2 * election_max };
+        let stands_ns = (earliest_ms + self.random.random_range(0..=election_min)) * MS;
         let links = vec![(leader, candidate), (candidate, leader)];
         let cut = Link { cut: true, ..cluster.plan.link };
         self.relink(cluster, links, cut, stands_ns + leases_alone(power_lost) * election_max * MS);
