@@ -318,5 +318,7 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             self.show();
         }
+        // All end before any disk goes: a process with mounts of its own keeps the disks of the others too.
+        self.members.values_mut().for_each(|member| member.process = None);
     }
 }

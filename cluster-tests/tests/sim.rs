@@ -57,6 +57,15 @@ fn semi_sync_and_async_lose_no_more_than_they_say() {
     }
 }
 
+/// A leader's snapshot store failed, and requests that waited for the next leader never let go of the node's thread.
+#[test]
+fn requests_pause_at_a_leader_that_has_failed() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = Options { seconds: Some(1), focus: Focus::SemiSync, ..Options::default() };
+    let outcome = run_apart(&program(), 163, &options, folder.path()).unwrap();
+    assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
+}
+
 /// One of three founders asked for votes and lost its disk before it told the others who the voters are.
 #[test]
 fn founders_begin_a_group_whose_candidate_was_lost() {

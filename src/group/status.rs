@@ -93,7 +93,8 @@ impl Group {
 
     /// Waits until this replica knows a leader other than `other`. If the group has stopped, waits for ever.
     pub(crate) async fn leader_but(&self, other: Option<NodeId>) {
-        let mut shown = self.raft.server_metrics();
+        // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
+        let mut shown = self.raft.metrics();
         loop {
             let leader = {
                 let shown = shown.borrow_watched();
