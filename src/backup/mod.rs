@@ -135,6 +135,9 @@ impl BackupSchedule {
         if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
             return Err("times of backups are at most 100 years".into());
         }
+        if self.last_ms.is_some_and(|last_ms| i64::try_from(last_ms).is_err()) {
+            return Err("last_ms is no time; leave it out, as the cluster sets it".into());
+        }
         let place = BackupPlace::new(&self.place).map_err(|error| error.to_string())?;
         // Each node runs in a folder of its own, and any of them may take the backup.
         if matches!(&place, BackupPlace::Folder(path) if !path.is_absolute()) {

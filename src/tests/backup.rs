@@ -185,6 +185,8 @@ async fn a_cluster_takes_backups_by_itself() {
     client.put("/v1/backup/schedule", &anywhere.to_string()).await.refused(422, "invalid-value");
     let for_ever = json!({ "place": folder.path(), "every_ms": 3_600_000, "keep_ms": u64::MAX });
     client.put("/v1/backup/schedule", &for_ever.to_string()).await.refused(422, "invalid-value");
+    let never = json!({ "place": folder.path(), "every_ms": 3_600_000, "keep_ms": 1, "last_ms": u64::MAX });
+    client.put("/v1/backup/schedule", &never.to_string()).await.refused(422, "invalid-value");
     let later = json!({ "place": folder.path(), "every_ms": 7_200_000, "keep_ms": 3_600_000, "last_ms": 1 });
     let known = client.put("/v1/backup/schedule", &later.to_string()).await.json(200);
     assert_eq!(known["last_ms"].as_u64(), last().await, "the cluster knows when the last one was");
