@@ -6,6 +6,7 @@
 #   stop NODE            SIGTERM; returns when the node has ended
 #   revive NODE          starts a node that was hit or stopped; returns when it is ready
 #   lead NODE GROUP      makes a node the leader of a group
+#   start_redis [FLAG…]  starts a Redis on free_port; returns when it listens
 #   left_out WHY         ends the script with the status that means: not possible here
 #   fetch_packages …     installs Debian packages; fails where that cannot be
 #
@@ -36,7 +37,7 @@ trap 'exit 143' TERM
 
 show_logs() {
     local log
-    for log in "$work"/node-*.log; do
+    for log in "$work"/{node,redis}-[0-9]*.log; do
         [[ ! -e $log ]] || { echo "=== end of $log"; tail -n 5 "$log"; } >&2
     done
 }
@@ -157,3 +158,17 @@ revive() {
 }
 
 lead() { ask_until_done "$1" PUT "/v1/cluster/groups/$2/leader" "{\"node\":$1}"; }
+
+start_redis() {
+    find_port
+    local name=redis-$free_port tenths
+    mkdir "$work/$name"
+    redis-server --port "$free_port" --save '' --dir "$work/$name" "$@" >"$work/$name.log" 2>&1 </dev/null &
+    pids[$name]=$!
+    for ((tenths = 0; tenths < READY_TENTHS_MAX; tenths++)); do
+        is_taken "$free_port" && return
+        sleep 0.1
+    done
+    echo "not listening in time: $name" >&2
+    return 1
+}
