@@ -5,6 +5,7 @@
 #   await NAME COMMAND …    until the command succeeds
 #   start_node I N [FLAG…]  node I of a cluster of N, not awaited
 #   start_quorate N [FLAG…] a cluster of N nodes, ready: http 17071…, resp 17271…, cluster 17371…
+#   start_redis [FLAG…]     a Redis on port 16379, listening
 #   stop                    everything, and its data
 #
 # Sets data (a folder that is removed in the end) and pids. QUORATE and BENCH name the programs; unless told otherwise those of
@@ -76,4 +77,10 @@ start_quorate() {
     shift
     for id in $(seq "$nodes"); do start_node "$id" "$nodes" "$@"; done
     for id in $(seq "$nodes"); do await "node $id" ready "1707$id"; done
+}
+
+start_redis() {
+    mkdir -p "$data/redis"
+    start redis redis-server --bind "$host" --port 16379 --dir "$data/redis" --save '' "$@"
+    await redis listens 16379
 }
