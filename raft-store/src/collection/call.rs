@@ -2,12 +2,18 @@
 
 use bytes::Bytes;
 
-use super::{Collection, CollectionKind, CollectionReply, Dict, EntryStream, Items, SortedSet};
+use super::{
+    Collection, CollectionKind, CollectionReply, Dict, EntryStream, Items, PART_EXTRA_BYTES_MAX, SortedSet,
+};
 use super::{geo, hash, list, set, stream_entries, stream_groups, stream_info, zset};
 use crate::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::command::Rejection;
+use crate::limits::VALUE_BYTES_CEILING;
 
-/// What a command comes to. A command that is rejected has changed nothing.
+/// The most that a command adds beside its arguments, such as the digits of a sum or the first dictionary of a sorted set.
+const GROWTH_EXTRA_BYTES_MAX: usize = 64 << 10;
+
+/// What a command comes to. A command is rejected before it changes anything; only those of streams may find out later.
 pub(super) type CommandAnswer = Result<CollectionReply, Rejection>;
 
 /// A command on one collection: a row in the table of its type's file.
@@ -139,8 +145,9 @@ impl CollectionCall {
     /// # Errors
     /// If the collection has another type, or if the command cannot be carried out on it.
     pub fn look(&self, collection: Option<&Collection>) -> CommandAnswer {
-        let (empty, arguments) = (self.command.kind().empty(), &self.arguments[..]);
-        match (&self.command.run, collection.unwrap_or(&empty)) {
+        let Some(collection) = collection else { return self.look(Some(&self.command.kind().empty())) };
+        let arguments = &self.arguments[..];
+        match (&self.command.run, collection) {
             (Run::LookAtHash(run), Collection::Hash(hash)) => run(hash, arguments),
             (Run::LookAtList(run), Collection::List(list)) => run(list, arguments),
             (Run::LookAtSet(run), Collection::Set(set)) => run(set, arguments),
@@ -164,6 +171,33 @@ impl CollectionCall {
             (Run::EditStream(run), Collection::Stream(stream)) => run(stream, arguments),
             _ => self.look(Some(collection)),
         }
+    }
+
+    /// Carries the command out wholly or not at all. Returns the answer, and whether the collection has changed.
+    ///
+    /// # Errors
+    /// The same as [`Self::look`], and if the collection would become too large.
+    pub(crate) fn apply(&self, collection: &mut Collection) -> Result<(CollectionReply, bool), Rejection> {
+        let (mark, before) = (collection.mark(), self.may_fail_late(collection).then(|| collection.clone()));
+        let rejection = match self.edit(collection) {
+            Ok(_) if collection.put_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
+            Ok(answer) => return Ok((answer, !collection.is_as(&mark))),
+            Err(rejection) => rejection,
+        };
+        if let Some(before) = before {
+            *collection = before;
+        }
+        debug_assert!(collection.is_as(&mark), "a rejected {} has changed something", self.command.name);
+        Err(rejection)
+    }
+
+    /// Returns whether the command may be rejected after it has changed something.
+    fn may_fail_late(&self, collection: &Collection) -> bool {
+        // A sorted set holds each member twice.
+        let growth_max =
+            2 * (self.bytes() + self.arguments.len() * PART_EXTRA_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
+        collection.kind() == CollectionKind::Stream && self.command.name != "xadd"
+            || collection.put_len() + growth_max > VALUE_BYTES_CEILING
     }
 
     /// Returns the bytes of the arguments.

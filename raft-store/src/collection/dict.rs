@@ -41,8 +41,7 @@ impl Dict {
 
     /// Returns the value of a name.
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        let at = self.find(name).ok()?;
-        self.at(at).map(|(_, value)| value)
+        self.find(name).ok().map(|(_, item)| taken_apart(item).1)
     }
 
     /// Returns whether a name is there.
@@ -52,21 +51,42 @@ impl Dict {
 
     /// Gives a name a value. Returns whether the name is new.
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
-        if !self.is_hashed && (self.len() >= SMALL_COUNT_MAX || name.len().max(value.len()) > SMALL_BYTES_MAX)
-        {
+        let mut is_new = false;
+        self.update(name, |current| {
+            is_new = current.is_none();
+            Some(value)
+        });
+        is_new
+    }
+
+    /// Gives a name the value that `new` makes of its current one, if it makes one. Returns whether it did.
+    pub(super) fn update<V: AsRef<[u8]>>(
+        &mut self,
+        name: &[u8],
+        new: impl FnOnce(Option<&[u8]>) -> Option<V>,
+    ) -> bool {
+        let found = self.find(name);
+        let Some(value) = new(found.ok().map(|(_, item)| taken_apart(item).1)) else { return false };
+        let is_large =
+            self.len() >= SMALL_COUNT_MAX || name.len().max(value.as_ref().len()) > SMALL_BYTES_MAX;
+        match found {
+            Ok((at, _)) => self.items.replace(at, &joined(name, value.as_ref())),
+            Err(at) => self.items.insert(at, &joined(name, value.as_ref())),
+        }
+        if is_large && !self.is_hashed {
             self.hash_all();
         }
-        let (found, item) = (self.find(name), joined(name, value));
-        match found {
-            Ok(at) => self.items.replace(at, &item),
-            Err(at) => self.items.insert(at, &item),
-        }
-        found.is_err()
+        true
+    }
+
+    /// Adds a name unless it is there. Returns whether it did.
+    pub(super) fn add(&mut self, name: &[u8], value: &[u8]) -> bool {
+        self.update(name, |current| current.is_none().then_some(value))
     }
 
     /// Removes a name. Returns whether it was there.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        let found = self.find(name);
+        let found = self.find(name).map(|(at, _)| at);
         found.into_iter().for_each(|at| self.items.remove(at..at + 1));
         found.is_ok()
     }
@@ -101,15 +121,20 @@ impl Dict {
         (0, page)
     }
 
-    /// Returns the index of a name, or the index where it would be.
-    fn find(&self, name: &[u8]) -> Result<usize, usize> {
+    /// Returns the index and the item of a name, or the index where it would be.
+    fn find(&self, name: &[u8]) -> Result<(usize, &[u8]), usize> {
         if !self.is_hashed {
-            return self.iter().position(|(other, _)| other == name).ok_or(self.len());
+            return self
+                .items
+                .iter()
+                .enumerate()
+                .find(|(_, item)| taken_apart(item).0 == name)
+                .ok_or(self.len());
         }
-        let sought = (hash(name), name);
-        self.items.search(|item| {
+        let wanted = (hash(name), name);
+        self.items.search((wanted.0, |item| hash(taken_apart(item).0)), |item| {
             let (other, _) = taken_apart(item);
-            (hash(other), other).cmp(&sought)
+            (hash(other), other).cmp(&wanted)
         })
     }
 

@@ -46,7 +46,7 @@ fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize,
 
 fn hsetnx(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
     let [field, value] = exactly(arguments)?;
-    Ok(CollectionReply::flag(!hash.has(field) && hash.put(field, value)))
+    Ok(CollectionReply::flag(hash.add(field, value)))
 }
 
 fn hdel(hash: &mut Dict, fields: &[Bytes]) -> CommandAnswer {

@@ -12,7 +12,8 @@
 
 use std::cmp::Ordering;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use crate::codec::{DecodeError, Decoder, put_varint};
 
@@ -24,11 +25,15 @@ const RUN_PAGES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// A sequence of byte strings. Cloning shares them.
 #[derive(Debug, Clone, Default)]
 pub struct Items {
-    runs: Vec<PageRun>,
+    runs: Arc<Vec<PageRun>>,
     count: usize,
     /// The bytes of all pages.
     bytes: usize,
 }
+
+/// Tells later whether items were changed, without sharing them. While this exists, a change moves their list of runs.
+#[derive(Debug)]
+pub(super) struct ItemsMark(Option<Weak<Vec<PageRun>>>);
 
 #[derive(Debug, Clone)]
 struct PageRun {
@@ -37,10 +42,12 @@ struct PageRun {
     count: usize,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct ItemPage {
     bytes: Arc<[u8]>,
     count: u32,
+    /// The prefix of the first item, or 0 until a search has needed it. It saves searches a cache miss for each page.
+    prefix: AtomicU32,
 }
 
 /// The place of an item: its run, its page there, its index in that page.
@@ -75,7 +82,7 @@ impl Items {
     /// Returns the items from an index on.
     pub fn from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
         let place = if index < self.count { self.place(index) } else { ItemPlace::after(self.runs.len()) };
-        let runs = self.runs.iter().skip(place.run).flat_map(|run| run.pages.iter());
+        let runs = self.runs[place.run..].iter().flat_map(|run| run.pages.iter());
         runs.skip(place.page).flat_map(|page| items_in(&page.bytes)).skip(place.item)
     }
 
@@ -84,10 +91,28 @@ impl Items {
         self.from(0)
     }
 
-    /// Finds an item in an ordered sequence: `order` compares an item with what is sought. Returns its index, or the index
-    /// where it would be.
-    pub fn search(&self, order: impl Fn(&[u8]) -> Ordering) -> Result<usize, usize> {
-        let is_before = |page: &ItemPage| order(page.first()) != Ordering::Greater;
+    /// Finds an item in an ordered sequence: `order` compares an item with what is sought. Returns it with its index, or the
+    /// index where it would be.
+    ///
+    /// `prefix_of` gives each item a number that never falls along the sequence, and must always be the same function for it.
+    /// `prefix` is that of the item to find.
+    pub fn search(
+        &self,
+        (prefix, prefix_of): (u32, fn(&[u8]) -> u32),
+        order: impl Fn(&[u8]) -> Ordering,
+    ) -> Result<(usize, &[u8]), usize> {
+        self.search_pages(
+            |page| page.prefix(prefix_of).cmp(&prefix).then_with(|| order(page.first())),
+            &order,
+        )
+    }
+
+    fn search_pages(
+        &self,
+        page_order: impl Fn(&ItemPage) -> Ordering,
+        order: impl Fn(&[u8]) -> Ordering,
+    ) -> Result<(usize, &[u8]), usize> {
+        let is_before = |page: &ItemPage| page_order(page) != Ordering::Greater;
         let run = self.runs.partition_point(|run| is_before(&run.pages[0])).saturating_sub(1);
         let Some(PageRun { pages, .. }) = self.runs.get(run) else { return Err(0) };
         let page = pages.partition_point(is_before).saturating_sub(1);
@@ -95,13 +120,13 @@ impl Items {
         let start = before + pages[..page].iter().map(|page| page.count as usize).sum::<usize>();
         let mut items = Vec::with_capacity(pages[page].count as usize);
         items.extend(items_in(&pages[page].bytes));
-        items.binary_search_by(|item| order(item)).map(|at| start + at).map_err(|at| start + at)
+        items.binary_search_by(|item| order(item)).map(|at| (start + at, items[at])).map_err(|at| start + at)
     }
 
     /// Returns the number of items for which `is_before` holds. These must be the first ones.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let order = |item: &[u8]| if is_before(item) { Ordering::Less } else { Ordering::Greater };
-        let (Ok(at) | Err(at)) = self.search(order);
+        let (Ok((at, _)) | Err(at)) = self.search_pages(|page| order(page.first()), order);
         at
     }
 
@@ -131,57 +156,31 @@ impl Items {
 
     /// Replaces at most `removed` items of one page, from `place` on. Returns how many there were.
     fn splice_page(&mut self, place: ItemPlace, removed: usize, added: &[&[u8]]) -> usize {
-        if self.runs.is_empty() {
-            self.runs.push(PageRun { pages: Arc::default(), count: 0 });
+        let is_at_an_end = place == ItemPlace::after(0) || self.is_end(place);
+        let runs = Arc::make_mut(&mut self.runs);
+        if runs.is_empty() {
+            runs.push(PageRun { pages: Arc::default(), count: 0 });
         }
-        let is_at_an_end = place.item == 0 && (place.run, place.page) == (0, 0) || self.is_end(place);
-        let run = &mut self.runs[place.run];
-        let none = ItemPage { bytes: Arc::new([]), count: 0 };
-        let old = run.pages.get(place.page).unwrap_or(&none).clone();
-        let removed = removed.min(old.count as usize - place.item);
-        let (start, end) = (old.start(place.item), old.start(place.item + removed));
-        let mut middle = Vec::with_capacity(added.iter().map(|item| item.len() + 2).sum());
-        added.iter().for_each(|item| put_item(&mut middle, item));
-        let pieces = [&old.bytes[..start], &middle, &old.bytes[end..]];
-        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let count = old.count as usize + added.len() - removed;
-        let new = if count == 0 {
-            Vec::new()
-        } else if len <= PAGE_BYTES_MAX {
-            vec![ItemPage { bytes: pieces.concat().into(), count: count as u32 }]
-        } else if is_at_an_end {
-            // Whoever adds at one end goes on there, so the full page stays as it is.
-            pieces.iter().flat_map(|piece| pages_of(piece, PAGE_BYTES_MAX)).collect()
-        } else {
-            pages_of(&pieces.concat(), len.div_ceil(len.div_ceil(PAGE_BYTES_MAX)))
-        };
+        let run = &mut runs[place.run];
         let pages = Arc::make_mut(&mut run.pages);
-        let replaced = place.page..(place.page + 1).min(pages.len());
-        let changed = place.page..place.page + new.len();
-        pages.splice(replaced, new);
-        join_near(pages, changed);
+        let (old, count) =
+            pages.get(place.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
+        let removed = removed.min(count - place.item);
+        let start = if place.item == count { old.len() } else { start_of(old, place.item) };
+        let behind = &old[start + start_of(&old[start..], removed)..];
+        let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
+        bytes.extend_from_slice(&old[..start]);
+        added.iter().for_each(|item| put_item(&mut bytes, item));
+        // Whoever adds at one end goes on there, so the full page stays as it is.
+        let seams = is_at_an_end.then_some(start..bytes.len());
+        bytes.extend_from_slice(behind);
+        self.bytes = self.bytes + bytes.len() - old.len();
+        let made = replace_page(pages, place.page, &bytes, count + added.len() - removed, seams);
+        join_near(pages, place.page..place.page + made);
         run.count = run.count + added.len() - removed;
         self.count = self.count + added.len() - removed;
-        self.bytes = self.bytes + len - old.bytes.len();
-        self.mend(place.run);
+        mend(runs, place.run);
         removed
-    }
-
-    /// Removes a run that is empty, and splits one that has too many pages.
-    fn mend(&mut self, at: usize) {
-        let pages = &self.runs[at].pages;
-        if pages.is_empty() {
-            self.runs.remove(at);
-        } else if pages.len() > RUN_PAGES_MAX {
-            let size = pages.len().div_ceil(pages.len().div_ceil(RUN_PAGES_MAX));
-            let parts = pages.chunks(size).map(PageRun::of).collect::<Vec<_>>();
-            self.runs.splice(at..at + 1, parts);
-        } else if let Some([left, right]) = self.runs.get(at..at + 2)
-            && left.pages.len() + right.pages.len() <= RUN_PAGES_MAX / 2
-        {
-            let both = PageRun::of(&[&left.pages[..], &right.pages].concat());
-            self.runs.splice(at..at + 2, [both]);
-        }
     }
 
     /// Returns the place of an index. The index after the last item is at the end of the last page.
@@ -208,10 +207,13 @@ impl Items {
         place.page + 1 == run.pages.len() && place.item == run.pages[place.page].count as usize
     }
 
-    /// Returns whether nothing was changed since one was cloned from the other.
-    pub(super) fn is_shared_with(&self, other: &Self) -> bool {
-        let is_same = |(one, other): (&PageRun, &PageRun)| Arc::ptr_eq(&one.pages, &other.pages);
-        self.runs.len() == other.runs.len() && self.runs.iter().zip(&other.runs).all(is_same)
+    pub(super) fn mark(&self) -> ItemsMark {
+        ItemsMark((!self.is_empty()).then(|| Arc::downgrade(&self.runs)))
+    }
+
+    /// Returns whether nothing was changed since the mark was made.
+    pub(super) fn is_as(&self, mark: &ItemsMark) -> bool {
+        mark.0.as_ref().map_or(self.is_empty(), |runs| runs.as_ptr() == Arc::as_ptr(&self.runs))
     }
 
     /// Returns the number of bytes that [`Self::put`] appends.
@@ -236,9 +238,12 @@ impl Items {
         if !rest.is_empty() {
             return Err(DecodeError::Trailing(rest.len()));
         }
-        let pages = pages_of(&bytes, PAGE_BYTES_MAX);
-        let runs = pages.chunks(RUN_PAGES_MAX).map(PageRun::of).collect();
-        Ok(Self { runs, count: count as usize, bytes: bytes.len() })
+        Ok(Self::of_packed(&bytes, count as usize))
+    }
+
+    fn of_packed(bytes: &[u8], count: usize) -> Self {
+        let runs = pages_of(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::of).collect();
+        Self { runs: Arc::new(runs), count, bytes: bytes.len() }
     }
 }
 
@@ -257,8 +262,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Items {
             put_item(&mut bytes, item.as_ref());
             count += 1;
         }
-        let pages = pages_of(&bytes, PAGE_BYTES_MAX);
-        Self { runs: pages.chunks(RUN_PAGES_MAX).map(PageRun::of).collect(), count, bytes: bytes.len() }
+        Self::of_packed(&bytes, count)
     }
 }
 
@@ -269,21 +273,26 @@ impl PageRun {
     }
 }
 
+impl Clone for ItemPage {
+    fn clone(&self) -> Self {
+        Self { bytes: self.bytes.clone(), count: self.count, prefix: self.prefix.load(Relaxed).into() }
+    }
+}
+
 impl ItemPage {
-    fn first(&self) -> &[u8] {
-        items_in(&self.bytes).next().unwrap_or_default()
+    fn new(bytes: &[u8], count: u32) -> Self {
+        Self { bytes: bytes.into(), count, prefix: AtomicU32::new(0) }
     }
 
-    /// Returns where an item begins among the bytes.
-    fn start(&self, index: usize) -> usize {
-        if index == self.count as usize {
-            return self.bytes.len();
+    fn prefix(&self, prefix_of: fn(&[u8]) -> u32) -> u32 {
+        if self.prefix.load(Relaxed) == 0 {
+            self.prefix.store(prefix_of(self.first()), Relaxed);
         }
-        let mut rest = &self.bytes[..];
-        for _ in 0..index {
-            rest = split_item(rest).map_or(&[], |(_, rest)| rest);
-        }
-        self.bytes.len() - rest.len()
+        self.prefix.load(Relaxed)
+    }
+
+    fn first(&self) -> &[u8] {
+        items_in(&self.bytes).next().unwrap_or_default()
     }
 }
 
@@ -293,19 +302,67 @@ impl ItemPlace {
     }
 }
 
+/// Returns where the item at an index begins among packed ones.
+fn start_of(bytes: &[u8], index: usize) -> usize {
+    let rest = (0..index).fold(bytes, |rest, _| split_item(rest).map_or(&[], |(_, rest)| rest));
+    bytes.len() - rest.len()
+}
+
+/// Replaces a page by those that `count` packed items need, and returns their number. Items that do not fit into one are cut
+/// at both ends of `seams`, or else evenly.
+fn replace_page(
+    pages: &mut Vec<ItemPage>,
+    at: usize,
+    bytes: &[u8],
+    count: usize,
+    seams: Option<Range<usize>>,
+) -> usize {
+    if let (Some(page), 1..=PAGE_BYTES_MAX) = (pages.get_mut(at), bytes.len()) {
+        *page = ItemPage::new(bytes, count as u32);
+        return 1;
+    }
+    let new: Vec<ItemPage> = match seams {
+        Some(Range { start, end }) => {
+            let pieces = [&bytes[..start], &bytes[start..end], &bytes[end..]];
+            pieces.iter().flat_map(|piece| pages_of(piece, PAGE_BYTES_MAX)).collect()
+        }
+        None => pages_of(bytes, bytes.len().div_ceil(bytes.len().div_ceil(PAGE_BYTES_MAX).max(1))),
+    };
+    let made = new.len();
+    pages.splice(at..pages.len().min(at + 1), new);
+    made
+}
+
+/// Removes a run that is empty, splits one that has too many pages, and joins two small ones.
+fn mend(runs: &mut Vec<PageRun>, at: usize) {
+    let pages = &runs[at].pages;
+    if pages.is_empty() {
+        runs.remove(at);
+    } else if pages.len() > RUN_PAGES_MAX {
+        let size = pages.len().div_ceil(pages.len().div_ceil(RUN_PAGES_MAX));
+        let parts = pages.chunks(size).map(PageRun::of).collect::<Vec<_>>();
+        runs.splice(at..at + 1, parts);
+    } else if let Some([left, right]) = runs.get(at..at + 2)
+        && left.pages.len() + right.pages.len() <= RUN_PAGES_MAX / 2
+    {
+        let both = PageRun::of(&[&left.pages[..], &right.pages].concat());
+        runs.splice(at..at + 2, [both]);
+    }
+}
+
 /// Cuts packed items into pages of at most `max` bytes. A longer item has a page of its own.
 fn pages_of(bytes: &[u8], max: usize) -> Vec<ItemPage> {
     let (mut pages, mut start, mut end, mut count) = (Vec::new(), 0, 0, 0);
     while let Some((_, rest)) = split_item(&bytes[end..]) {
         let next = bytes.len() - rest.len();
         if next - start > max && count > 0 {
-            pages.push(ItemPage { bytes: bytes[start..end].into(), count });
+            pages.push(ItemPage::new(&bytes[start..end], count));
             (start, count) = (end, 0);
         }
         (end, count) = (next, count + 1);
     }
     if count > 0 {
-        pages.push(ItemPage { bytes: bytes[start..end].into(), count });
+        pages.push(ItemPage::new(&bytes[start..end], count));
     }
     pages
 }
@@ -316,8 +373,8 @@ fn join_near(pages: &mut Vec<ItemPage>, changed: Range<usize>) {
     while at > 0 && at >= changed.start {
         let (left, right) = (&pages[at - 1], &pages[at]);
         if left.bytes.len() + right.bytes.len() <= PAGE_BYTES_MAX / 2 {
-            let both = [&left.bytes[..], &right.bytes].concat().into();
-            let joined = ItemPage { bytes: both, count: left.count + right.count };
+            let both = [&left.bytes[..], &right.bytes].concat();
+            let joined = ItemPage::new(&both, left.count + right.count);
             pages.splice(at - 1..=at, [joined]);
         }
         at -= 1;
@@ -339,7 +396,11 @@ fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns the first item, and what is behind it. Returns `None` if there is no whole item.
+#[inline]
 pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    if let [len @ ..0x80, rest @ ..] = bytes {
+        return rest.split_at_checked(usize::from(*len));
+    }
     let (mut len, mut shift) = (0_usize, 0);
     for (at, byte) in bytes.iter().enumerate() {
         len |= usize::from(byte & 0x7f) << shift;
@@ -372,7 +433,7 @@ mod tests {
         assert!(
             pages.iter().all(|page| page.count as usize == items_in(&page.bytes).count() && page.count > 0)
         );
-        for run in &items.runs {
+        for run in items.runs.iter() {
             assert!((1..=RUN_PAGES_MAX).contains(&run.pages.len()));
             assert_eq!(run.pages.iter().map(|page| page.count as usize).sum::<usize>(), run.count);
         }
@@ -405,9 +466,10 @@ mod tests {
         #[test]
         fn an_ordered_sequence_finds_its_items(numbers in proptest::collection::btree_set(any::<u16>(), 0..300)) {
             let items: Items = numbers.iter().map(|number| number.to_be_bytes()).collect();
+            let prefix_of = |item: &[u8]| u32::from(item[0]) << 8 | u32::from(item[1]);
             for sought in numbers.iter().copied().chain([0, 7, 999, u16::MAX]) {
                 let expected = numbers.iter().copied().collect::<Vec<_>>().binary_search(&sought);
-                prop_assert_eq!(items.search(|item| item.cmp(&sought.to_be_bytes())), expected);
+                prop_assert_eq!(items.search((sought.into(), prefix_of), |item| item.cmp(&sought.to_be_bytes())).map(|(at, _)| at), expected);
             }
         }
     }

@@ -51,6 +51,13 @@ pub enum Collection {
     Stream(Box<EntryStream>),
 }
 
+/// Tells later whether a collection was changed. A clone would tell too, but would make the change copy what both share.
+#[derive(Debug)]
+pub(crate) struct CollectionMark {
+    head: Vec<u8>,
+    parts: Vec<items::ItemsMark>,
+}
+
 /// The types of collections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CollectionKind {
@@ -156,11 +163,15 @@ impl Collection {
         self.put_len() + bytes as usize + PART_EXTRA_BYTES_MAX <= VALUE_BYTES_CEILING
     }
 
-    /// Returns whether nothing was changed since one was cloned from the other.
-    pub(crate) fn is_shared_with(&self, other: &Self) -> bool {
-        let mut others = other.parts();
-        let are_shared = self.parts().all(|one| others.next().is_some_and(|other| one.is_shared_with(other)));
-        are_shared && others.next().is_none() && self.kind() == other.kind() && self.head() == other.head()
+    pub(crate) fn mark(&self) -> CollectionMark {
+        CollectionMark { head: self.head(), parts: self.parts().map(Items::mark).collect() }
+    }
+
+    /// Returns whether nothing was changed since the mark was made.
+    pub(crate) fn is_as(&self, mark: &CollectionMark) -> bool {
+        let mut marks = mark.parts.iter();
+        let are_same = self.parts().all(|items| marks.next().is_some_and(|mark| items.is_as(mark)));
+        are_same && marks.next().is_none() && self.head() == mark.head
     }
 
     /// Returns the length of [`Self::put`]'s bytes.

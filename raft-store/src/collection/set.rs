@@ -29,9 +29,7 @@ pub(super) fn is_of_integers(set: &Dict) -> bool {
 }
 
 fn sadd(set: &mut Dict, members: &[Bytes]) -> CommandAnswer {
-    Ok(CollectionReply::count(
-        members.iter().filter(|member| !set.has(member) && set.put(member, b"")).count(),
-    ))
+    Ok(CollectionReply::count(members.iter().filter(|member| set.add(member, b"")).count()))
 }
 
 fn srem(set: &mut Dict, members: &[Bytes]) -> CommandAnswer {

@@ -45,26 +45,54 @@ impl SortedSet {
 
     /// Returns the index of a member.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        let item = joined(self.score(member)?, member);
-        self.order.search(|other| other.cmp(&item)).ok()
+        Some(self.place_of(&joined(self.score(member)?, member)))
     }
 
     /// Gives a member a score.
     pub fn put(&mut self, member: &[u8], score: f64) {
-        self.remove(member);
-        if self.scores.is_none() && (self.len() >= SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX) {
-            let mut scores = Dict::default();
-            for (score, member) in self.iter() {
-                scores.put(member, &bytes_of(score));
-            }
-            self.scores = Some(scores);
+        self.update(member, |_| Some(score));
+    }
+
+    /// Gives a member the score that `new` makes of its current one, if it makes one.
+    pub(super) fn update(&mut self, member: &[u8], new: impl FnOnce(Option<f64>) -> Option<f64>) {
+        let (mut current, mut score) = (None, None);
+        if let Some(scores) = &mut self.scores {
+            scores.update(member, |bytes| {
+                current = bytes.map(|bytes| taken_apart(bytes).0);
+                score = new(current);
+                score.map(bytes_of)
+            });
+        } else {
+            current = self.score(member);
+            score = new(current);
+        }
+        let Some(score) = score else { return };
+        if let Some(current) = current {
+            let at = self.place_of(&joined(current, member));
+            self.order.remove(at..at + 1);
         }
         let item = joined(score, member);
-        let (Ok(at) | Err(at)) = self.order.search(|other| other.cmp(&item));
-        self.order.insert(at, &item);
-        if let Some(scores) = &mut self.scores {
-            scores.put(member, &item[..SCORE_BYTES]);
+        self.order.insert(self.place_of(&item), &item);
+        if self.scores.is_none() && (self.len() > SMALL_COUNT_MAX || member.len() > SMALL_BYTES_MAX) {
+            self.scores = Some(self.dictionary());
         }
+    }
+
+    /// Returns the index that an item has, or would have.
+    fn place_of(&self, item: &[u8]) -> usize {
+        let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
+        let (Ok((at, _)) | Err(at)) =
+            self.order.search((prefix_of(item), prefix_of), |other| other.cmp(item));
+        at
+    }
+
+    /// Returns the scores of all members.
+    fn dictionary(&self) -> Dict {
+        let mut scores = Dict::default();
+        for (score, member) in self.iter() {
+            scores.put(member, &bytes_of(score));
+        }
+        scores
     }
 
     /// Removes a member. Returns whether it was there.

@@ -102,16 +102,17 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
     let score = |(text, member)| Ok((double(text).ok_or(Rejection::NotAFloat)?, member));
     let pairs: Vec<(f64, &Bytes)> =
         pairs.iter().map(|[text, member]| score((text, member))).collect::<Result<_, Rejection>>()?;
-    let (mut added, mut changed, mut last) = (0, 0, None);
+    let (mut added, mut changed, mut last) = (0, 0, Ok(None));
     for (given, member) in pairs {
-        let current = set.score(member);
-        last = options.score(current, given)?;
-        if let Some(score) = last.filter(|score| current != Some(*score)) {
-            set.put(member, score);
+        set.update(member, |current| {
+            // Only a sum can fail, and that comes alone.
+            last = options.score(current, given);
+            let score = last.as_ref().ok()?.filter(|score| current != Some(*score))?;
             (added, changed) = (added + usize::from(current.is_none()), changed + 1);
-        }
+            Some(score)
+        });
     }
-    Ok(match (options.increment, last) {
+    Ok(match (options.increment, last?) {
         (true, score) => score.map_or(CollectionReply::Null, CollectionReply::Double),
         (false, _) => CollectionReply::count(if options.count_changed { changed } else { added }),
     })

@@ -37,11 +37,21 @@ impl CommandKind for OnCollection {
         let at = At::of(&self.key);
         let found = map.admit(at, Condition::None)?;
         let stamp = found.map(|found| found.record.stamp);
-        let before =
-            found.as_ref().map(|found| found.collection().ok_or(Rejection::WrongType)).transpose()?;
-        let mut after = before.as_deref().cloned().unwrap_or_else(|| self.call.command.kind().empty());
-        let answer = self.call.edit(&mut after)?;
-        let is_changed = before.is_none_or(|before| !after.is_shared_with(&before));
+        let mut after = match &found {
+            Some(found) => found.collection().ok_or(Rejection::WrongType)?.into_owned(),
+            None => self.call.command.kind().empty(),
+        };
+        let is_large = found.is_some_and(|found| found.record.is_large());
+        let (answer, is_changed) = match is_large.then(|| map.large_collection(at)).flatten() {
+            // A change of a clone would copy hundreds of addresses.
+            Some(stored) => {
+                drop(after);
+                let done = self.call.apply(stored)?;
+                after = stored.clone();
+                done
+            }
+            None => self.call.apply(&mut after)?,
+        };
         if after.is_empty() {
             stamp.iter().for_each(|_| map.delete(at));
         } else if is_changed {

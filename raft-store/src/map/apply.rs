@@ -9,6 +9,7 @@ use super::record::{INLINE_VALUE_BYTES_MAX, Record, RecordValue, Stamp, put_head
 use super::warm::{WARMED_AT_ONCE, WARMED_MIN};
 use super::{At, Entry, EventClass, RemovalCause, SlotSet, Slots, TtlMap, cost};
 use crate::codec::DecodeError;
+use crate::collection::Collection;
 use crate::command::{Command, Condition, Content, PackedEntry, Rejection, Replies, Reply, Written};
 use crate::limits::{PACKED_COMMANDS_MAX, VALUE_BYTES_CEILING};
 
@@ -123,6 +124,12 @@ impl TtlMap {
     fn gone(&self, at: At<'_>) -> u64 {
         let expired = self.state.slots.get(at.slot, at.hash, at.key).map(|found| found.record.stamp.version);
         self.state.slots.removed(at.slot).max(expired.unwrap_or(0))
+    }
+
+    /// Returns the collection of a key, if it stands outside its record. Whoever changes it must then write or delete the
+    /// key, since the record has its length.
+    pub(crate) fn large_collection(&mut self, at: At<'_>) -> Option<&mut Collection> {
+        self.state.slots.table_mut(at.slot)?.leaf_mut(at.hash, at.key)?.large_collection(at.hash, at.key)
     }
 
     /// Writes a key and increases the version.

@@ -203,6 +203,16 @@ impl Leaf {
         self.page.find(hash, key).ok().map(|at| self.at(at))
     }
 
+    /// Returns the collection of a key, if it stands outside the page.
+    pub(super) fn large_collection(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut Collection> {
+        let at = self.page.find(hash, key).ok().filter(|at| self.page.record(*at).is_large())?;
+        let rank = self.rank(at);
+        match &mut Arc::make_mut(self.large.as_mut()?)[rank] {
+            LargeValue::Parts(collection) => Some(collection),
+            LargeValue::Bytes(_) => None,
+        }
+    }
+
     /// Returns the index of the first record with the tag of `hash`, or the index where it would be. Reads
     /// only the tags.
     pub(super) fn guess(&self, hash: KeyHash) -> usize {

@@ -92,6 +92,11 @@ impl Slots {
         self.table(slot)?.get(hash, key)
     }
 
+    /// Returns the table of a slot, for changes that leave its sums as they are.
+    pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotKeys> {
+        self.place_of(slot).as_mut().map(Arc::make_mut)
+    }
+
     /// Stores an entry, which takes `bytes`. Returns information about the entry that it replaced, if any.
     pub(crate) fn put(&mut self, slot: Slot, draft: Draft<'_>, bytes: u64) -> Option<Gone> {
         if self.table(slot).is_none() {

@@ -78,6 +78,18 @@ impl SlotKeys {
         self.root.get(hash, key)
     }
 
+    /// Returns the leaf that a key belongs to.
+    pub(super) fn leaf_mut(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut Leaf> {
+        let mut branch = &mut self.root;
+        loop {
+            let at = branch.child_of(hash, key);
+            match &mut branch.children.get_mut(at)?.node {
+                TableNode::Leaf(leaf) => return Some(leaf),
+                TableNode::Branch(below) => branch = Arc::make_mut(below),
+            }
+        }
+    }
+
     /// Combines the hashes at both ends and in the middle of the root, which are those that a search reads.
     /// Returns 0 if there are no entries.
     pub(super) fn root_hashes(&self) -> KeyHash {

@@ -50,7 +50,7 @@ impl Model {
         if after.is_empty() && old.is_some() {
             self.remove(&c.key);
             self.version += 1;
-        } else if !after.is_shared_with(&before) {
+        } else if !after.is_as(&before.mark()) {
             let deadline = old.as_ref().map_or_else(|| self.usual(&c.key), |old| old.deadline);
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
             let (value, content) = (Bytes::new(), Content::Collection(after));
