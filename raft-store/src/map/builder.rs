@@ -1,14 +1,15 @@
 //! Builds a whole map from entries in order, without searching for the place of each one. Snapshots are
-//! loaded in this way.
+//! loaded in this way, and so are the slots that an import or a move fills.
 
 use super::cost;
 use super::hash::KeyHash;
 use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
-use super::record::{LargeValue, Record, RecordValue};
+use super::record::{LargeValue, Record, RecordValue, Stamp, put_head};
 use super::slots::Slots;
 use super::table::SlotKeys;
 use super::tally::Tally;
+use super::{At, Due, Entry, TtlMap};
 use crate::codec::DecodeError;
 use crate::collection::Collection;
 use crate::slot::Slot;
@@ -51,18 +52,30 @@ impl SlotsBuilder {
             true => RecordValue::Parts(Collection::of_bytes(value)?),
             false => RecordValue::Foreign(value),
         };
+        self.push_checked(slot, hash, record, checked);
+        Ok(())
+    }
+
+    fn push_checked(&mut self, slot: Slot, hash: KeyHash, record: &Record<'_>, value: RecordValue<'_>) {
         if slot != self.slot {
             self.end_slot();
             self.slot = slot;
         }
-        let inline = if record.is_large() { 0 } else { value.len() };
-        if self.page.len() + record.head.len() + inline > FILL_BYTES {
+        let mut packed = Vec::new();
+        let inline = match &value {
+            _ if record.is_large() => &[],
+            RecordValue::Parts(collection) => {
+                collection.put(&mut packed);
+                &packed[..]
+            }
+            bytes => bytes.as_bytes(),
+        };
+        if self.page.len() + record.head.len() + inline.len() > FILL_BYTES {
             self.end_leaf();
         }
-        self.page.push(hash, &[record.head, &value[..inline]]);
-        self.large.extend(checked.into_large());
+        self.page.push(hash, &[record.head, inline]);
+        self.large.extend(value.into_large());
         self.tally.add(record.key.namespace, cost::gone(record));
-        Ok(())
     }
 
     /// Returns everything that was added.
@@ -84,5 +97,36 @@ impl SlotsBuilder {
             let tally = std::mem::take(&mut self.tally);
             self.slots.put_table(self.slot, SlotKeys::of(leaves, tally));
         }
+    }
+}
+
+/// Stores many keys. If they come in the map's own order, the tables of slots that had no entries are built at once.
+#[derive(Debug)]
+pub(super) struct BulkLoad(Option<SlotsBuilder>);
+
+impl BulkLoad {
+    pub(super) fn of(places: &[At<'_>]) -> Self {
+        let in_order =
+            places.is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
+        Self(in_order.then(SlotsBuilder::default))
+    }
+
+    /// Does the same as [`TtlMap::put`] for the next key. The entry may not be found before [`Self::finish`].
+    pub(super) fn put(&mut self, map: &mut TtlMap, at: At<'_>, stamp: &Stamp, entry: &Entry, created: bool) {
+        let (content, value) = (&entry.content, RecordValue::Foreign(&entry.value));
+        let Some(builder) = self.0.as_mut().filter(|_| map.state.slots.table(at.slot).is_none()) else {
+            return map.put(at, stamp, content, value, created);
+        };
+        let value = value.of_content(content);
+        map.scratch.clear();
+        put_head(&mut map.scratch, stamp, at.key, content, value.len());
+        builder.push_checked(at.slot, at.hash, &Record::checked(&map.scratch), value);
+        map.note_change(at);
+        map.note_put(at, stamp.version);
+        stamp.deadline.into_iter().for_each(|deadline| map.due.insert(Due::new(deadline, at.slot, at.hash)));
+    }
+
+    pub(super) fn finish(self, map: &mut TtlMap) {
+        self.0.into_iter().for_each(|builder| map.state.slots.extend(builder.finish()));
     }
 }

@@ -20,11 +20,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::builder::BulkLoad;
 use super::frozen::Frozen;
 use super::held::PreparedTxn;
 use super::{
-    At, Due, Entry, FoundRecord, Position, RecordValue, SlotKeys, SlotSet, Stamp, TtlMap, WhatChanged, entry,
-    hash_of, put_entry,
+    At, Due, Entry, FoundRecord, Position, SlotKeys, SlotSet, Stamp, TtlMap, WhatChanged, entry, hash_of,
+    put_entry,
 };
 use super::{put_slot_set, slot_set};
 use crate::GroupId;
@@ -87,7 +88,8 @@ impl CopiedKey {
     pub(super) fn fits(&self) -> bool {
         self.entry.as_ref().is_none_or(|entry| {
             let len = entry.content.plain_len(&entry.value);
-            entry.content.check().is_ok() && len.is_ok_and(|len| len <= VALUE_BYTES_CEILING)
+            entry.content.check().is_ok()
+                && len.is_ok_and(|len| len.max(entry.value.len()) <= VALUE_BYTES_CEILING)
         })
     }
 }
@@ -252,7 +254,7 @@ impl TtlMap {
         }
         let since_ms = self.time_ms();
         self.txns_mut().coming = Some(ComingSlots { id: *id, since_ms, slots });
-        keys.iter().for_each(|copied| self.keep_copied(copied));
+        self.keep_all(keys);
         Ok(())
     }
 
@@ -263,8 +265,14 @@ impl TtlMap {
         Ok(coming.slots.clone())
     }
 
-    fn keep_copied(&mut self, copied: &CopiedKey) {
-        let at = At::of(&copied.key);
+    fn keep_all(&mut self, keys: &[CopiedKey]) {
+        let places: Vec<At<'_>> = keys.iter().map(|copied| At::of(&copied.key)).collect();
+        let mut load = BulkLoad::of(&places);
+        keys.iter().zip(places).for_each(|(copied, at)| self.keep_copied(&mut load, at, copied));
+        load.finish(self);
+    }
+
+    fn keep_copied(&mut self, load: &mut BulkLoad, at: At<'_>, copied: &CopiedKey) {
         let Some(entry) = &copied.entry else {
             self.remove(at);
             return;
@@ -278,7 +286,7 @@ impl TtlMap {
         let version = if mutant!(VersionsGoBack) { self.next_version() } else { entry.version };
         self.state.head.version = self.state.head.version.max(version);
         let stamp = Stamp { version, deadline: deadline.map(anew), created_ms, modified_ms, is_lock };
-        self.put(at, &stamp, &entry.content, RecordValue::Foreign(&entry.value), false);
+        load.put(self, at, &stamp, entry, false);
     }
 
     /// Takes over the slots that were copied, with what has changed since. Returns the new epoch.
@@ -290,7 +298,7 @@ impl TtlMap {
         if !slots.without(&copied).is_empty() {
             return Err(Rejection::Aborted);
         }
-        keys.iter().for_each(|copied| self.keep_copied(copied));
+        self.keep_all(keys);
         if !mutant!(VersionsGoBack) {
             self.state.head.version = self.state.head.version.max(*version);
         }
