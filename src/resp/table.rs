@@ -9,8 +9,6 @@ use super::data::args::parse_integer;
 use super::data::spec::{DataCommand, KeyPositions, Spec};
 use super::server::{self, Server};
 
-/// The longest name to look up, in bytes. No command has a longer one.
-const NAME_BYTES_MAX: usize = 32;
 /// Separates a command from its subcommand in descriptions. Clients cannot call a command by such a name.
 const SUBCOMMAND: char = '|';
 
@@ -49,13 +47,19 @@ pub(super) fn all() -> &'static [Known] {
 
 /// Returns the command with this name, in upper or lower case.
 pub(super) fn find(name: &[u8]) -> Option<&'static Known> {
-    let mut lower = [0; NAME_BYTES_MAX];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    let all = all();
-    let at = all.binary_search_by(|known| known.spec.name.as_bytes().cmp(lower)).ok()?;
-    Some(&all[at])
+    // Numbers that stand side by side are searched much faster than names all over the memory.
+    static PREFIXES: OnceLock<Vec<u64>> = OnceLock::new();
+    let prefixes =
+        PREFIXES.get_or_init(|| all().iter().map(|known| prefix_of(known.spec.name.as_bytes())).collect());
+    let prefix = prefix_of(name);
+    let rows =
+        prefixes.partition_point(|other| *other < prefix)..prefixes.partition_point(|other| *other <= prefix);
+    all()[rows].iter().find(|known| known.spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Returns the first eight letters of a name in lower case, as a number that is ordered as the names are.
+fn prefix_of(name: &[u8]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|at| name.get(at).map_or(0, u8::to_ascii_lowercase)))
 }
 
 /// Returns every command, each followed by its subcommands.
@@ -116,7 +120,6 @@ mod tests {
         for known in all() {
             let found = find(known.spec.name.to_ascii_uppercase().as_bytes()).map(|found| found.row);
             assert_eq!(found, Some(known.row), "{}", known.spec.name);
-            assert!(known.spec.name.len() <= NAME_BYTES_MAX);
         }
         assert!(all().windows(2).all(|pair| pair[0].spec.name < pair[1].spec.name));
         for none in [&b""[..], b"nosuch", b"client|list", &[b'x'; 100]] {
