@@ -42,6 +42,7 @@ impl Cluster {
         let mut least = u64::MAX;
         loop {
             self.storage.watch_replicas();
+            allocator::free_spare_blocks();
             let held = self.storage.measure_memory();
             let beside = allocator::resident_bytes().map_or(0, |resident| resident.saturating_sub(held));
             least = least.min(beside);
