@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use super::disk::DiskFile;
 use super::options::PREPARE_RETRY;
-use super::segment::{Pool, Retired};
+use super::segment::{Pool, Retired, Zeros};
 use super::supply::{SegmentSource, Supply, SupplyState};
 
 /// The thread that makes and removes segments.
@@ -36,8 +36,8 @@ impl Background {
 }
 
 impl SegmentSource for Background {
-    fn take(&mut self, segment: u64, bytes: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        self.supply.take(segment, bytes, self.segment_bytes)
+    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        self.supply.take(segment, bytes, zeros, self.segment_bytes)
     }
 
     fn retire(&mut self, retired: Retired) {
@@ -79,13 +79,13 @@ impl Inline {
 
 #[cfg(any(test, feature = "simulation"))]
 impl SegmentSource for Inline {
-    fn take(&mut self, segment: u64, bytes: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let supply = self.worker.supply.clone();
-        let taken = supply.take(segment, bytes, self.segment_bytes)?;
+        let taken = supply.take(segment, bytes, zeros, self.segment_bytes)?;
         // Here the delay between two attempts always counts as over.
         self.worker.tried = None;
         self.worker.work();
-        if taken.is_some() { Ok(taken) } else { supply.take(segment, bytes, self.segment_bytes) }
+        if taken.is_some() { Ok(taken) } else { supply.take(segment, bytes, zeros, self.segment_bytes) }
     }
 
     fn retire(&mut self, retired: Retired) {
@@ -176,7 +176,8 @@ impl BackgroundWorker {
         match job {
             Job::Retire(retired) => self.retire(retired),
             Job::Prepare(segment, bytes) => {
-                let made = self.pool.prepare(segment, bytes);
+                let zeros = self.supply.state.lock().zeros;
+                let made = self.pool.prepare(segment, bytes, zeros);
                 self.supply.note(&self.pool, (segment, bytes), made);
                 self.tried = Some((segment, bytes));
                 (self.wake)();

@@ -44,6 +44,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn allocate(&self, bytes: u64) -> io::Result<()>;
     /// Returns once everything written, and the length of the file, is on disk.
     fn sync_data(&self) -> io::Result<()>;
+    /// Lets the system drop what is synced of the first `bytes` from its cache. This is only a hint.
+    fn uncache(&self, _bytes: u64) {}
 }
 
 /// The number of attempts to lock a directory before it counts as locked by another process.
@@ -142,5 +144,9 @@ impl DiskFile for File {
 
     fn sync_data(&self) -> io::Result<()> {
         File::sync_data(self)
+    }
+
+    fn uncache(&self, bytes: u64) {
+        let _ = rustix::fs::fadvise(self, 0, bytes.try_into().ok(), rustix::fs::Advice::DontNeed);
     }
 }

@@ -91,7 +91,7 @@ fn empty(
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
     let home = Home { salt: options.salt, segment: FIRST_SEGMENT };
-    let file = segment::create(disk, home, options.segment_bytes)
+    let file = segment::create(disk, home, options.segment_bytes, segment::Zeros::Written)
         .map_err(WalError::io(&segment_name(FIRST_SEGMENT)))?;
     Ok(Recovered {
         index: Index::default(),

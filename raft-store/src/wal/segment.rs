@@ -20,6 +20,16 @@ pub(super) const UNFINISHED_SUFFIX: &str = ".tmp";
 /// The suffix of a spare: a file that waits to become a segment again.
 pub(super) const SPARE_SUFFIX: &str = ".spare";
 
+/// Whether a new segment is filled with zeros.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Zeros {
+    /// A later sync then writes data only, and nothing of the file system's own.
+    #[default]
+    Written,
+    /// Its blocks are only allocated. This halves what goes to the disk while the log is written in bulk.
+    Skipped,
+}
+
 /// Makes and removes the segments of one log.
 #[derive(Debug)]
 pub(super) struct Pool {
@@ -52,7 +62,12 @@ impl Pool {
 
     /// Returns the next segment, of at least `bytes`. It is complete and durable, and contains no batch head
     /// with its own number.
-    pub(super) fn prepare(&mut self, segment: u64, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+    pub(super) fn prepare(
+        &mut self,
+        segment: u64,
+        bytes: u64,
+        zeros: Zeros,
+    ) -> io::Result<Arc<dyn DiskFile>> {
         let home = Home { salt: self.salt, segment };
         if bytes <= self.segment_bytes {
             while let Some(spare) = self.spares.pop() {
@@ -66,12 +81,12 @@ impl Pool {
             }
         }
         let bytes = bytes.max(self.segment_bytes);
-        match create(&*self.disk, home, bytes) {
+        match create(&*self.disk, home, bytes, zeros) {
             Err(error) if is_no_room(&error) && !self.spares.is_empty() => {
                 for spare in std::mem::take(&mut self.spares) {
                     self.give_up(&spare);
                 }
-                create(&*self.disk, home, bytes)
+                create(&*self.disk, home, bytes, zeros)
             }
             made => made,
         }
@@ -119,15 +134,18 @@ impl Pool {
     }
 }
 
-/// Creates a segment of `bytes` zeros. All its blocks are then allocated, so a later sync writes data only.
-/// If there is too little room, the file is removed again.
-pub(super) fn create(disk: &dyn Disk, home: Home, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+/// Creates a segment of `bytes` that read as zeros, with all its blocks allocated. If there is too little room, the file is
+/// removed again.
+pub(super) fn create(disk: &dyn Disk, home: Home, bytes: u64, zeros: Zeros) -> io::Result<Arc<dyn DiskFile>> {
     let name = segment_name(home.segment);
     let unfinished = format!("{name}{UNFINISHED_SUFFIX}");
     let make = || {
         let file = disk.create(&unfinished)?;
         file.allocate(bytes)?;
-        write_zeros(&*file, HEADER_BYTES as u64, bytes)?;
+        // Some file systems allocate only what is written.
+        if zeros == Zeros::Written || file.size()? < bytes {
+            write_zeros(&*file, HEADER_BYTES as u64, bytes)?;
+        }
         file.write_at(0, &header(home))?;
         file.sync_data()?;
         disk.rename(&unfinished, &name)?;

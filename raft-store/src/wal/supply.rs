@@ -14,14 +14,14 @@ use parking_lot::{Condvar, Mutex};
 use super::disk::DiskFile;
 use super::error::{LogFailure, is_no_room, while_doing};
 use super::frame::segment_name;
-use super::segment::{Pool, Retired};
+use super::segment::{Pool, Retired, Zeros};
 
 /// The source of the writer's segments.
 pub(super) trait SegmentSource: Debug + Send {
     /// Returns the segment `segment`, of at least `bytes`, or `None` while it is not ready. Its number is one
     /// higher than that of the last segment. Fails if the segment cannot be made for any reason except lack
-    /// of room.
-    fn take(&mut self, segment: u64, bytes: u64) -> io::Result<Option<Arc<dyn DiskFile>>>;
+    /// of room. `zeros` is for the segments that are made from now on.
+    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>>;
     /// Accepts a segment that is no longer needed. Segments come in order.
     fn retire(&mut self, retired: Retired);
     /// Tries again to make the next segment, if no thread does so by itself.
@@ -44,6 +44,7 @@ pub(super) struct Supply {
 pub(super) struct SupplyState {
     /// The segment to make next, and its size in bytes.
     pub(super) wanted: Option<(u64, u64)>,
+    pub(super) zeros: Zeros,
     pub(super) made: Option<Arc<dyn DiskFile>>,
     /// The segments to remove: at most as many as the log had.
     pub(super) retired: VecDeque<Retired>,
@@ -130,9 +131,11 @@ impl Supply {
         &self,
         segment: u64,
         bytes: u64,
+        zeros: Zeros,
         segment_bytes: u64,
     ) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let mut state = self.state.lock();
+        state.zeros = zeros;
         // The ready segment must not be used while a larger one is made in its place, because it will be
         // replaced.
         let replaced = state.wanted.is_some_and(|(wanted, _)| wanted == segment);

@@ -24,6 +24,7 @@ use super::options::{BUFFER_KEPT_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
 use super::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use super::recover::Recovered;
 use super::room;
+use super::segment::Zeros;
 use super::stats::BatchStats;
 use super::supply::SegmentSource;
 use crate::GroupId;
@@ -38,6 +39,8 @@ pub(super) struct Writer {
     disk: Arc<dyn Disk>,
     source: Box<dyn SegmentSource>,
     head: SegmentHead,
+    /// Whether the segment after the head may lack its zeros.
+    next_zeros: Zeros,
     next_batch: u64,
     /// Whether the last batch is an empty one.
     sealed: bool,
@@ -60,13 +63,14 @@ impl Writer {
     ) -> io::Result<(Self, Memory)> {
         let Recovered { index, files, home, offset, next_batch, sealed, boot, .. } = recovered;
         let file = files.get(&home.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
-        let head = SegmentHead::new(home, file, offset)?;
+        let head = SegmentHead::new(home, file, offset, Zeros::Written)?;
         let (moved, buffer) = (Cursor::default(), Vec::new());
         let writer = Self {
             options,
             disk,
             source,
             head,
+            next_zeros: Zeros::Written,
             next_batch,
             sealed,
             unsynced_since_ns: None,
@@ -261,13 +265,15 @@ impl Writer {
         }
         let needed = HEADER_BYTES + FRAME_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
         let needed = needed as u64 + room::reserve(self.options.segment_bytes);
-        let Some(file) = self.source.take(segment, needed)? else { return Ok(false) };
+        let later_zeros = self.head.next_zeros();
+        let Some(file) = self.source.take(segment, needed, later_zeros)? else { return Ok(false) };
         self.sync_deferred(memory)?;
         if self.head.is_fresh() {
             self.write_batch(memory, &[], &VecDeque::new(), None)?;
         }
         memory.lock().files.insert(segment, file.clone());
-        self.head = SegmentHead::new(Home { segment, ..self.head.home }, file, HEADER_BYTES as u64)?;
+        let zeros = std::mem::replace(&mut self.next_zeros, later_zeros);
+        self.head = SegmentHead::new(Home { segment, ..self.head.home }, file, HEADER_BYTES as u64, zeros)?;
         Ok(true)
     }
 
@@ -308,15 +314,16 @@ impl Writer {
         let (bytes, offset, segment) = (batch.bytes.len(), self.head.offset, self.head.home.segment);
         let place = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
         mutant!(FlushedBeforeFsync => self.head.file.sync_data()?);
-        let written = self.head.file.write_at(offset, &batch.bytes);
-        written.map_err(|error| while_doing(place("writing"))(error))?;
+        self.head.write(&batch.bytes).map_err(|error| while_doing(place("writing"))(error))?;
         let sync_ns = if deferred {
             self.unsynced_since_ns.get_or_insert_with(self.options.clock);
             None
         } else {
             Some(self.sync_head().map_err(|error| while_doing(place("syncing"))(error))?)
         };
-        self.head.offset += bytes as u64;
+        if !deferred {
+            self.head.uncache_bulk();
+        }
         self.next_batch += 1;
         self.buffer = batch.bytes;
         self.buffer.clear();

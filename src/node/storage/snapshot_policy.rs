@@ -13,7 +13,7 @@
 //! for each change.
 //!
 //! While a node is filled fast, by an import or by slots that come, a snapshot would only write again what the log holds,
-//! and be outdated at once. So its logs may then grow as long as they may for a follower.
+//! and be outdated at once. So a log may then grow as long as it may for a follower, or by the size of its map.
 //!
 //! A node keeps 12 bytes in memory for each entry of its logs. So if it has more than
 //! [`SNAPSHOT_GROUPS_FULL`] groups, they share the log that this many groups may have. Neither memory nor
@@ -52,6 +52,8 @@ pub(in crate::node) struct Seen {
     pub(in crate::node) changes: u64,
     /// The number of entries in its map.
     pub(in crate::node) items: u64,
+    /// The bytes of its map.
+    pub(in crate::node) map_bytes: u64,
     /// The bytes of its snapshot, or 0 if it has none.
     pub(in crate::node) snapshot_bytes: u64,
     /// The time since its last snapshot was taken or tried.
@@ -109,9 +111,12 @@ impl Policy {
         if paused || seen.under_way || seen.new_bytes == 0 {
             return None;
         }
-        let by_bytes = seen.new_bytes as f64 / self.threshold(seen.snapshot_bytes) as f64;
-        let by_log = by_bytes.max(seen.changes as f64 / self.changes(seen.items) as f64);
-        let by_log = if seen.filling { by_log / SNAPSHOT_HELD_TIMES_MAX as f64 } else { by_log };
+        let (mut bytes, mut changes) = (self.threshold(seen.snapshot_bytes), self.changes(seen.items));
+        if seen.filling {
+            bytes = bytes.saturating_mul(SNAPSHOT_HELD_TIMES_MAX).max(bytes.saturating_add(seen.map_bytes));
+            changes *= SNAPSHOT_HELD_TIMES_MAX;
+        }
+        let by_log = (seen.new_bytes as f64 / bytes as f64).max(seen.changes as f64 / changes as f64);
         let by_time = seen.waited.as_secs_f64() / self.interval.as_secs_f64();
         let worth = seen.new_bytes >= seen.snapshot_bytes / SNAPSHOT_WORTH_PARTS;
         let urgency = if worth { by_log.max(by_time) } else { by_log };
@@ -187,8 +192,11 @@ mod tests {
 
     #[test]
     fn a_node_that_is_being_filled_collects_more_log() {
-        let filling = |bytes| POLICY.urgency(&Seen { filling: true, ..seen(bytes, 0, 0) });
-        assert_eq!((filling(3999), filling(4000)), (None, Some(1.0)));
+        let filling =
+            |bytes, map_bytes| POLICY.urgency(&Seen { filling: true, map_bytes, ..seen(bytes, 0, 0) });
+        assert_eq!((filling(3999, 0), filling(4000, 0)), (None, Some(1.0)));
+        assert_eq!((filling(9999, 9000), filling(10_000, 9000)), (None, Some(1.0)));
+        assert_eq!(POLICY.urgency(&Seen { map_bytes: 9000, ..seen(1000, 0, 0) }), Some(1.0));
     }
 
     #[test]

@@ -8,8 +8,8 @@
 //! least L and at most 4 L.
 //!
 //! - The log of a group holds at most L / 4 + T(g) + W(g). W(g) is what is written until the group's turn
-//!   comes and its snapshot is written. While a follower receives the group's snapshot, or the node is filled fast,
-//!   the log holds at most 4 T(g) + W(g).
+//!   comes and its snapshot is written. While a follower receives the group's snapshot,
+//!   the log holds at most 4 T(g) + W(g). While the node is filled fast, it may hold the size of the map in addition.
 //! - With small changes the log stays smaller: a snapshot is also due after max(500,000, a quarter of the
 //!   group's entries) changes, because a start applies them again one by one. Many groups share the 500,000
 //!   as they share L (`snapshot_policy.rs`).
@@ -143,11 +143,13 @@ impl Storage {
             || LastSnapshot { at: now.checked_sub(spread).unwrap_or(now), failures: 0, took: Duration::ZERO };
         let taken = *self.snapshots.taken.lock().entry(group.id()).or_insert_with(fresh);
         let [log_bytes, new_bytes] = group.log_bytes_and_new();
+        let map_bytes = group.map().read().bytes();
         let seen = Seen {
             log_bytes,
             new_bytes,
             changes: group.changes_behind_snapshot(),
             items: group.items(),
+            map_bytes,
             snapshot_bytes: self.snapshot_bytes(group.id()),
             waited: taken.at.elapsed(),
             failures: taken.failures,

@@ -10,7 +10,7 @@ use super::rig::{OPTIONS, Rig, entry};
 use crate::wal::background::{Background, Inline};
 use crate::wal::disk::DiskFile;
 use crate::wal::memory::Memory;
-use crate::wal::segment::{Pool, Retired};
+use crate::wal::segment::{Pool, Retired, Zeros};
 use crate::wal::supply::{SegmentSource, Supply};
 use crate::wal::testing::FaultyDisk;
 
@@ -28,11 +28,11 @@ impl fmt::Debug for Late {
 }
 
 impl SegmentSource for Late {
-    fn take(&mut self, segment: u64, bytes: u64) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
         if self.ready.is_some() {
             return Ok(self.ready.take());
         }
-        self.ready = self.inline.take(segment, bytes)?;
+        self.ready = self.inline.take(segment, bytes, zeros)?;
         self.memory.lock().retry = true;
         Ok(None)
     }
@@ -84,7 +84,7 @@ fn a_segment_is_made_once_however_often_it_is_asked_for() {
     let (bytes, wake) = (OPTIONS.segment_bytes, Box::new(|| ()));
     let mut source = Background::start(supply.clone(), pool, 1, bytes, wake).unwrap();
     for segment in 1..=1000 {
-        while source.take(segment, bytes).unwrap().is_none() {
+        while source.take(segment, bytes, Zeros::Written).unwrap().is_none() {
             std::hint::spin_loop();
         }
         assert!(supply.prepared() <= segment + 1, "segment {segment} was made twice");
