@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use raft_store::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, Unchanged, records};
 use raft_store::slot::{SLOTS, Slot};
 
@@ -51,11 +52,15 @@ impl OpenBackup {
 
     /// Returns the records of the next page, or `None` at the end.
     async fn page(&mut self) -> BackupResult<Option<Vec<BackupRecord>>> {
+        let page = self.packed_page().await?;
+        page.map(|page| records(&page)).transpose().map_err(|error| self.damaged(error))
+    }
+
+    /// Returns the next page, or `None` at the end.
+    async fn packed_page(&mut self) -> BackupResult<Option<Bytes>> {
         loop {
             match self.frames.next_frame().map_err(|error| self.damaged(error))? {
-                Some(BackupFrame::Page(page)) => {
-                    return records(page).map(Some).map_err(|error| self.damaged(error));
-                }
+                Some(BackupFrame::Page(page)) => return Ok(Some(page)),
                 Some(BackupFrame::End(text)) => {
                     self.end = Some(serde_json::from_slice(&text).map_err(|error| self.damaged(error))?);
                 }
@@ -109,6 +114,19 @@ impl BackupKeys {
         }
         self.count += self.found.len() as u64;
         Ok(Some(self.found.drain(..).collect()))
+    }
+
+    /// Reads every byte. The checksums are enough for a whole backup; another one has to fit its base, too.
+    ///
+    /// # Errors
+    /// If a byte is not as it was written.
+    pub async fn check(mut self) -> BackupResult<()> {
+        if self.base.is_some() {
+            while self.next().await?.is_some() {}
+        } else {
+            while self.newer.packed_page().await?.is_some() {}
+        }
+        Ok(())
     }
 
     /// Reads one more page of the whole backup, after what is newer in its slots. Returns `false` at the end.

@@ -279,8 +279,8 @@ async fn restore(
     how: &RestoreArgs,
 ) -> Result<SentCounts, Failure> {
     // Nothing is written of a backup that is damaged somewhere.
-    let (name, head, mut keys) = open(place, name).await?;
-    while keys.next().await?.is_some() {}
+    let (name, head, keys) = open(place, name).await?;
+    keys.check().await?;
     note(&format!("{name} is whole; writing its keys"));
     let names = make_namespaces(session, &head, how.ns.as_deref()).await?;
     let later_ms = if how.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };

@@ -58,7 +58,7 @@ pub(super) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
                 BackupFrame::Head(head) => namespace = Some(number_of(&args.ns, &parse(&head)?)?),
                 BackupFrame::Page(page) => {
                     let mut out = Vec::with_capacity(page.len());
-                    for record in records(page).map_err(|error| broken(error.to_string()))? {
+                    for record in records(&page).map_err(|error| broken(error.to_string()))? {
                         if let BackupRecord::Key(BackupKey { copied, .. }) = record
                             && Some(copied.key.namespace()) == namespace
                             && copied.key.user_key().starts_with(args.prefix.as_bytes())

@@ -82,6 +82,10 @@ impl Batch {
 
     /// Joins several batches into one, in their order.
     pub(crate) fn joined<'a>(batches: impl Iterator<Item = &'a Self> + Clone) -> Self {
+        let mut all = batches.clone();
+        if let (Some(only), None) = (all.next(), all.next()) {
+            return only.clone();
+        }
         let commands: Vec<&[u8]> = batches.clone().map(|batch| &batch.commands[..]).collect();
         Self {
             commands: Bytes::from(commands.concat()),

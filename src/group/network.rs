@@ -68,7 +68,7 @@ impl Default for FollowerAppends {
 impl FollowerAppends {
     /// Waits until a request may go. What it carries counts until the returned value is dropped.
     async fn room_for(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
-        let bytes = commit_index::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
+        let bytes = messages::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
         if bytes == 0 {
             return None;
         }

@@ -18,7 +18,7 @@ const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 pub enum BackupFrame {
     /// The first one.
     Head(Bytes),
-    /// Records, for [`super::records`].
+    /// Compressed records, for [`super::records`].
     Page(Bytes),
     /// The last one.
     End(Bytes),
@@ -94,7 +94,7 @@ impl BackupReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next frame, with its page made plain. Returns `None` if more bytes are needed.
+    /// Returns the next frame. Returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// If a byte is not as it was written.
@@ -129,10 +129,7 @@ impl BackupReader {
         if sum != checksum(&self.buffer[..HEADER_BYTES - size_of::<u32>()], body) {
             return Err(damaged);
         }
-        let body = match kind {
-            1 => super::page::unpack(body).ok_or(damaged)?,
-            _ => Bytes::copy_from_slice(body),
-        };
+        let body = Bytes::copy_from_slice(body);
         self.skip(HEADER_BYTES + len as usize);
         self.number += 1;
         self.has_ended = kind >= 2;

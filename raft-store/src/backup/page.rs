@@ -75,7 +75,7 @@ impl BackupPage {
             }
         }
         put_unchanged(&mut records, before.slot(), &mut unchanged);
-        Self { records: lz4_flex::block::compress_prepend_size(&records).into(), keys, next }
+        Self { records: pack(&records), keys, next }
     }
 }
 
@@ -88,8 +88,17 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
     }
 }
 
+/// Compresses records, with their length in front. The buffer keeps its size, so that the next page can use it again.
+fn pack(records: &[u8]) -> Bytes {
+    let mut packed = vec![0; size_of::<u32>() + lz4_flex::block::get_maximum_output_size(records.len())];
+    let (head, rest) = packed.split_at_mut(size_of::<u32>());
+    head.copy_from_slice(&(records.len() as u32).to_le_bytes());
+    let len = lz4_flex::block::compress_into(records, rest).expect("there is room for the worst case");
+    Bytes::from(packed).split_to(size_of::<u32>() + len)
+}
+
 /// Returns the plain records of a page, unless it is damaged.
-pub(super) fn unpack(packed: &[u8]) -> Option<Bytes> {
+fn unpack(packed: &[u8]) -> Option<Bytes> {
     let len = u32::from_le_bytes(*packed.first_chunk()?) as usize;
     let plain =
         (len <= BACKUP_PAGE_BYTES_MAX).then(|| lz4_flex::block::decompress_size_prepended(packed).ok());
@@ -100,8 +109,9 @@ pub(super) fn unpack(packed: &[u8]) -> Option<Bytes> {
 ///
 /// # Errors
 /// If they are something else.
-pub fn records(page: Bytes) -> Result<Vec<BackupRecord>, DecodeError> {
-    let (mut input, mut records) = (Decoder::new(page), Vec::new());
+pub fn records(page: &[u8]) -> Result<Vec<BackupRecord>, DecodeError> {
+    let plain = unpack(page).ok_or(DecodeError::Invalid("compressed page"))?;
+    let (mut input, mut records) = (Decoder::new(plain), Vec::new());
     while input.remaining() > 0 {
         records.push(match input.u8()? {
             tag @ (KEY | HOT_KEY) => {

@@ -13,7 +13,7 @@ fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {
     let (mut all, mut from) = (Vec::new(), Some(Position::default()));
     while let Some(start) = from {
         let page = BackupPage::of(map, start, SLOTS - 1, known, |_| false);
-        all.extend(records(super::page::unpack(&page.records).unwrap()).unwrap());
+        all.extend(records(&page.records).unwrap());
         from = page.next;
     }
     all

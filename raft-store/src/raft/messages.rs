@@ -10,6 +10,9 @@ use super::types::*;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use crate::command::PackedEntry;
 
+/// The bytes of an entry in front of its commands: log id, kind and length.
+const ENTRY_HEAD_BYTES_MAX: usize = 30;
+
 type Out = Vec<u8>;
 type MessageResult<T> = Result<T, DecodeError>;
 
@@ -114,7 +117,17 @@ pub fn put_append(out: &mut Out, request: &AppendEntriesRequest<TypeConfig>) {
     put_option(out, request.prev_log_id.as_ref(), put_log_id);
     put_option(out, request.leader_commit.as_ref(), put_log_id);
     put_varint(out, request.entries.len() as u64);
+    out.reserve(payload_bytes(request) + request.entries.len() * ENTRY_HEAD_BYTES_MAX);
     request.entries.iter().for_each(|entry| put_entry(out, entry));
+}
+
+/// Returns the bytes of the commands in a request.
+pub fn payload_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+    let bytes = request.entries.iter().map(|entry| match &entry.payload {
+        Payload::Normal(packed) => packed.as_bytes().len(),
+        Payload::Blank | Payload::Membership(_) => 0,
+    });
+    bytes.sum()
 }
 
 /// Reads an append-entries request.

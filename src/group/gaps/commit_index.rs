@@ -11,7 +11,8 @@
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
-use raft_store::raft::{Payload, TypeConfig};
+use raft_store::raft::TypeConfig;
+use raft_store::raft::messages::payload_bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -49,15 +50,6 @@ fn is_brief(request: &AppendRequest) -> bool {
     payload_bytes(request) <= COMMIT_HELD_BYTES_MAX
 }
 
-/// Returns the bytes of the entries in a request.
-pub(in crate::group) fn payload_bytes(request: &AppendRequest) -> usize {
-    let bytes = request.entries.iter().map(|entry| match &entry.payload {
-        Payload::Normal(packed) => packed.as_bytes().len(),
-        Payload::Blank | Payload::Membership(_) => 0,
-    });
-    bytes.sum()
-}
-
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
@@ -66,7 +58,7 @@ mod tests {
     use openraft::vote::RaftLeaderId as _;
     use raft_store::command::{Command, Condition, Delete, Packer};
     use raft_store::key::Key;
-    use raft_store::raft::{LeaderId, LogId, RaftEntry, Vote};
+    use raft_store::raft::{LeaderId, LogId, Payload, RaftEntry, Vote};
 
     use super::*;
 

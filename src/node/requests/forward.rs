@@ -152,7 +152,7 @@ fn is_refusal(told: &ForwardedAnswer) -> bool {
 
 async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> ForwardedAnswer {
     let deadline = bunch.iter().map(|part| part.deadline).min().unwrap_or_else(Instant::now);
-    let batch = joined(bunch);
+    let batch = Batch::joined(bunch.iter().map(|part| &part.batch));
     let body = peer::put_write(bunch[0].group, millis_until(deadline), &batch, bunch[0].traced.as_deref());
     let answer = transport.call(node, Lane::Control, peer::WRITE, body, left(deadline)).await?;
     match peer::forwarded(answer, raft_store::command::replies) {
@@ -163,13 +163,6 @@ async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> F
         }
         Ok(answer) => Ok(answer),
         Err(error) => Err(CallError::Lost(format!("answered nonsense: {error}"))),
-    }
-}
-
-fn joined(bunch: &[ForwardedWrite]) -> Batch {
-    match bunch {
-        [part] => part.batch.clone(),
-        parts => Batch::joined(parts.iter().map(|part| &part.batch)),
     }
 }
 

@@ -18,7 +18,7 @@ async fn values(alone: &Alone) -> BTreeSet<Vec<u8>> {
         reader.push(&bytes);
         while let Some(frame) = reader.next_frame().unwrap() {
             let BackupFrame::Page(page) = frame else { continue };
-            for record in records(page).unwrap() {
+            for record in records(&page).unwrap() {
                 let BackupRecord::Key(key) = record else { panic!("it is a whole one") };
                 values.insert(key.copied.entry.unwrap().value.to_vec());
             }
