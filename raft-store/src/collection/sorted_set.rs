@@ -127,13 +127,27 @@ impl SortedSet {
         self.order.partition_point(|item| is_before(taken_apart(item)))
     }
 
+    /// Returns the number of members whose bytes come first. Among different scores they have no order, and Redis promises no result.
+    /// But all replicas need the same one, so this search does not depend on where pages end.
+    pub(super) fn count_before_member(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let (mut start, mut end) = (0, self.len());
+        while start < end {
+            let middle = start.midpoint(end);
+            match self.from(middle).next() {
+                Some((_, member)) if is_before(member) => start = middle + 1,
+                _ => end = middle,
+            }
+        }
+        start
+    }
+
     /// Returns whether all items are well-formed and in order, and both parts agree.
     pub(super) fn is_valid(&self) -> bool {
         let agrees = |scores: &Dict| {
             let has = |item: &[u8]| scores.get(taken_apart(item).1) == item.get(..SCORE_BYTES);
             scores.is_valid() && scores.len() == self.len() && self.order.iter().all(has)
         };
-        self.order.iter().all(|item| item.len() >= SCORE_BYTES)
+        self.order.iter().all(|item| item.len() >= SCORE_BYTES && !taken_apart(item).0.is_nan())
             && self.order.iter().is_sorted_by(|one, next| one < next)
             && self.scores.as_ref().is_none_or(agrees)
     }
@@ -191,6 +205,9 @@ mod tests {
             for (rank, (score, member)) in expected.into_iter().enumerate() {
                 prop_assert_eq!((set.score(member), set.rank(member)), (Some(score.into()), Some(rank)));
             }
+            let first = |set: &SortedSet| set.count_before_member(|member| member[0] < 128);
+            let loaded = SortedSet { order: set.order.iter().collect(), scores: None };
+            prop_assert_eq!(first(&set), first(&loaded), "a replica that has loaded a snapshot differs");
             prop_assert_eq!(set.count_before(|(score, _)| score < 3.0), model.values().filter(|score| **score < 3).count());
         }
     }

@@ -51,7 +51,7 @@ impl AddOptions {
     /// Returns the options, and the scores and members behind them.
     fn read(arguments: &[Bytes]) -> Result<(Self, &[[Bytes; 2]]), Rejection> {
         let (mut options, mut rest) = (Self::default(), arguments);
-        while let [word, behind @ ..] = rest {
+        while let [word, after @ ..] = rest {
             let flag = match word {
                 word if is(word, "nx") => &mut options.only_new,
                 word if is(word, "xx") => &mut options.only_known,
@@ -61,7 +61,7 @@ impl AddOptions {
                 word if is(word, "incr") => &mut options.increment,
                 _ => break,
             };
-            (*flag, rest) = (true, behind);
+            (*flag, rest) = (true, after);
         }
         let (pairs, odd) = rest.as_chunks::<2>();
         if pairs.is_empty() || !odd.is_empty() {
@@ -245,8 +245,8 @@ impl By {
             Self::Lex => {
                 let (min, max) = (LexEnd::read(min)?, LexEnd::read(max)?);
                 (
-                    set.count_before(|(_, member)| min.is_above(member)),
-                    set.count_before(|(_, member)| !max.is_below(member)),
+                    set.count_before_member(|member| min.is_above(member)),
+                    set.count_before_member(|member| !max.is_below(member)),
                 )
             }
         };
