@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use raft_store::codec::Decoder;
+use raft_store::codec::{DecodeError, Decoder};
 use raft_store::command::Content;
 use raft_store::key::{DEFAULT_NAMESPACE, Key};
 use raft_store::map::{CopiedKey, copied_keys};
@@ -76,10 +76,8 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> Result<R
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
-    let mut input = Decoder::new(body);
-    let keys = copied_keys(&mut input).and_then(|keys| input.finish().map(|()| keys));
-    let keys =
-        keys.map_err(|error| refused(ErrorKind::BadRequest, format!("these are no entries: {error}")))?;
+    let keys = read_keys(Decoder::new(body))
+        .map_err(|error| refused(ErrorKind::BadRequest, format!("these are no entries: {error}")))?;
     let moved = |copied: CopiedKey| {
         // Collections have a bound of their own.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
@@ -104,6 +102,36 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> Result<R
     Ok(json(&ImportedView { written: done.written, kept: done.kept })?.into_response())
 }
 
+fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
+    let keys = copied_keys(&mut input)?;
+    keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.content.check_parts())?;
+    input.finish().map(|()| keys)
+}
+
 fn refused(kind: ErrorKind, detail: String) -> Error {
     Error::not_applied(kind, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::collection::Collection;
+    use raft_store::map::{Entry, put_copied_keys};
+
+    use super::*;
+
+    #[test]
+    fn a_collection_that_no_snapshot_may_hold_is_refused() {
+        for (elements, is_read) in [(&["one"][..], true), (&[], false)] {
+            let (value, content) =
+                (Default::default(), Content::Collection(Collection::List(elements.iter().collect())));
+            let entry =
+                Entry { value, len: 0, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
+            let mut body = Vec::new();
+            put_copied_keys(
+                &mut body,
+                &[CopiedKey { key: Key::new(0, b"k").unwrap(), entry: Some(entry), is_lock: false }],
+            );
+            assert_eq!(read_keys(Decoder::new(body.into())).is_ok(), is_read);
+        }
+    }
 }

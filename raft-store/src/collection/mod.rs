@@ -227,7 +227,7 @@ impl Collection {
         read.expect("a collection is checked before it comes into a page")
     }
 
-    fn check(&self) -> Result<(), DecodeError> {
+    pub(crate) fn check(&self) -> Result<(), DecodeError> {
         let is_valid = match self {
             Self::Hash(dict) => dict.is_valid(),
             Self::Set(dict) => dict.is_valid() && dict.iter().all(|(_, value)| value.is_empty()),
