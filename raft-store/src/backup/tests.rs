@@ -34,6 +34,11 @@ fn restored(keys: Vec<CopiedKey>, wall_ms: u64) -> TtlMap {
     map
 }
 
+/// Returns the commands that end all transactions. Backups wait for that: a held key is there even after its deadline.
+fn decided() -> Vec<Command> {
+    (0..3).map(|id| Command::Finish(Finish { id: TxnId(id), commits: id == 0 })).collect()
+}
+
 fn frames() -> Vec<BackupFrame> {
     let page =
         |len: usize| BackupFrame::Page(lz4_flex::block::compress_prepend_size(&vec![b'x'; len]).into());
@@ -100,7 +105,7 @@ proptest! {
         entries in prop::collection::vec(commands(), 1..8),
     ) {
         let mut map = TtlMap::owning_all();
-        for (at, commands) in entries.iter().enumerate() {
+        for (at, commands) in entries.iter().chain([&decided()]).enumerate() {
             map.apply(&packed(at as u64 * 20, 1_000_000 + at as u64 * 20, commands)).unwrap();
         }
         let keys = keys_of(all(&map, |_| 0));
@@ -134,13 +139,10 @@ proptest! {
             }
         };
         apply(&mut map, &before);
-        // Backups wait until nothing is undecided.
-        let finish = |id| Command::Finish(Finish { id: TxnId(id), commits: id == 0 });
-        let decided: Vec<Command> = (0..3).map(finish).collect();
-        apply(&mut map, std::slice::from_ref(&decided));
+        apply(&mut map, &[decided()]);
         let (whole, known) = (keys_of(all(&map, |_| 0)), map.version());
         apply(&mut map, &after);
-        apply(&mut map, &[decided]);
+        apply(&mut map, &[decided()]);
         let (mut unchanged, mut keys) = (Unchanged::default(), Vec::new());
         for record in all(&map, |_| known) {
             match record {
