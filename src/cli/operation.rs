@@ -21,7 +21,7 @@ const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How much longer than the server the client waits, so that the server answers first.
 const GRACE: Duration = Duration::from_secs(2);
 /// The pause between two queries about an operation that outlasted its first request.
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum OperationCommand {

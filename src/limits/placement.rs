@@ -27,14 +27,18 @@ pub const GROUPS_ADDED_MAX: u32 = 64;
 /// The bytes of entries that change hands together, or one slot if that has more. The new owner holds them before it may
 /// evict them.
 pub const SLOTS_AT_ONCE_BYTES: u64 = 8 << 20;
+/// The same while nobody else writes. Each step costs some ten entries, one after the other.
+pub const SLOTS_AT_ONCE_IDLE_BYTES: u64 = 32 << 20;
 /// About how many bytes of keys one log entry copies to their new owner.
 pub const SLOTS_PART_BYTES: usize = 512 << 10;
+/// The same while nobody else writes. One part does not fill an entry, so two share it and its sync.
+pub const SLOTS_PART_IDLE_BYTES: usize = raft_store::limits::PACKED_BYTES_TARGET / 16 * 15;
 /// How often the clocks of two groups are compared at most before slots go from one to the other.
 pub const CLOCKS_COMPARED_MAX: usize = 5;
 /// A comparison that took no longer is good enough.
 pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
 /// How many of these parts are under way at once while nobody else writes.
-pub const SLOTS_PARTS_AT_ONCE: usize = 4;
+pub const SLOTS_PARTS_AT_ONCE: usize = 8;
 /// While others write, the copy pauses for so many times as long as a part took.
 pub const SLOTS_YIELDED_SHARE: u32 = 6;
 /// The most keys that may still have changed since they were copied when the old owner of slots stops.

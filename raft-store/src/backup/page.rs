@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Decoder, put_varint};
 use crate::limits::{BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES_MAX};
@@ -53,7 +53,7 @@ impl BackupPage {
         is_hot: impl Fn(Position) -> bool,
     ) -> Self {
         let mut records = Vec::with_capacity(BACKUP_PAGE_BYTES + BACKUP_PAGE_BYTES / 8);
-        let (mut unchanged, mut keys) = (Vec::new(), 0);
+        let (mut unchanged, mut keys, mut room) = (Vec::new(), 0, BytesMut::new());
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let (mut before, mut next) = (from, None);
         for (position, found) in map.client_entries(from, last) {
@@ -71,7 +71,7 @@ impl BackupPage {
                 unchanged.push(version);
             } else {
                 records.push(if is_hot(position) { HOT_KEY } else { KEY });
-                put_copied(&mut records, &CopiedKey::of(&found).shifted(ahead_ms));
+                put_copied(&mut records, &CopiedKey::of(&found, &mut room).shifted(ahead_ms));
             }
         }
         put_unchanged(&mut records, before.slot(), &mut unchanged);

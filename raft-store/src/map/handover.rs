@@ -20,6 +20,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::BytesMut;
+
 use super::builder::BulkLoad;
 use super::frozen::Frozen;
 use super::held::PreparedTxn;
@@ -34,7 +36,7 @@ use crate::command::{
     AssignSlots, CopySlots, DEADLINE_MS_MAX, Rejection, TakeSlots, TxnId, put_txn_id, txn_id,
 };
 use crate::key::Key;
-use crate::limits::{PACKED_COMMANDS_MAX, SLOTS_COPY_KEPT_MS, VALUE_BYTES_CEILING};
+use crate::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX, SLOTS_COPY_KEPT_MS, VALUE_BYTES_CEILING};
 use crate::slot::{SLOTS, Slot};
 
 /// About how many bytes an entry takes in a command beside its key and value.
@@ -62,10 +64,10 @@ pub(super) struct ComingSlots {
 }
 
 impl CopiedKey {
-    /// Returns a copy of what was found.
-    pub(crate) fn of(found: &FoundRecord<'_>) -> Self {
+    /// Returns a copy of what was found. A small value goes into `room`.
+    pub(crate) fn of(found: &FoundRecord<'_>, room: &mut BytesMut) -> Self {
         let record = found.record;
-        Self { key: record.key.to_key(), entry: Some(found.to_entry()), is_lock: record.stamp.is_lock }
+        Self { key: record.key.to_key(), entry: Some(found.to_entry_in(room)), is_lock: record.stamp.is_lock }
     }
 
     /// Returns the key by a clock that is ahead by `by_ms`.
@@ -146,6 +148,7 @@ impl TtlMap {
         bytes: usize,
     ) -> (Vec<CopiedKey>, Option<Position>) {
         let (mut part, mut size, mut last) = (Vec::new(), 0, None);
+        let mut room = BytesMut::with_capacity(bytes.min(PACKED_BYTES_TARGET));
         let tables = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
         for (slot, table) in tables.filter_map(|slot| Some((slot, self.state.slots.table(slot)?))) {
             let hash = if slot == from.slot { from.hash } else { 0 };
@@ -154,7 +157,7 @@ impl TtlMap {
                 if size >= bytes && last != Some(position) {
                     return (part, Some(position));
                 }
-                let copied = CopiedKey::of(&found);
+                let copied = CopiedKey::of(&found, &mut room);
                 size += copied.bytes();
                 last = Some(position);
                 part.push(copied);

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::due::Due;
 use super::hash::{KeyHash, KeyRef, hash_of};
@@ -75,6 +75,15 @@ impl FoundRecord<'_> {
         self.to_part(&ValuePart::Whole)
     }
 
+    /// Does the same as [`Self::to_entry`], but copies a small value into `room`, which many entries share.
+    pub(crate) fn to_entry_in(self, room: &mut BytesMut) -> Entry {
+        if self.large.is_some() || self.record.is_collection {
+            return self.to_entry();
+        }
+        room.extend_from_slice(self.value());
+        self.record.to_entry(room.split().freeze(), self.plain_len(), self.record.content())
+    }
+
     /// Returns the entry with a part of its value. A large value is shared if all of it is requested.
     /// Everything else is copied. A compressed value stays so only as a whole.
     pub(crate) fn to_part(self, part: &ValuePart) -> Entry {
@@ -109,9 +118,9 @@ impl FoundRecord<'_> {
             }
             _ => Bytes::new(),
         };
-        let shown =
+        let included =
             if *part == ValuePart::Whole { collection.into_owned() } else { collection.kind().empty() };
-        self.record.to_entry(value, self.record.value_len as u64, Content::Collection(shown))
+        self.record.to_entry(value, self.record.value_len as u64, Content::Collection(included))
     }
 
     /// Returns the collection that the entry holds, unless it holds another value.
@@ -170,7 +179,7 @@ impl FoundRecord<'_> {
         match self.large {
             Some(LargeValue::Bytes(value)) => value,
             Some(LargeValue::Parts(_)) => &[],
-            None => &self.record.behind[..self.record.value_len],
+            None => &self.record.after[..self.record.value_len],
         }
     }
 }
@@ -339,7 +348,7 @@ impl Leaf {
                 "large values and their records differ",
             ),
             (
-                records().all(|r| r.is_large() || r.behind.len() == r.value_len),
+                records().all(|r| r.is_large() || r.after.len() == r.value_len),
                 "a record does not end with its value",
             ),
         ];

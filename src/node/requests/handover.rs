@@ -4,9 +4,12 @@
 //! stops until the new one has what changed last.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
 use raft_store::GroupId;
 use raft_store::command::{Command, CopySlots, GiveSlots, Rejection, Reply, TakeSlots, TxnId};
 use raft_store::map::{CopiedKey, Position, SlotSet};
@@ -18,7 +21,8 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::group::{Batch, FollowedSlots, GivenSlots, Group, Proof, ProposeError};
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, SLOTS_AT_ONCE_BYTES,
-    SLOTS_CHANGED_FEW, SLOTS_PART_BYTES, SLOTS_PARTS_AT_ONCE, SLOTS_ROUNDS_MAX, SLOTS_YIELDED_SHARE,
+    SLOTS_AT_ONCE_IDLE_BYTES, SLOTS_CHANGED_FEW, SLOTS_PART_BYTES, SLOTS_PART_IDLE_BYTES,
+    SLOTS_PARTS_AT_ONCE, SLOTS_ROUNDS_MAX, SLOTS_YIELDED_SHARE,
 };
 use crate::random;
 
@@ -39,10 +43,60 @@ struct Receiver<'a> {
     ahead_ms: i64,
     /// A time that it has reached, ms.
     time_ms: u64,
-    /// The number of parts that are sent side by side.
+}
+
+/// Lets a copy take only what others leave of this node's disk. It looks at the log after each round of parts.
+struct CopyPace<'a> {
+    requests: &'a Requests,
+    /// The number of parts that are under way side by side, and that make a round.
     parts_at_once: usize,
-    /// When the parts before the last pause began, and the entries that this node's log had then.
-    since: (Instant, u64),
+    /// When the round began, the entries that the log had then, and the parts that were applied since.
+    began: Instant,
+    entries: u64,
+    parts: usize,
+}
+
+impl<'a> CopyPace<'a> {
+    fn begin(requests: &'a Requests) -> Self {
+        Self {
+            requests,
+            parts_at_once: 1,
+            began: Instant::now(),
+            entries: requests.entries_written(),
+            parts: 0,
+        }
+    }
+
+    fn part_bytes(&self) -> usize {
+        if self.parts_at_once > 1 { SLOTS_PART_IDLE_BYTES } else { SLOTS_PART_BYTES }
+    }
+
+    /// Counts a part that was applied. Returns whether it ends a round in which others wrote, too.
+    fn must_pause(&mut self) -> bool {
+        self.parts += 1;
+        if self.parts < self.parts_at_once {
+            return false;
+        }
+        // The log may have the copy's own entries before they are applied, or later than the majority that has answered.
+        self.entries += self.parts as u64;
+        let are_others = self.requests.entries_written() > self.entries + self.parts_at_once as u64;
+        self.requests.others_write.store(are_others, Relaxed);
+        if !are_others {
+            self.begin_round(SLOTS_PARTS_AT_ONCE);
+        }
+        are_others
+    }
+
+    /// Leaves the disk to others for a while. No part may be under way, or the next round would end at once and see nobody.
+    async fn pause(&mut self) {
+        sleep(self.began.elapsed() * SLOTS_YIELDED_SHARE).await;
+        self.begin_round(1);
+    }
+
+    fn begin_round(&mut self, parts_at_once: usize) {
+        let next = Self::begin(self.requests);
+        *self = Self { parts_at_once, entries: next.entries.max(self.entries), ..next };
+    }
 }
 
 impl Requests {
@@ -55,7 +109,9 @@ impl Requests {
         slots: &SlotSet,
     ) -> Result<HandedOver> {
         let (from, id) = (replica.id(), TxnId(random::bits128()));
-        let followed = FollowedSlots::begin(replica, slots, SLOTS_AT_ONCE_BYTES);
+        let bytes =
+            if self.others_write.load(Relaxed) { SLOTS_AT_ONCE_BYTES } else { SLOTS_AT_ONCE_IDLE_BYTES };
+        let followed = FollowedSlots::begin(replica, slots, bytes);
         let done = self.copy_and_give(&followed, to, id).await;
         let is_unknown = done.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
         if !is_unknown {
@@ -73,19 +129,7 @@ impl Requests {
 
     async fn copy_and_give(&self, followed: &FollowedSlots, to: GroupId, id: TxnId) -> Result<HandedOver> {
         let mut receiver = Receiver::begin(self, followed, to, id).await?;
-        let mut rest = Some(Position::default());
-        while rest.is_some() {
-            let mut parts = Vec::new();
-            while let Some(from) = rest
-                && parts.len() < receiver.parts_at_once
-            {
-                let (keys, next) = followed.part(from);
-                parts.extend(receiver.parts(keys));
-                rest = next;
-            }
-            receiver.copy_parts(parts).await?;
-            receiver.yield_to_others().await;
-        }
+        receiver.copy_all(followed).await?;
         for _ in 0..SLOTS_ROUNDS_MAX {
             let changed = followed.changed().ok_or_else(emptied)?;
             let is_little = changed.len() <= SLOTS_CHANGED_FEW;
@@ -111,9 +155,7 @@ impl<'a> Receiver<'a> {
         group: GroupId,
         id: TxnId,
     ) -> Result<Self> {
-        let since = (Instant::now(), requests.entries_written());
-        let parts_at_once = SLOTS_PARTS_AT_ONCE;
-        let mut receiver = Self { requests, group, id, ahead_ms: 0, time_ms: 0, parts_at_once, since };
+        let mut receiver = Self { requests, group, id, ahead_ms: 0, time_ms: 0 };
         // From then on the clock here is that of the group.
         let confirmed = followed.replica().confirm(Proof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
@@ -121,7 +163,6 @@ impl<'a> Receiver<'a> {
         let begin = Command::CopySlots(CopySlots { id, begins, keys: Vec::new() });
         receiver.apply(begin).await.map_err(not_applied)?;
         receiver.compare_clocks(followed.replica()).await?;
-        receiver.since = (Instant::now(), requests.entries_written());
         Ok(receiver)
     }
 
@@ -152,8 +193,8 @@ impl<'a> Receiver<'a> {
 
     /// Lets the group apply a command. Returns its reply and its time.
     async fn ask(&self, command: Command) -> Result<(Reply, u64)> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        let mut answer = self.requests.write_group(self.group, Batch::new(&[command]), deadline).await?;
+        let (batch, deadline) = (Batch::new(&[command]), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        let mut answer = self.requests.write_group(self.group, batch, deadline).await?;
         match answer.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
             Some(reply) => Ok((reply, answer.time_ms)),
@@ -163,37 +204,52 @@ impl<'a> Receiver<'a> {
 
     /// Sends keys, in parts that fit into one entry each.
     async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
-        self.copy_parts(self.parts(keys)).await
+        self.copy_parts(self.parts(keys, SLOTS_PART_BYTES)).await
     }
 
     async fn copy_parts(&mut self, parts: Vec<Vec<CopiedKey>>) -> Result<()> {
-        let copies = parts
-            .into_iter()
-            .map(|keys| self.ask(Command::CopySlots(CopySlots { id: self.id, begins: None, keys })));
-        for (_, time_ms) in try_join_all(copies).await.map_err(not_applied)? {
-            self.time_ms = self.time_ms.max(time_ms);
-        }
+        let times = try_join_all(parts.into_iter().map(|keys| self.copy_part(keys))).await?;
+        self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
         Ok(())
     }
 
-    /// Pauses for a while if others write to the disk of this node too, so that the copy takes only what they leave.
-    async fn yield_to_others(&mut self) {
-        let (began, before) = self.since;
-        // This node may write the copy's own entries later than the majority that has answered.
-        let own = before + self.parts_at_once as u64;
-        let are_others = self.requests.entries_written() > own + self.parts_at_once as u64;
-        self.parts_at_once = if are_others { 1 } else { SLOTS_PARTS_AT_ONCE };
-        if are_others {
-            sleep(began.elapsed() * SLOTS_YIELDED_SHARE).await;
-        }
-        self.since = (Instant::now(), self.requests.entries_written().max(own));
+    /// Sends one part. Returns the group's time.
+    async fn copy_part(&self, keys: Vec<CopiedKey>) -> Result<u64> {
+        let copy = Command::CopySlots(CopySlots { id: self.id, begins: None, keys });
+        Ok(self.ask(copy).await.map_err(not_applied)?.1)
     }
 
-    /// Divides keys into parts, by the clock of this group.
-    fn parts(&self, keys: Vec<CopiedKey>) -> Vec<Vec<CopiedKey>> {
-        let (mut parts, mut size) = (Vec::new(), SLOTS_PART_BYTES);
+    /// Sends all keys of the slots. The next parts leave while others are under way, so that processors and disk work side by side.
+    async fn copy_all(&mut self, followed: &FollowedSlots) -> Result<()> {
+        let (mut pace, mut rest) = (CopyPace::begin(self.requests), Some(Position::default()));
+        let (mut under_way, mut time_ms) = (FuturesUnordered::new(), self.time_ms);
+        loop {
+            while let Some(from) = rest.filter(|_| under_way.len() < pace.parts_at_once) {
+                let (keys, next) = followed.part(from, pace.part_bytes());
+                under_way
+                    .extend(self.parts(keys, pace.part_bytes()).into_iter().map(|keys| self.copy_part(keys)));
+                rest = next;
+            }
+            let Some(applied_ms) = under_way.next().await else { break };
+            time_ms = time_ms.max(applied_ms?);
+            if pace.must_pause() {
+                while let Some(applied_ms) = under_way.next().await {
+                    time_ms = time_ms.max(applied_ms?);
+                }
+                pace.pause().await;
+            }
+        }
+        drop(under_way);
+        self.time_ms = time_ms;
+        Ok(())
+    }
+
+    /// Divides keys into parts of about `bytes`, by the clock of this group.
+    fn parts(&self, keys: Vec<CopiedKey>, bytes: usize) -> Vec<Vec<CopiedKey>> {
+        let (mut parts, mut size) = (Vec::new(), bytes);
         for copied in keys {
-            if size >= SLOTS_PART_BYTES {
+            // The largest value leaves no room for others in a proposal.
+            if size >= bytes || copied.bytes() >= bytes {
                 parts.push(Vec::new());
                 size = 0;
             }
@@ -208,7 +264,7 @@ impl<'a> Receiver<'a> {
     /// Lets the group take over what was given, with the keys that changed last.
     async fn take(mut self, from: GroupId, given: GivenSlots, changed: Vec<CopiedKey>) -> Result<HandedOver> {
         let begun_ms = self.time_ms;
-        let mut parts = self.parts(changed);
+        let mut parts = self.parts(changed, SLOTS_PART_BYTES);
         let keys = parts.pop().unwrap_or_default();
         self.copy_parts(parts).await?;
         let GivenSlots { slots, epoch, version, removed, invalidated } = given;

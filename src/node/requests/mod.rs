@@ -48,7 +48,7 @@ use watchers::ChangeTail;
 pub(in crate::node) use handover::HandedOver;
 pub use import::ImportCounts;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
-pub use watchers::{ToldChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
+pub use watchers::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The cluster's document as this node has it; `None` before it has any.
 pub(in crate::node) type DocReceiver = watch::Receiver<Option<Arc<ClusterDoc>>>;
@@ -63,8 +63,10 @@ pub(in crate::node) struct Requests {
     forwarder: Forwarder,
     leaders: KnownLeaders,
     /// The newest states that local reads through this node have returned.
-    shown: MonotonicReads,
+    monotonic: MonotonicReads,
     ended: EndedTxns,
+    /// Whether others wrote to the log while this node last copied slots. It is assumed until then.
+    others_write: AtomicBool,
     /// New transactions over several groups wait until then.
     txns_pause: Mutex<Option<Instant>>,
     versions: KnownVersions,
@@ -92,8 +94,9 @@ impl Requests {
             storage,
             doc,
             leaders: KnownLeaders::default(),
-            shown: MonotonicReads::default(),
+            monotonic: MonotonicReads::default(),
             ended: EndedTxns::default(),
+            others_write: AtomicBool::new(true),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
             tail: ChangeTail::default(),
