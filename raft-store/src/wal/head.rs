@@ -72,3 +72,48 @@ impl SegmentHead {
         self.offset + bytes as u64 + left <= self.size
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: usize = 2 * ZERO_FILL_CHUNK;
+    const BULK: [u8; BULK_BATCH_BYTES as usize] = [1; BULK_BATCH_BYTES as usize];
+
+    /// Returns a segment in which all that was not written is 9.
+    fn head(zeros: Zeros) -> SegmentHead {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        file.write_at(0, &vec![9; SIZE]).unwrap();
+        SegmentHead::new(Home { salt: 0, segment: 1 }, file, 0, zeros).unwrap()
+    }
+
+    /// Returns the runs of equal bytes, each with its length.
+    fn content(head: &SegmentHead) -> Vec<(u8, usize)> {
+        let mut bytes = vec![0; head.file.size().unwrap() as usize];
+        head.file.read_at(0, &mut bytes).unwrap();
+        bytes.chunk_by(u8::eq).map(|run| (run[0], run.len())).collect()
+    }
+
+    #[test]
+    fn zeros_that_were_skipped_follow_small_batches_only_and_end_with_the_file() {
+        let mut head = head(Zeros::Skipped);
+        head.write(&BULK).unwrap();
+        assert_eq!(content(&head), [(1, BULK.len()), (9, SIZE - BULK.len())]);
+        (0..2).for_each(|_| head.write(&[2; 8]).unwrap());
+        let left = ZERO_FILL_CHUNK - BULK.len() - 8;
+        assert_eq!(content(&head)[1..], [(2, 16), (0, ZERO_FILL_CHUNK - 8), (9, left)]);
+        head.write(&vec![3; ZERO_FILL_CHUNK]).unwrap();
+        head.write(&[4; 8]).unwrap();
+        assert_eq!(content(&head)[2..], [(3, ZERO_FILL_CHUNK), (4, 8), (0, left - 16)]);
+    }
+
+    #[test]
+    fn only_large_batches_let_the_next_segments_skip_their_zeros() {
+        let mut head = head(Zeros::Written);
+        assert_eq!(head.next_zeros(), Zeros::Written);
+        head.write(&BULK).unwrap();
+        assert_eq!(head.next_zeros(), Zeros::Skipped);
+        head.write(&[2; 8]).unwrap();
+        assert_eq!((head.next_zeros(), content(&head)[2].0), (Zeros::Written, 9));
+    }
+}

@@ -36,7 +36,7 @@ pub(super) struct Pool {
     disk: Arc<dyn Disk>,
     salt: u64,
     segment_bytes: u64,
-    /// A segment is kept as a spare only while there are fewer files than this, not counting the next
+    /// More than one segment is kept as a spare only while there are fewer files than this, not counting the next
     /// segment.
     files_max: usize,
     spares: Vec<String>,
@@ -108,8 +108,8 @@ impl Pool {
         let name = segment_name(segment);
         // The log hands out no more handles to this file, so a count of one cannot grow.
         let unread = Arc::strong_count(&file) == 1;
-        let files = in_use + self.spares.len() + 1;
-        if !unread || files >= self.files_max || file.size()? != self.segment_bytes {
+        let is_wanted = self.spares.is_empty() || in_use + self.spares.len() + 1 < self.files_max;
+        if !unread || !is_wanted || file.size()? != self.segment_bytes {
             return remove(&*self.disk, segment);
         }
         let spare = format!("{name}{SPARE_SUFFIX}");

@@ -13,7 +13,8 @@
 //! for each change.
 //!
 //! While a node is filled fast, by an import or by slots that come, a snapshot would only write again what the log holds,
-//! and be outdated at once. So a log may then grow as long as it may for a follower, or by the size of its map.
+//! and be outdated at once. So its logs may then grow as long as they may for a follower: to four times the usual
+//! length, or by as much as their maps have grown.
 //!
 //! A node keeps 12 bytes in memory for each entry of its logs. So if it has more than
 //! [`SNAPSHOT_GROUPS_FULL`] groups, they share the log that this many groups may have. Neither memory nor
@@ -52,8 +53,8 @@ pub(in crate::node) struct Seen {
     pub(in crate::node) changes: u64,
     /// The number of entries in its map.
     pub(in crate::node) items: u64,
-    /// The bytes of its map.
-    pub(in crate::node) map_bytes: u64,
+    /// The bytes by which its map has grown since its snapshot.
+    pub(in crate::node) grown_bytes: u64,
     /// The bytes of its snapshot, or 0 if it has none.
     pub(in crate::node) snapshot_bytes: u64,
     /// The time since its last snapshot was taken or tried.
@@ -96,8 +97,13 @@ impl Policy {
 
     /// Returns whether the log has grown too long to be kept for a follower that receives a snapshot.
     pub(in crate::node) fn gives_up(&self, seen: &Seen) -> bool {
-        let most = self.threshold(seen.snapshot_bytes).saturating_mul(SNAPSHOT_HELD_TIMES_MAX);
-        seen.under_way && seen.log_bytes > most
+        seen.under_way && seen.log_bytes > self.longest(seen)
+    }
+
+    /// Returns the most bytes of log while a snapshot has to wait.
+    fn longest(&self, seen: &Seen) -> u64 {
+        let usual = self.threshold(seen.snapshot_bytes);
+        usual.saturating_mul(SNAPSHOT_HELD_TIMES_MAX).max(usual.saturating_add(seen.grown_bytes))
     }
 
     /// Returns how urgently a group needs a snapshot, or `None` if it needs none. The group with the largest
@@ -113,7 +119,7 @@ impl Policy {
         }
         let (mut bytes, mut changes) = (self.threshold(seen.snapshot_bytes), self.changes(seen.items));
         if seen.filling {
-            bytes = bytes.saturating_mul(SNAPSHOT_HELD_TIMES_MAX).max(bytes.saturating_add(seen.map_bytes));
+            bytes = self.longest(seen);
             changes *= SNAPSHOT_HELD_TIMES_MAX;
         }
         let by_log = (seen.new_bytes as f64 / bytes as f64).max(seen.changes as f64 / changes as f64);
@@ -187,16 +193,17 @@ mod tests {
         assert_eq!(POLICY.urgency(&held(4000)), None);
         assert!(!POLICY.gives_up(&held(4000)));
         assert!(POLICY.gives_up(&held(4001)));
+        assert!(!POLICY.gives_up(&Seen { grown_bytes: 4000, ..held(4001) }), "a snapshot would be as large");
         assert!(!POLICY.gives_up(&seen(4001, 0, 0)), "nothing to give up");
     }
 
     #[test]
     fn a_node_that_is_being_filled_collects_more_log() {
         let filling =
-            |bytes, map_bytes| POLICY.urgency(&Seen { filling: true, map_bytes, ..seen(bytes, 0, 0) });
+            |bytes, grown_bytes| POLICY.urgency(&Seen { filling: true, grown_bytes, ..seen(bytes, 0, 0) });
         assert_eq!((filling(3999, 0), filling(4000, 0)), (None, Some(1.0)));
         assert_eq!((filling(9999, 9000), filling(10_000, 9000)), (None, Some(1.0)));
-        assert_eq!(POLICY.urgency(&Seen { map_bytes: 9000, ..seen(1000, 0, 0) }), Some(1.0));
+        assert_eq!(POLICY.urgency(&Seen { grown_bytes: 9000, ..seen(1000, 0, 0) }), Some(1.0));
     }
 
     #[test]

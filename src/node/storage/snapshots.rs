@@ -8,8 +8,8 @@
 //! least L and at most 4 L.
 //!
 //! - The log of a group holds at most L / 4 + T(g) + W(g). W(g) is what is written until the group's turn
-//!   comes and its snapshot is written. While a follower receives the group's snapshot,
-//!   the log holds at most 4 T(g) + W(g). While the node is filled fast, it may hold the size of the map in addition.
+//!   comes and its snapshot is written. While a follower receives the group's snapshot, or the node is filled fast,
+//!   the log holds at most 4 T(g) + W(g), or T(g) + W(g) and what the map has grown by.
 //! - With small changes the log stays smaller: a snapshot is also due after max(500,000, a quarter of the
 //!   group's entries) changes, because a start applies them again one by one. Many groups share the 500,000
 //!   as they share L (`snapshot_policy.rs`).
@@ -53,6 +53,8 @@ struct LastSnapshot {
     failures: u32,
     /// The time that it took.
     took: Duration,
+    /// The fewest bytes that the map was seen to have since then.
+    map_bytes_min: u64,
 }
 
 /// What this node knows about its snapshots.
@@ -73,7 +75,7 @@ impl Snapshots {
     /// Notes that a group's snapshot was taken, and how long that took.
     pub(in crate::node) fn succeeded(&self, group: GroupId, took: Duration) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
-            *taken = LastSnapshot { at: Instant::now(), failures: 0, took };
+            *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: u64::MAX };
         }
     }
 
@@ -106,7 +108,7 @@ impl Storage {
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
             for group in &groups {
-                group.purge_behind_snapshot(policy.kept()).await;
+                group.purge_up_to_snapshot(policy.kept()).await;
                 let seen = self.look_at(group, &policy, filling);
                 let urgency = policy.urgency(&seen);
                 if seen.damaged && urgency.is_some() {
@@ -117,7 +119,7 @@ impl Storage {
             due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
             for (_, group) in due {
                 self.take_snapshot(group).await;
-                group.purge_behind_snapshot(policy.kept()).await;
+                group.purge_up_to_snapshot(policy.kept()).await;
             }
         }
     }
@@ -139,17 +141,26 @@ impl Storage {
             / SNAPSHOT_SPREAD_PARTS;
         let now = Instant::now();
         // The snapshots of groups that were opened together must not be due together.
-        let fresh =
-            || LastSnapshot { at: now.checked_sub(spread).unwrap_or(now), failures: 0, took: Duration::ZERO };
-        let taken = *self.snapshots.taken.lock().entry(group.id()).or_insert_with(fresh);
-        let [log_bytes, new_bytes] = group.log_bytes_and_new();
+        let fresh = || LastSnapshot {
+            at: now.checked_sub(spread).unwrap_or(now),
+            failures: 0,
+            took: Duration::ZERO,
+            map_bytes_min: u64::MAX,
+        };
         let map_bytes = group.map().read().bytes();
+        let taken = {
+            let mut all = self.snapshots.taken.lock();
+            let taken = all.entry(group.id()).or_insert_with(fresh);
+            taken.map_bytes_min = taken.map_bytes_min.min(map_bytes);
+            *taken
+        };
+        let [log_bytes, new_bytes] = group.log_bytes_and_new();
         let seen = Seen {
             log_bytes,
             new_bytes,
-            changes: group.changes_behind_snapshot(),
+            changes: group.changes_since_snapshot(),
             items: group.items(),
-            map_bytes,
+            grown_bytes: map_bytes - taken.map_bytes_min,
             snapshot_bytes: self.snapshot_bytes(group.id()),
             waited: taken.at.elapsed(),
             failures: taken.failures,
@@ -216,7 +227,7 @@ impl Storage {
             "gauge",
             "Changes applied since the snapshot, about: what a start carries out again.",
             "group",
-            groups.iter().map(|group| (group.id(), group.changes_behind_snapshot())),
+            groups.iter().map(|group| (group.id(), group.changes_since_snapshot())),
         );
         let failures = taken.iter().map(|(&group, taken)| (group, taken.failures));
         let help = "Snapshots tried in vain since one was taken.";

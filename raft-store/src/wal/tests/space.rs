@@ -89,6 +89,21 @@ fn segments_are_used_again() {
     assert!(rig.read(1).unwrap().is_empty());
 }
 
+/// A group that writes now and then has an entry in each segment, so the log always has as many as it may.
+#[test]
+fn also_by_a_log_that_is_as_long_as_it_may_be() {
+    let disk = FaultyDisk::default();
+    let mut rig = Rig::open(&disk).unwrap();
+    for round in 0..100 {
+        write(&mut rig, 2, round..round + 1);
+        write(&mut rig, 1, round * 5..round * 5 + 5);
+        purge(&mut rig, 1, round * 5 + 4);
+        purge(&mut rig, 2, round.saturating_sub(8));
+    }
+    assert!(rig.supply.prepared() > 30);
+    assert!(disk.files_made() <= OPTIONS.segments_max + 3, "{}", disk.files_made());
+}
+
 /// What a reader found stays what it was, though the segment it is in may become another.
 #[test]
 fn a_segment_is_not_used_again_under_a_reader() {
