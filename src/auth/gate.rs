@@ -100,8 +100,8 @@ impl Gate {
     /// # Errors
     /// The reason why the token is not accepted, or `Denied::Limited` after too many failures of this
     /// address.
-    pub fn enter(&self, shown: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
-        self.find(shown, now, self.is_sure(now)).map_err(|denied| self.limited(denied, from, now))
+    pub fn enter(&self, credential: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
+        self.find(credential, now, self.is_sure(now)).map_err(|denied| self.limited(denied, from, now))
     }
 
     /// Returns the grant of a token that is used only to read metrics. A list that was confirmed once is
@@ -110,9 +110,9 @@ impl Gate {
     ///
     /// # Errors
     /// As for [`Self::enter`].
-    pub fn enter_for_metrics(&self, shown: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
+    pub fn enter_for_metrics(&self, credential: &[u8], from: IpAddr, now: Now) -> Result<Arc<Grant>, Denied> {
         let confirmed_once = self.confirmed_boot_ms.load(Relaxed) != NEVER;
-        self.find(shown, now, confirmed_once).map_err(|denied| self.limited(denied, from, now))
+        self.find(credential, now, confirmed_once).map_err(|denied| self.limited(denied, from, now))
     }
 
     /// Returns the grant of the token with this id. Another node has let its client in, and
@@ -165,12 +165,13 @@ impl Gate {
         self.metrics.text()
     }
 
-    fn find(&self, shown: &[u8], now: Now, sure: bool) -> Result<Arc<Grant>, Denied> {
-        let shown = Some(shown).filter(|shown| shown.len() <= TOKEN_BYTES_MAX).ok_or(Denied::Wrong)?;
-        if let Some(root) = self.root.as_ref().filter(|root| root.digest == Digest::of(shown)) {
+    fn find(&self, credential: &[u8], now: Now, sure: bool) -> Result<Arc<Grant>, Denied> {
+        let credential =
+            Some(credential).filter(|credential| credential.len() <= TOKEN_BYTES_MAX).ok_or(Denied::Wrong)?;
+        if let Some(root) = self.root.as_ref().filter(|root| root.digest == Digest::of(credential)) {
             return Ok(root.clone());
         }
-        let (id, digest) = token::read(shown).ok_or(Denied::Wrong)?;
+        let (id, digest) = token::read(credential).ok_or(Denied::Wrong)?;
         if !sure {
             return Err(Denied::Unsure);
         }

@@ -63,8 +63,8 @@ impl NewToken {
 
 /// Reads the text of a token. Returns its id and the hash of its secret, or `None` if the text is not a
 /// token.
-pub(super) fn read(shown: &[u8]) -> Option<(&str, Digest)> {
-    let (id, secret) = std::str::from_utf8(shown).ok()?.strip_prefix(MARK)?.split_once('_')?;
+pub(super) fn read(credential: &[u8]) -> Option<(&str, Digest)> {
+    let (id, secret) = std::str::from_utf8(credential).ok()?.strip_prefix(MARK)?.split_once('_')?;
     let secret = BASE64_URL.decode(secret).ok()?;
     (secret.len() == TOKEN_SECRET_BYTES).then(|| (id, Digest::of(&secret)))
 }

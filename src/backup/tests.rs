@@ -73,6 +73,11 @@ impl Source {
         save(&self.place(), stream::iter(pieces)).await
     }
 
+    async fn check(&self, name: &str) -> BackupResult<()> {
+        let place = self.place();
+        BackupKeys::open(&place, &place.list().await?, name).await?.1.check().await
+    }
+
     /// Returns the keys of a backup with their values, in order.
     async fn read(&self, name: &str) -> BackupResult<Vec<(String, String)>> {
         let (place, mut found) = (self.place(), Vec::new());
@@ -119,9 +124,16 @@ async fn a_changed_byte_anywhere_is_found_and_the_file_named() {
         let mut damaged = good.clone();
         damaged[at] ^= 1;
         std::fs::write(&path, damaged).unwrap();
-        let error = source.read(&saved.name).await.unwrap_err().to_string();
-        assert!(error.contains(&saved.name), "byte {at}: {error}");
+        for error in
+            [source.read(&saved.name).await.unwrap_err(), source.check(&saved.name).await.unwrap_err()]
+        {
+            assert!(error.to_string().contains(&saved.name), "byte {at}: {error}");
+        }
     }
+    std::fs::write(&path, &good[..good.len() - 1]).unwrap();
+    assert!(source.check(&saved.name).await.is_err(), "the end is missing");
+    std::fs::write(&path, good).unwrap();
+    source.check(&saved.name).await.unwrap();
 }
 
 #[tokio::test]

@@ -190,8 +190,8 @@ async fn create(mut session: ApiSession, place: &BackupPlace, changes: bool) -> 
     }
     let saved = take(&session.client.plain(), place, since).await?;
     if session.output.format == Format::Json {
-        let told = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
-        return Ok(session.output.json(told.to_string().as_bytes())?);
+        let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
+        return Ok(session.output.json(summary.to_string().as_bytes())?);
     }
     let took = began.elapsed().as_secs_f64();
     Ok(session.output.line(&format!(

@@ -33,7 +33,7 @@ pub(super) async fn run(mut session: ApiSession, args: GetArgs) -> Result<(), Fa
     match session.output.format {
         Format::Json => session.output.json(&answer.body)?,
         Format::Raw => session.output.bytes(&raw(answer.read()?)?)?,
-        Format::Table => session.output.line(&shown(answer.read()?))?,
+        Format::Table => session.output.line(&render(answer.read()?))?,
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ fn raw(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     }
 }
 
-fn shown(entry: PrintedEntry) -> String {
+fn render(entry: PrintedEntry) -> String {
     if let Some(encoded) = entry.value_b64 {
         note("These are bytes, in base64; --output raw writes them as they are.");
         return encoded;
@@ -70,9 +70,9 @@ mod tests {
 
     #[test]
     fn text_json_and_bytes() {
-        assert_eq!(shown(entry(r#"{"key":"k","value":"hi"}"#)), "hi");
-        assert_eq!(shown(entry(r#"{"value":{"a":[1]}}"#)), r#"{"a":[1]}"#);
-        assert_eq!(shown(entry(r#"{"value_b64":"AP8="}"#)), "AP8=");
+        assert_eq!(render(entry(r#"{"key":"k","value":"hi"}"#)), "hi");
+        assert_eq!(render(entry(r#"{"value":{"a":[1]}}"#)), r#"{"a":[1]}"#);
+        assert_eq!(render(entry(r#"{"value_b64":"AP8="}"#)), "AP8=");
         assert_eq!(raw(entry(r#"{"value":"hi"}"#)).unwrap(), b"hi");
         assert_eq!(raw(entry(r#"{"value_b64":"AP8="}"#)).unwrap(), [0, 255]);
         assert!(raw(entry(r#"{"value_b64":"?"}"#)).is_err());
@@ -83,7 +83,7 @@ mod tests {
         let deep = "[".repeat(5000) + &"]".repeat(5000);
         let odd = r#"{"b":123456789012345678901234567890,"a":1.10,"a":1e400,"c":-0.0}"#;
         for written in [odd, &deep, "null", "12345678901234567890123"] {
-            assert_eq!(shown(entry(&format!(r#"{{"key":"k","value":{written}}}"#))), written);
+            assert_eq!(render(entry(&format!(r#"{{"key":"k","value":{written}}}"#))), written);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::fail::{About, Failure};
 use super::operation;
 use super::output::Format;
 use super::session::ApiSession;
-use super::status::{summary, told};
+use super::status::{or_unknown, summary};
 use super::table::{Table, human, ids, maybe};
 use crate::limits::GROUPS_ADDED_MAX;
 use crate::views::GroupView;
@@ -181,9 +181,9 @@ fn table(groups: &[GroupView]) -> String {
     for group in groups {
         let mut cells = summary(&group.summary);
         cells.extend([
-            told(group.items, |items| items.to_string()),
-            told(group.bytes, human),
-            told(group.log_bytes, human),
+            or_unknown(group.items, |items| items.to_string()),
+            or_unknown(group.bytes, human),
+            or_unknown(group.log_bytes, human),
         ]);
         table.row(cells);
     }

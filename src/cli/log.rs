@@ -35,7 +35,7 @@ pub(super) async fn run(mut session: ApiSession, command: LogCommand) -> Result<
     let answer = client.as_ref().unwrap_or(&session.client).call(request(filter)).await?;
     match session.output.format {
         Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&shown(&answer.read()?))?,
+        Format::Table | Format::Raw => session.output.line(&render(&answer.read()?))?,
     }
     Ok(())
 }
@@ -59,7 +59,7 @@ async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Fail
     Ok(session.client.elsewhere(endpoint))
 }
 
-fn shown(answer: &Value) -> String {
+fn render(answer: &Value) -> String {
     let text = |name: &str| answer[name].as_str().unwrap_or("-").to_owned();
     match answer.get("before") {
         Some(_) => format!("{}   (before: {})", text("filter"), text("before")),
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_change_is_shown_with_what_was_before() {
-        assert_eq!(shown(&json!({ "filter": "info" })), "info");
-        assert_eq!(shown(&json!({ "filter": "debug", "before": "info" })), "debug   (before: info)");
+        assert_eq!(render(&json!({ "filter": "info" })), "info");
+        assert_eq!(render(&json!({ "filter": "debug", "before": "info" })), "debug   (before: info)");
     }
 }

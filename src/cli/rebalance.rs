@@ -32,7 +32,7 @@ pub(super) async fn run(mut session: ApiSession, command: RebalanceCommand) -> R
     let answer = session.client.call(request).await?;
     let text = match command {
         _ if session.output.format == Format::Json => return Ok(session.output.json(&answer.body)?),
-        RebalanceCommand::Status => shown(&answer.read()?),
+        RebalanceCommand::Status => render(&answer.read()?),
         RebalanceCommand::Pause => "replicas, slots and leaderships stay where they are".to_owned(),
         RebalanceCommand::Resume => "replicas, slots and leaderships move by themselves".to_owned(),
     };
@@ -43,7 +43,7 @@ fn pause(paused: bool) -> CliRequest {
     CliRequest::new(Method::PUT, REBALANCE, About::Cluster).json(&json!({ "paused": paused }))
 }
 
-fn shown(view: &RebalanceView) -> String {
+fn render(view: &RebalanceView) -> String {
     let state = if view.paused { "paused" } else { "on" };
     if view.next.is_empty() {
         return format!("{state}: nothing has to move");
@@ -63,12 +63,12 @@ mod tests {
     #[test]
     fn moves_are_shown_with_their_reasons() {
         let mut view = RebalanceView { paused: true, replication: 3, next: Vec::new() };
-        assert_eq!(shown(&view), "paused: nothing has to move");
+        assert_eq!(render(&view), "paused: nothing has to move");
         let reason = "node 1 leads 3.0 shares, node 2 0.0 shares".to_owned();
         view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });
         view.paused = false;
         let expected =
             "on\nMOVE  GROUP  NODE  REASON\nlead  7      2     node 1 leads 3.0 shares, node 2 0.0 shares\n";
-        assert_eq!(shown(&view), expected);
+        assert_eq!(render(&view), expected);
     }
 }

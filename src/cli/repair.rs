@@ -53,7 +53,7 @@ pub(super) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
 async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let survivor = Survivor::open(&args.data_dir).await.map_err(failed)?;
     let node = survivor.node();
-    output.line(&shown(&survivor.groups, wall_ms()))?;
+    output.line(&render(&survivor.groups, wall_ms()))?;
     if must_ask(args.yes)? {
         ask(&format!(
             "Writes that the other nodes acknowledged later are lost, and so are groups that are not listed. If another node \
@@ -69,7 +69,7 @@ async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), F
     Ok(())
 }
 
-fn shown(groups: &[(GroupId, ReplicaEnd)], now_ms: u64) -> String {
+fn render(groups: &[(GroupId, ReplicaEnd)], now_ms: u64) -> String {
     let mut table = Table::new(&["GROUP", "TERM", "LAST ENTRY", "LAST WRITE"]);
     for (group, ReplicaEnd { last, written_ms }) in groups {
         let ago = |written_ms: u64| format!("{} s ago", now_ms.saturating_sub(written_ms) / 1000);

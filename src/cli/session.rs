@@ -82,7 +82,7 @@ impl ApiSession {
     /// # Errors
     /// Fails if a file for TLS cannot be used, or if the file of the token cannot be read or holds no token.
     pub(super) fn new(global: Global) -> Result<Self, Failure> {
-        let token = token::shown(global.token_file.as_deref(), std::env::var_os(token::VARIABLE))?;
+        let token = token::authorization(global.token_file.as_deref(), std::env::var_os(token::VARIABLE))?;
         let mut endpoints = global.endpoints;
         if endpoints.is_empty() {
             endpoints.push(ENDPOINT_DEFAULT.to_owned());

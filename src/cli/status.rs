@@ -71,17 +71,17 @@ pub(super) fn nodes(nodes: &[NodeView]) -> String {
             node.zone.clone(),
             state(node),
             node.version.clone(),
-            told(node.leads, |groups| groups.to_string()),
-            told(node.replicas, |groups| groups.to_string()),
-            told(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| human_of(used, most)),
-            told(node.disk_bytes, human),
+            or_unknown(node.leads, |groups| groups.to_string()),
+            or_unknown(node.replicas, |groups| groups.to_string()),
+            or_unknown(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| human_of(used, most)),
+            or_unknown(node.disk_bytes, human),
         ]);
     }
     table.render()
 }
 
 /// Returns a known value in the words of `tell`, or else an empty cell.
-pub(super) fn told<T>(known: Option<T>, tell: impl FnOnce(T) -> String) -> String {
+pub(super) fn or_unknown<T>(known: Option<T>, tell: impl FnOnce(T) -> String) -> String {
     known.map(tell).unwrap_or_default()
 }
 
@@ -117,7 +117,7 @@ pub(super) fn summary(group: &GroupSummary) -> Vec<String> {
     vec![
         group.id.to_string(),
         maybe(group.leader),
-        told(group.term, |term| term.to_string()),
+        or_unknown(group.term, |term| term.to_string()),
         ids(&group.voters),
         ids(&group.learners),
         if group.id == 0 { "meta".into() } else { group.slots.to_string() },

@@ -157,7 +157,10 @@ fn left(ends_ms: u64, now_ms: u64) -> String {
 ///
 /// # Errors
 /// Fails if the file cannot be read, or if the text is not a token.
-pub(super) fn shown(file: Option<&Path>, variable: Option<OsString>) -> Result<Option<HeaderValue>, Failure> {
+pub(super) fn authorization(
+    file: Option<&Path>,
+    variable: Option<OsString>,
+) -> Result<Option<HeaderValue>, Failure> {
     let secret = match (file, variable) {
         (Some(file), _) => std::fs::read_to_string(file).map_err(|error| {
             Failure::usage("The token cannot be read", format!("{}: {error}", file.display()))
@@ -188,21 +191,21 @@ mod tests {
     fn the_file_comes_before_the_variable_and_neither_is_shown() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from-file\n").unwrap();
-        let both = shown(Some(file.path()), Some("from-variable".into())).unwrap().unwrap();
+        let both = authorization(Some(file.path()), Some("from-variable".into())).unwrap().unwrap();
         assert_eq!(both.as_bytes(), b"Bearer from-file");
         assert!(!format!("{both:?}").contains("from-file"));
-        let variable = shown(None, Some("from-variable".into())).unwrap().unwrap();
+        let variable = authorization(None, Some("from-variable".into())).unwrap().unwrap();
         assert_eq!(variable.as_bytes(), b"Bearer from-variable");
-        assert!(shown(None, None).unwrap().is_none());
+        assert!(authorization(None, None).unwrap().is_none());
     }
 
     #[test]
     fn what_is_no_token_is_not_sent() {
         for bad in ["", " \n", "a\nb", &"x".repeat(TOKEN_BYTES_MAX + 1)] {
-            let failure = shown(None, Some(bad.into())).err();
+            let failure = authorization(None, Some(bad.into())).err();
             assert!(failure.is_some_and(|failure| failure.exit == Exit::Usage), "{bad}");
         }
-        assert!(shown(Some(Path::new("/nonexistent")), None).is_err());
+        assert!(authorization(Some(Path::new("/nonexistent")), None).is_err());
     }
 
     #[test]

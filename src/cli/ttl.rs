@@ -29,10 +29,10 @@ pub(super) async fn run(mut session: ApiSession, args: TtlArgs) -> Result<(), Fa
     }
     let left = answer.read::<Lifetime>()?.expires_in_ms;
     let raw = session.output.format == Format::Raw;
-    Ok(session.output.line(&shown(left, raw))?)
+    Ok(session.output.line(&render(left, raw))?)
 }
 
-fn shown(left_ms: Option<u64>, raw: bool) -> String {
+fn render(left_ms: Option<u64>, raw: bool) -> String {
     match left_ms {
         None => "never".into(),
         Some(ms) if raw => ms.to_string(),
@@ -46,8 +46,8 @@ mod tests {
 
     #[test]
     fn seconds_for_people_milliseconds_for_scripts() {
-        assert_eq!(shown(Some(29_012), false), "29.012s");
-        assert_eq!(shown(Some(29_012), true), "29012");
-        assert_eq!(shown(None, true), "never");
+        assert_eq!(render(Some(29_012), false), "29.012s");
+        assert_eq!(render(Some(29_012), true), "29012");
+        assert_eq!(render(None, true), "never");
     }
 }

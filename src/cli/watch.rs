@@ -50,15 +50,15 @@ fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Fa
 
 /// Returns a line for people: the event, the key and its value. Both are JSON, so that no key can break its line.
 fn line(name: &str, data: &Value) -> String {
-    let key = shown(data, "key", "key_b64").unwrap_or_else(|| data.clone());
-    match shown(data, "value", "value_b64") {
+    let key = plain_or_bytes(data, "key", "key_b64").unwrap_or_else(|| data.clone());
+    match plain_or_bytes(data, "value", "value_b64") {
         Some(value) => format!("{name} {key} {value}"),
         None => format!("{name} {key}"),
     }
 }
 
 /// Returns a field, or the text of its bytes. Bytes that are no text stay in base64.
-fn shown(data: &Value, plain: &str, bytes: &str) -> Option<Value> {
+fn plain_or_bytes(data: &Value, plain: &str, bytes: &str) -> Option<Value> {
     if let Some(value) = data.get(plain) {
         return Some(value.clone());
     }

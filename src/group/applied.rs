@@ -83,7 +83,7 @@ impl AppliedState {
 
     /// Returns the number of changes that the snapshot does not cover. The number is a little too high if
     /// changes were applied while the snapshot was taken.
-    pub(super) fn changes_behind_snapshot(&self) -> u64 {
+    pub(super) fn changes_since_snapshot(&self) -> u64 {
         self.version().saturating_sub(self.covered.load(Ordering::Acquire))
     }
 

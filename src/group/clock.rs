@@ -30,9 +30,9 @@ const UNSET: i64 = i64::MIN;
 pub(crate) struct GroupClock {
     offset: AtomicI64,
     /// Whether any leader was alive since this process started, including this node.
-    heard: AtomicBool,
+    has_seen_leader: AtomicBool,
     /// The largest group time received.
-    heard_ms: AtomicU64,
+    received_ms: AtomicU64,
     /// This node's newest leadership whose first entry is applied. From then on its clock is the group's.
     led: Mutex<Option<LeaderId>>,
 }
@@ -41,8 +41,8 @@ impl GroupClock {
     pub(crate) fn new() -> Self {
         Self {
             offset: AtomicI64::new(UNSET),
-            heard: AtomicBool::new(false),
-            heard_ms: AtomicU64::new(0),
+            has_seen_leader: AtomicBool::new(false),
+            received_ms: AtomicU64::new(0),
             led: Mutex::new(None),
         }
     }
@@ -64,15 +64,15 @@ impl GroupClock {
     /// Notes that a leader other than this node is alive. That leader has accounted for any outage of the
     /// whole group.
     pub(crate) fn met_other_leader(&self) {
-        self.heard.store(true, Ordering::Release);
+        self.has_seen_leader.store(true, Ordering::Release);
     }
 
     /// Makes this clock the group's. Called once everything before this leadership is applied to `map`.
     pub(crate) fn lead(&self, leader: &LeaderId, map: &TtlMap) {
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
-        self.advance_to(recorded.leads_on_from(self.heard.load(Ordering::Acquire), wall_ms()));
+        self.advance_to(recorded.leads_on_from(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
         // An outage of the whole group counts only once, and this node has now accounted for it.
-        self.heard.store(true, Ordering::Release);
+        self.has_seen_leader.store(true, Ordering::Release);
         let mut led = self.led.lock();
         *led = (*led).max(Some(*leader));
     }
@@ -81,7 +81,7 @@ impl GroupClock {
     /// ignored: without a stamp of its own, it says nothing new. This node's own entries are ignored too,
     /// since its clock is ahead of them.
     pub(crate) fn hear(&self, leader: &LeaderId, time_ms: u64) {
-        if time_ms > self.heard_ms.fetch_max(time_ms, Ordering::AcqRel) && !self.leads(leader) {
+        if time_ms > self.received_ms.fetch_max(time_ms, Ordering::AcqRel) && !self.leads(leader) {
             self.offset.store(offset_of(time_ms), Ordering::Release);
         }
     }
@@ -109,8 +109,8 @@ impl Recorded {
     /// clock. If all leaders were down, time moves on by the wall-clock gap since the last entry, but only
     /// once, and never back. This is the only place where a wall clock moves group time. If any leader was
     /// alive meanwhile, it has already accounted for the gap.
-    fn leads_on_from(self, heard_a_leader: bool, wall_ms: u64) -> u64 {
-        match (self.time_ms, heard_a_leader) {
+    fn leads_on_from(self, has_seen_leader: bool, wall_ms: u64) -> u64 {
+        match (self.time_ms, has_seen_leader) {
             (0, _) => wall_ms,
             (time_ms, true) => time_ms,
             (time_ms, false) => time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms)),

@@ -29,7 +29,7 @@ pub(crate) struct Leadership {
     pub(super) rest: Arc<Rest>,
     pub(super) recovery: Arc<Recovery>,
     /// openraft's metrics. This receiver is kept, so that not every look at them has to create and drop one.
-    shown: WatchReceiverOf<TypeConfig, GroupMetrics>,
+    raft_state: WatchReceiverOf<TypeConfig, GroupMetrics>,
 }
 
 impl Leadership {
@@ -40,24 +40,26 @@ impl Leadership {
         rest: Arc<Rest>,
         recovery: Arc<Recovery>,
     ) -> Self {
-        let shown = raft.metrics();
-        Self { raft, applied, progress, map, rest, recovery, shown }
+        let raft_state = raft.metrics();
+        Self { raft, applied, progress, map, rest, recovery, raft_state }
     }
 
     /// Calls `look` with openraft's current metrics, without copying them.
     pub(super) fn seen<T>(&self, look: impl FnOnce(&GroupMetrics) -> T) -> T {
-        look(&self.shown.borrow_watched())
+        look(&self.raft_state.borrow_watched())
     }
 
     /// Returns this node's leadership as openraft knows it now. A deposed leader may not know that it is
     /// deposed yet. Unlike `Raft::as_leader`, this does not copy the handle, since every request calls it. It
     /// also does not rely on the vote alone (see [`led_by`]).
     pub(crate) fn current(&self) -> Result<LeaderId, NotLeader> {
-        let shown = self.shown.borrow_watched();
-        let vote = &shown.vote;
+        let raft_state = self.raft_state.borrow_watched();
+        let vote = &raft_state.vote;
         match (vote.committed, vote.leader_id.node_id) {
-            (true, node) if node == shown.id && shown.state == ServerState::Leader => Ok(vote.leader_id),
-            (true, node) if node != shown.id => Err(NotLeader(Some(node))),
+            (true, node) if node == raft_state.id && raft_state.state == ServerState::Leader => {
+                Ok(vote.leader_id)
+            }
+            (true, node) if node != raft_state.id => Err(NotLeader(Some(node))),
             _ => Err(NotLeader(None)),
         }
     }
@@ -65,13 +67,14 @@ impl Leadership {
     /// Returns this node's leadership, and how long ago the newest append was sent that a quorum has
     /// acknowledged under it. Both are as openraft last published them.
     pub(crate) fn acknowledged(&self) -> Option<(LeaderId, Duration)> {
-        let shown = self.shown.borrow_watched();
-        let Vote { leader_id, committed } = shown.vote;
-        let leads = committed && leader_id.node_id == shown.id && shown.state == ServerState::Leader;
+        let raft_state = self.raft_state.borrow_watched();
+        let Vote { leader_id, committed } = raft_state.vote;
+        let leads =
+            committed && leader_id.node_id == raft_state.id && raft_state.state == ServerState::Leader;
         // openraft publishes a vote only once it is on disk. The acknowledgements may already belong to a
         // later one.
-        let leads = leads && leader_id.term == shown.current_term;
-        Some((leader_id, shown.last_quorum_acked.filter(|_| leads)?.elapsed()))
+        let leads = leads && leader_id.term == raft_state.current_term;
+        Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
     }
 
     /// Returns whether this node is a voter, and no change of the voters is under way.
@@ -84,8 +87,8 @@ impl Leadership {
 
     /// Returns the leader that this replica's vote names, however long ago the last message came from it.
     pub(crate) fn last_leader(&self) -> Option<NodeId> {
-        let shown = self.shown.borrow_watched();
-        led_by(shown.id, shown.state, shown.current_leader)
+        let raft_state = self.raft_state.borrow_watched();
+        led_by(raft_state.id, raft_state.state, raft_state.current_leader)
     }
 
     /// Returns this node's leadership once every entry before it is applied. From then on this node's clock

@@ -72,20 +72,20 @@ impl Group {
     /// Waits until a learner answers and its log is close to this leader's. openraft's own wait is not
     /// enough: if the log is short, it counts a learner that never answered as close.
     async fn await_learner(&self, node: NodeId) -> Result<(), ChangeError> {
-        let mut heard_at = Instant::now();
+        let mut answered_at = Instant::now();
         loop {
             self.leading()?;
             let metrics = self.metrics();
             let answers = self.acked_within(&metrics, node, VOTER_ACKED_WITHIN);
             if answers {
-                heard_at = Instant::now();
+                answered_at = Instant::now();
             }
             let matched = metrics.replication.as_ref().and_then(|all| *all.get(&node)?);
             let lag = matched.map(|id| metrics.last_log_index.unwrap_or(0).saturating_sub(id.index));
             if answers && lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG) {
                 return Ok(());
             }
-            if heard_at.elapsed() > LEARNER_SILENT_MAX {
+            if answered_at.elapsed() > LEARNER_SILENT_MAX {
                 return Err(ChangeError::Silent(format!("node {node} does not answer; is it running?")));
             }
             tokio::time::sleep(LEARNER_POLL).await;

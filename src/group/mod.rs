@@ -355,8 +355,8 @@ impl Group {
     }
 
     /// Takes note that the leader did not hear what [`Self::evict_idle`] returned.
-    pub(crate) fn reads_not_told(&self, news: &ReadNews) {
-        self.leadership.applied.evictor.not_told(news);
+    pub(crate) fn note_news_lost(&self, news: &ReadNews) {
+        self.leadership.applied.evictor.note_lost(news);
     }
 
     /// Notes which keys were read at another replica.

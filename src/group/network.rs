@@ -184,7 +184,7 @@ impl GroupClient {
         self.appends.counts.lock().count(entries, answer.is_ok(), began.elapsed());
         let response = wire::decode(answer?, messages::append_response).map_err(malformed)?;
         if flags.keepalive && response.is_success() {
-            self.network.rest.told(leader, self.target);
+            self.network.rest.note_informed(leader, self.target);
         }
         Ok(response)
     }

@@ -94,16 +94,16 @@ impl Group {
     /// Waits until this replica knows a leader other than `other`. If the group has stopped, waits for ever.
     pub(crate) async fn leader_but(&self, other: Option<NodeId>) {
         // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
-        let mut shown = self.raft.metrics();
+        let mut raft_state = self.raft.metrics();
         loop {
             let leader = {
-                let shown = shown.borrow_watched();
-                led_by(shown.id, shown.state, shown.current_leader)
+                let raft_state = raft_state.borrow_watched();
+                led_by(raft_state.id, raft_state.state, raft_state.current_leader)
             };
             if leader.is_some() && leader != other {
                 return;
             }
-            if shown.changed().await.is_err() {
+            if raft_state.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }
@@ -257,7 +257,7 @@ impl Group {
     /// times at rest. The result is at least as long as the replica's node has been silent.
     fn acked_ago(&self, metrics: &GroupMetrics, node: NodeId) -> Option<Duration> {
         let ago = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
-        let silent = self.inbound.election.transport.last_heard(node);
+        let silent = self.inbound.election.transport.last_contact(node);
         Some(self.leadership.rest.age(ago).max(silent.unwrap_or(ago)))
     }
 }

@@ -41,13 +41,13 @@ impl Names {
         if config.auth || config.client_tls().is_some() {
             return None;
         }
-        let told = [
+        let advertised = [
             &config.advertise_http,
             &config.advertise_peer,
             &config.advertise_resp,
             &config.advertise_resp_cluster,
         ];
-        let own = told.into_iter().flatten().map(|address| host(address).to_ascii_lowercase());
+        let own = advertised.into_iter().flatten().map(|address| host(address).to_ascii_lowercase());
         Some(Self(own.chain(config.allowed_hosts.iter().cloned()).collect()))
     }
 
@@ -106,11 +106,11 @@ mod tests {
 
     #[test]
     fn a_node_is_asked_by_address_as_localhost_or_by_a_name_of_its_own() {
-        let told = |name: &str| Some(name.to_owned());
+        let advertised = |name: &str| Some(name.to_owned());
         let config = Config {
-            advertise_http: told("Node-1.example:7070"),
-            advertise_peer: told("[fd00::1]:7170"),
-            advertise_resp: told("redis-1:7270"),
+            advertise_http: advertised("Node-1.example:7070"),
+            advertise_peer: advertised("[fd00::1]:7170"),
+            advertise_resp: advertised("redis-1:7270"),
             allowed_hosts: vec!["cache".into(), "*.corp.example".into()],
             ..Config::default()
         };

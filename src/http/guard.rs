@@ -128,15 +128,15 @@ fn admit(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
         RouteAccess::Metrics => node.config().metrics_open,
         RouteAccess::Admin | RouteAccess::Keys => false,
     };
-    let Some(shown) = shown(request.headers()) else {
+    let Some(credential) = credential(request.headers()) else {
         return if open { Ok(None) } else { Err(Denied::Missing) };
     };
     let from = request.extensions().get::<Remote>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
     let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
     let gate = node.gate();
     let entered = match access {
-        RouteAccess::Metrics => gate.enter_for_metrics(shown, from, now),
-        _ => gate.enter(shown, from, now),
+        RouteAccess::Metrics => gate.enter_for_metrics(credential, from, now),
+        _ => gate.enter(credential, from, now),
     };
     let entered = entered.map(Caller::Granted);
     if open {
@@ -180,7 +180,7 @@ fn fits(pattern: &str, path: &str) -> bool {
 }
 
 /// Returns the token of a request. A header with another scheme counts as no token.
-fn shown(headers: &HeaderMap) -> Option<&[u8]> {
+fn credential(headers: &HeaderMap) -> Option<&[u8]> {
     let value = headers.get(header::AUTHORIZATION)?.as_bytes();
     let (scheme, token) = value.split_at_checked(BEARER.len())?;
     let token = token.strip_prefix(b" ").filter(|_| scheme.eq_ignore_ascii_case(BEARER.as_bytes()))?;

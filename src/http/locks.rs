@@ -41,7 +41,7 @@ pub(super) struct LockBody {
 /// A lock that is held.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(super) struct ShownLock {
+pub(super) struct LockView {
     /// Its name.
     name: String,
     /// Who holds it.
@@ -84,9 +84,9 @@ impl LockCall {
         Ok(Self { key, name, query })
     }
 
-    fn shown(self, held: HeldLock) -> Result<Response> {
+    fn view(self, held: HeldLock) -> Result<Response> {
         let HeldLock { owner, fence, expires_in_ms, .. } = held;
-        Ok(json(&ShownLock { name: self.name, owner, fence, expires_in_ms })?.into_response())
+        Ok(json(&LockView { name: self.name, owner, fence, expires_in_ms })?.into_response())
     }
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn get(State(app): State<App>, request: Request) -> Result<Resp
     let deadline = call.query.deadline().map_err(Error::without_outcome)?;
     let free = || Error::of_read(ErrorKind::Miss, "nobody holds this lock");
     let held = app.node.lock(&call.key, deadline).await?.ok_or_else(free)?;
-    call.shown(held)
+    call.view(held)
 }
 
 /// `PUT`: take it, or prolong it.
@@ -117,7 +117,7 @@ pub(super) async fn put(State(app): State<App>, request: Request) -> Result<Resp
     let wait_until = Instant::now() + wait;
     let wanted = WantedLock { key: call.key.clone(), owner, ttl_ms, wait_until };
     match app.node.take_lock(&wanted, deadline + wait).await? {
-        LockAnswer::Yours(held) => call.shown(held),
+        LockAnswer::Yours(held) => call.view(held),
         LockAnswer::Others(HeldLock { owner, expires_in_ms, .. }) => {
             let detail = format!("{owner:?} holds it for {expires_in_ms} ms, unless it prolongs that");
             Err(Error::not_applied(ErrorKind::Locked, detail))

@@ -4,16 +4,16 @@ use raft_store::collection::Collection;
 use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
 
-use super::value::{Shown, encode_base64};
+use super::value::{ValueView, encode_base64};
 
 /// A collection, and whether all its strings are UTF-8. If not, all are written in base64.
 #[derive(Debug)]
-pub(super) struct ShownParts<'a> {
+pub(super) struct PartsView<'a> {
     collection: &'a Collection,
     is_text: bool,
 }
 
-impl<'a> ShownParts<'a> {
+impl<'a> PartsView<'a> {
     /// Chooses the form for a collection.
     pub(super) fn of(collection: &'a Collection) -> Self {
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
@@ -28,8 +28,8 @@ impl<'a> ShownParts<'a> {
     }
 
     /// Returns the collection as the JSON view names it.
-    pub(super) fn named(self) -> Shown<'a> {
-        if self.is_text { Shown::Parts(self) } else { Shown::PartsBase64(self) }
+    pub(super) fn named(self) -> ValueView<'a> {
+        if self.is_text { ValueView::Parts(self) } else { ValueView::PartsBase64(self) }
     }
 
     fn string(&self, bytes: &[u8]) -> String {
@@ -37,7 +37,7 @@ impl<'a> ShownParts<'a> {
     }
 }
 
-impl Serialize for ShownParts<'_> {
+impl Serialize for PartsView<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.collection {
             Collection::Hash(hash) => {
@@ -78,7 +78,7 @@ mod tests {
         let mut collection = command.kind().empty();
         CollectionCall { command, arguments }.edit(&mut collection).unwrap();
         let content = Content::Collection(collection);
-        assert_eq!(serde_json::to_string(&Shown::of(b"", &content)).unwrap(), expected);
+        assert_eq!(serde_json::to_string(&ValueView::of(b"", &content)).unwrap(), expected);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use raft_store::map::Entry;
 use super::answer::{ascii, hit_headers, left_ms};
 use super::call::{FoundKey, HttpCall, find};
 use super::fields::FieldEdit;
-use super::parts::ShownParts;
+use super::parts::PartsView;
 use super::query::Query;
 use super::value::{HttpValue, content_type};
 use super::{App, body, etag, ttl};
@@ -70,7 +70,7 @@ fn show(found: ReadOk, turn: FillTurn) -> Response {
     let headers = found.entry.as_ref().map(|entry| headers(&found, entry, turn)).unwrap_or_default();
     let value = match found.entry {
         Some(Entry { content: Content::Collection(collection), .. }) => {
-            return (StatusCode::OK, headers, Json(ShownParts::of(&collection))).into_response();
+            return (StatusCode::OK, headers, Json(PartsView::of(&collection))).into_response();
         }
         entry => entry.map(|entry| entry.value).unwrap_or_default(),
     };

@@ -17,7 +17,7 @@ use raft_store::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::parts::ShownParts;
+use super::parts::PartsView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::media::{WrongMedia, content_of};
 
@@ -74,7 +74,7 @@ pub(crate) fn json_value(raw: &RawValue) -> Result<(Bytes, Content)> {
 
 /// The form in which the JSON view returns a value.
 #[derive(Debug, Serialize)]
-pub(super) enum Shown<'a> {
+pub(super) enum ValueView<'a> {
     /// A JSON string.
     #[serde(rename = "value")]
     Text(&'a str),
@@ -86,23 +86,23 @@ pub(super) enum Shown<'a> {
     Base64(String),
     /// A hash as an object, a sorted set as an array of members with scores, and other collections as arrays.
     #[serde(rename = "value")]
-    Parts(ShownParts<'a>),
+    Parts(PartsView<'a>),
     /// The same with each string in base64, since one of them is not UTF-8.
     #[serde(rename = "value_b64")]
-    PartsBase64(ShownParts<'a>),
+    PartsBase64(PartsView<'a>),
 }
 
-impl<'a> Shown<'a> {
+impl<'a> ValueView<'a> {
     /// Chooses the form for a stored value. Bytes that no longer match their stored type are returned in
     /// base64.
     pub(super) fn of(bytes: &'a [u8], content: &'a Content) -> Self {
-        let shown = match content.of_plain() {
-            Content::Collection(collection) => Some(ShownParts::of(collection).named()),
+        let view = match content.of_plain() {
+            Content::Collection(collection) => Some(PartsView::of(collection).named()),
             Content::Text => std::str::from_utf8(bytes).ok().map(Self::Text),
             Content::Json => serde_json::from_slice(bytes).ok().map(Self::Json),
             _ => None,
         };
-        shown.unwrap_or_else(|| Self::Base64(BASE64.encode(bytes)))
+        view.unwrap_or_else(|| Self::Base64(BASE64.encode(bytes)))
     }
 }
 
@@ -161,8 +161,8 @@ mod tests {
         HttpValue::from_raw(Some(&HeaderValue::from_str(content_type).unwrap()), Bytes::from_static(body))
     }
 
-    fn shown(bytes: &[u8], content: &Content) -> String {
-        serde_json::to_string(&Shown::of(bytes, content)).unwrap()
+    fn view(bytes: &[u8], content: &Content) -> String {
+        serde_json::to_string(&ValueView::of(bytes, content)).unwrap()
     }
 
     #[test]
@@ -214,11 +214,11 @@ mod tests {
 
     #[test]
     fn the_json_view_shows_what_the_bytes_are() {
-        assert_eq!(shown(b"a\"b", &Content::Text), r#"{"value":"a\"b"}"#);
-        assert_eq!(shown(b"{\"n\":1.10}", &Content::Json), r#"{"value":{"n":1.10}}"#);
-        assert_eq!(shown(b"\x00\xff", &Content::Octets), r#"{"value_b64":"AP8="}"#);
-        assert_eq!(shown(b"\xff", &Content::Text), r#"{"value_b64":"/w=="}"#);
-        assert_eq!(shown(b"\"x\"", &Content::Media("application/json".into())), r#"{"value_b64":"Ingi"}"#);
+        assert_eq!(view(b"a\"b", &Content::Text), r#"{"value":"a\"b"}"#);
+        assert_eq!(view(b"{\"n\":1.10}", &Content::Json), r#"{"value":{"n":1.10}}"#);
+        assert_eq!(view(b"\x00\xff", &Content::Octets), r#"{"value_b64":"AP8="}"#);
+        assert_eq!(view(b"\xff", &Content::Text), r#"{"value_b64":"/w=="}"#);
+        assert_eq!(view(b"\"x\"", &Content::Media("application/json".into())), r#"{"value_b64":"Ingi"}"#);
     }
 
     #[test]

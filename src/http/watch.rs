@@ -27,7 +27,7 @@ use crate::auth::{Caller, Now, Verb};
 use crate::clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::{WATCH_ENDS_WITHIN, WATCH_PROGRESS_DEFAULT};
-use crate::node::{Node, ToldChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use crate::node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The header with which a client goes on (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -79,7 +79,7 @@ impl InvalidatedName {
 
 /// The data of `progress`.
 #[derive(Debug, Serialize)]
-struct ShownProgress {
+struct ProgressView {
     /// Since when everything is known that had changed by then.
     age_ms: u64,
     /// When that was, counted from the request's arrival.
@@ -189,13 +189,13 @@ fn write_event(
 ) -> serde_json::Result<()> {
     write!(out, "event: {}\nid: {cursor}\ndata: ", name(event)).map_err(serde_json::Error::io)?;
     match event {
-        WatchEvent::Changed(told) => write_change(out, told)?,
+        WatchEvent::Changed(delivered) => write_change(out, delivered)?,
         WatchEvent::Progress(known) => {
             let (after, before) = (known.duration_since(asked), asked.duration_since(*known));
             let at_ms = (after.as_micros() as i64 - before.as_micros() as i64).div_euclid(1000);
             serde_json::to_writer(
                 &mut *out,
-                &ShownProgress { age_ms: known.elapsed().as_millis() as u64, at_ms },
+                &ProgressView { age_ms: known.elapsed().as_millis() as u64, at_ms },
             )?;
         }
         WatchEvent::Reset => out.extend(b"{}"),
@@ -205,10 +205,10 @@ fn write_event(
 }
 
 fn name(event: &WatchEvent) -> &'static str {
-    let WatchEvent::Changed(told) = event else {
+    let WatchEvent::Changed(delivered) = event else {
         return if matches!(event, WatchEvent::Reset) { "reset" } else { "progress" };
     };
-    match told.change().what {
+    match delivered.change().what {
         WhatChanged::Put(_) => "put",
         WhatChanged::Removed(_, RemovalCause::Delete) => "delete",
         WhatChanged::Removed(_, RemovalCause::Expire) => "expire",
@@ -219,8 +219,8 @@ fn name(event: &WatchEvent) -> &'static str {
     }
 }
 
-fn write_change(out: &mut Vec<u8>, told: &ToldChange) -> serde_json::Result<()> {
-    let WatchedChange { what, version, time_ms } = told.change();
+fn write_change(out: &mut Vec<u8>, delivered: &DeliveredChange) -> serde_json::Result<()> {
+    let WatchedChange { what, version, time_ms } = delivered.change();
     let key = match what {
         WhatChanged::Put(key) | WhatChanged::Removed(key, _) => key,
         WhatChanged::Flushed(_, slots) => {
@@ -236,7 +236,7 @@ fn write_change(out: &mut Vec<u8>, told: &ToldChange) -> serde_json::Result<()> 
             return Ok(());
         }
     };
-    let details = told.entry.as_ref().map(|entry| Details::of(entry, told.time_ms));
+    let details = delivered.entry.as_ref().map(|entry| Details::of(entry, delivered.time_ms));
     let version = details.is_none().then_some(*version);
     let row = EntryRow { key: key.user_key(), details };
     serde_json::to_writer(out, &ChangedKey { row, version, time_ms: *time_ms })

@@ -59,7 +59,8 @@ pub use mirrored::{
 pub use once::RequestName;
 pub use redis::{ChannelMessage, JsonCommands, RedisCommands};
 pub use requests::{
-    ImportCounts, KeyCount, Scan, ScanPage, Scope, ToldChange, WatchCursor, WatchEvent, WatchSpec, Watcher,
+    DeliveredChange, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent, WatchSpec,
+    Watcher,
 };
 pub use startup::Starting;
 pub use stop::StopError;

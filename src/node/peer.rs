@@ -41,7 +41,7 @@ pub(crate) const ASK: Service = 27;
 pub(crate) const SCRIPT: Service = 29;
 
 /// Tells the Redis protocol of all nodes something.
-pub(crate) const TOLD: Service = 30;
+pub(crate) const BROADCAST: Service = 30;
 
 /// Reads a page of a group as it was when a backup began.
 pub(crate) const CUT_PAGE: Service = 31;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Node, peer};
 use crate::auth::Caller;
 use crate::error::{Error, ErrorKind, Result};
-use crate::limits::TOLD_WITHIN;
+use crate::limits::BROADCAST_TIMEOUT;
 use crate::transport::{CallError, Lane};
 
 /// Commands that a client sent over HTTP.
@@ -61,17 +61,17 @@ impl Node {
     pub async fn tell_all(&self, message: Bytes) -> Vec<Bytes> {
         let Some(doc) = self.parts.requests.doc() else { return Vec::new() };
         let others = doc.nodes.keys().copied().filter(|node| *node != self.parts.cluster.id);
-        let told = others.filter(|node| !self.parts.requests.is_quiet(*node)).map(|node| {
+        let calls = others.filter(|node| !self.parts.requests.is_quiet(*node)).map(|node| {
             let call = self.parts.cluster.transport.call(
                 node,
                 Lane::Control,
-                peer::TOLD,
+                peer::BROADCAST,
                 message.clone(),
-                TOLD_WITHIN,
+                BROADCAST_TIMEOUT,
             );
             async move { call.await.ok() }
         });
-        join_all(told).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Sends a script on to another node, and returns the answer of [`RedisCommands::run_script`].

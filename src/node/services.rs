@@ -63,7 +63,7 @@ impl NodeParts {
                 });
             }
             peer::SCRIPT => self.serve_script(body, answer),
-            peer::TOLD => {
+            peer::BROADCAST => {
                 answer.send(self.redis.lock().clone().map_or_else(Bytes::new, |redis| redis.hear(body)))
             }
             peer::ASK => self.answer_json(answer, peer::from_json(&body)?, Cluster::answer),

@@ -46,7 +46,7 @@ enum End {
     /// The client left, or the connection broke.
     Gone,
     /// The connection was killed, or the listener is stopping.
-    Told,
+    Ordered,
     /// The client sent something that is not a request.
     Malformed(ProtocolError),
     /// The client asked for it.
@@ -86,7 +86,7 @@ pub(super) async fn serve(
     let listed = Leave(shared.clone(), face, client.id);
     let session = Session::new(client.clone(), face, &shared.config);
     let mut connection = Connection::new(stream, session, shared);
-    let end = connection.serve(pin!(told(&client, stopping))).await;
+    let end = connection.serve(pin!(orders(&client, stopping))).await;
     drop(listed);
     connection.end(end).await
 }
@@ -110,7 +110,7 @@ enum Order {
 
 /// Waits for an order to the connection. The future lives as long as the connection, so that a wait need not
 /// subscribe again.
-async fn told(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Order {
+async fn orders(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Order {
     tokio::select! {
         () = client.killed() => Order::End,
         _ = stopping.wait_for(|stopping| *stopping) => Order::Stop,
@@ -135,11 +135,11 @@ impl Connection {
         }
     }
 
-    async fn serve(&mut self, mut told: Pin<&mut impl Future<Output = Order>>) -> End {
+    async fn serve(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> End {
         loop {
             let (frames, fault) = self.batch();
             let idle = frames.is_empty() && fault.is_none();
-            if let Err(end) = self.carry_out(&frames, told.as_mut()).await {
+            if let Err(end) = self.carry_out(&frames, orders.as_mut()).await {
                 return end;
             }
             spare::hand_on_frames(frames);
@@ -150,7 +150,7 @@ impl Connection {
             }
             if idle {
                 self.give_back();
-                if let Err(end) = self.wait(told.as_mut()).await {
+                if let Err(end) = self.wait(orders.as_mut()).await {
                     return end;
                 }
                 self.turn = Turn::begin();
@@ -217,7 +217,7 @@ impl Connection {
     async fn carry_out(
         &mut self,
         frames: &[Frame],
-        mut told: Pin<&mut impl Future<Output = Order>>,
+        mut orders: Pin<&mut impl Future<Output = Order>>,
     ) -> Result<(), End> {
         let mut at = 0;
         if !frames.is_empty() {
@@ -229,7 +229,7 @@ impl Connection {
             if self.session.closing {
                 return Err(End::Asked);
             }
-            self.wait_for_parts(told.as_mut()).await?;
+            self.wait_for_parts(orders.as_mut()).await?;
             while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
                 self.sent_more().await?;
             }
@@ -241,9 +241,9 @@ impl Connection {
     }
 
     /// Waits until a blocked command should be tried again, if there is one. What the client sends meanwhile is kept.
-    async fn wait_for_parts(&mut self, mut told: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
+    async fn wait_for_parts(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
         let Some(mut blocked) = self.session.blocked.take() else { return Ok(()) };
-        while let Some(message) = self.wait_for_part(&mut blocked, told.as_mut()).await? {
+        while let Some(message) = self.wait_for_part(&mut blocked, orders.as_mut()).await? {
             self.hear(message)?;
         }
         self.session.blocked = Some(blocked);
@@ -254,7 +254,7 @@ impl Connection {
     async fn wait_for_part(
         &mut self,
         blocked: &mut BlockedCommand,
-        told: Pin<&mut impl Future<Output = Order>>,
+        orders: Pin<&mut impl Future<Output = Order>>,
     ) -> Result<Option<PushedMessage>, End> {
         while self.unsent() {
             self.sent_more().await?;
@@ -272,12 +272,12 @@ impl Connection {
         });
         let (client, subscriptions) = (self.session.client.clone(), &mut self.session.subscriptions);
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
-        let Some(node) = self.shared.node() else { return Err(End::Told) };
+        let Some(node) = self.shared.node() else { return Err(End::Ordered) };
         tokio::select! {
             () = blocked.wait(node) => {}
             answer = client.unblocked() => blocked.end(answer),
             message = message => return Ok(Some(message)),
-            _ = told => return Err(End::Told),
+            _ = orders => return Err(End::Ordered),
             () = left => return Err(End::Gone),
         }
         Ok(None)
@@ -327,7 +327,7 @@ impl Connection {
     }
 
     /// Waits until the client sends something, can take more answers, or an order comes.
-    async fn wait(&mut self, mut told: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
+    async fn wait(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
         if self.stopping {
             return self.take_last().await;
         }
@@ -335,8 +335,8 @@ impl Connection {
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         let subscriptions = &mut self.session.subscriptions;
         let ready = poll_fn(|cx| {
-            if let Poll::Ready(order) = told.as_mut().poll(cx) {
-                return Poll::Ready(Ok(Ready::Told(order)));
+            if let Poll::Ready(order) = orders.as_mut().poll(cx) {
+                return Poll::Ready(Ok(Ready::Ordered(order)));
             }
             if unsent && stream.poll_writable(cx)?.is_ready() {
                 return Poll::Ready(Ok(Ready::Writable));
@@ -345,7 +345,7 @@ impl Connection {
                 && let Some(subscriptions) = subscriptions
                 && let Poll::Ready(message) = subscriptions.poll(cx)
             {
-                return Poll::Ready(Ok(Ready::Heard(message)));
+                return Poll::Ready(Ok(Ready::Message(message)));
             }
             match waiting {
                 ..RESP_OUTPUT_BYTES_MAX => {
@@ -359,13 +359,13 @@ impl Connection {
             None => ready.await,
         };
         match ready {
-            Ok(Ready::Told(Order::End)) => Err(End::Told),
-            Ok(Ready::Told(Order::Stop)) => {
+            Ok(Ready::Ordered(Order::End)) => Err(End::Ordered),
+            Ok(Ready::Ordered(Order::Stop)) => {
                 self.stopping = true;
                 self.take_last().await
             }
             Ok(Ready::Writable) => self.send(),
-            Ok(Ready::Heard(message)) => self.hear(message),
+            Ok(Ready::Message(message)) => self.hear(message),
             Ok(Ready::Received(received @ 1..)) => {
                 self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
                 Ok(())
@@ -394,7 +394,7 @@ impl Connection {
                 self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
                 Ok(())
             }
-            _ => Err(End::Told),
+            _ => Err(End::Ordered),
         }
     }
 
@@ -432,8 +432,8 @@ impl Connection {
                 self.session.answer(&Value::err(error), &mut self.output);
             }
             // An idle client has no command under way, so closing the connection cannot cost it an answer.
-            End::Told if !self.late => return self.finish().await,
-            End::Told | End::Asked => {}
+            End::Ordered if !self.late => return self.finish().await,
+            End::Ordered | End::Asked => {}
         }
         self.finish().await?;
         linger::linger(&mut self.stream).await;
@@ -465,11 +465,11 @@ fn no_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
 /// The reason why a wait ended.
 enum Ready {
     /// An order came.
-    Told(Order),
+    Ordered(Order),
     /// The client can take more answers.
     Writable,
     /// A message came for the client.
-    Heard(PushedMessage),
+    Message(PushedMessage),
     /// This many bytes came. 0 means that the client left.
     Received(usize),
 }

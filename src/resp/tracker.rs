@@ -78,7 +78,7 @@ type Logged = (GroupId, u64);
 
 /// Changed keys in order, by the entry of the log, the client, and the prefix. As in Redis, a client is told together what one request
 /// changed, and apart what others did.
-type ToldKeys = Vec<((Logged, u64, usize), Vec<Bytes>)>;
+type InvalidatedKeys = Vec<((Logged, u64, usize), Vec<Bytes>)>;
 
 /// All clients of this node that track keys. Keys of the same name in several databases count as one, as in Redis.
 #[derive(Debug)]
@@ -197,12 +197,12 @@ impl Tracker {
         loop {
             match timeout(TRACKING_LOOKS_EVERY, watcher.next()).await {
                 Ok(WatchEvent::Changed(first)) => {
-                    let (mut state, mut told) = (self.state.lock(), ToldKeys::new());
-                    state.change(first.change(), first.logged(), &mut told);
+                    let (mut state, mut invalidated) = (self.state.lock(), InvalidatedKeys::new());
+                    state.change(first.change(), first.logged(), &mut invalidated);
                     while let Some(WatchEvent::Changed(next)) = watcher.next_ready() {
-                        state.change(next.change(), next.logged(), &mut told);
+                        state.change(next.change(), next.logged(), &mut invalidated);
                     }
-                    told.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
+                    invalidated.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
                 }
                 Ok(WatchEvent::Reset) => self.state.lock().flush(&SlotSet::all(), u64::MAX),
                 Ok(WatchEvent::Progress(at)) => drop(self.confirmed.send_replace(Some(at))),
@@ -241,8 +241,8 @@ impl TrackerState {
     /// not always the same ones.
     fn make_room(&mut self, but: Option<&Bytes>) {
         while self.keys.len() > self.keys_max {
-            let behind = but.and_then(|but| self.keys.range((Excluded(but.clone()), Unbounded)).next());
-            let next = behind.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone());
+            let after = but.and_then(|but| self.keys.range((Excluded(but.clone()), Unbounded)).next());
+            let next = after.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone());
             let Some(key) = next.filter(|key| Some(key) != but) else { return };
             let knowing = self.keys.remove(&key).unwrap_or_default();
             knowing.0.iter().for_each(|(number, _)| self.tell(*number, vec![key.clone()]));
@@ -250,7 +250,7 @@ impl TrackerState {
     }
 
     /// Finds those who know the key, or want to hear of all such keys.
-    fn change(&mut self, change: &WatchedChange, logged: Logged, told: &mut ToldKeys) {
+    fn change(&mut self, change: &WatchedChange, logged: Logged, invalidated: &mut InvalidatedKeys) {
         let key = match &change.what {
             WhatChanged::Put(key) | WhatChanged::Removed(key, _) => Bytes::copy_from_slice(key.user_key()),
             WhatChanged::Flushed(_, slots) | WhatChanged::Invalidated(_, slots) => {
@@ -270,10 +270,11 @@ impl TrackerState {
             {
                 let to = (logged, *number, prefix);
                 // What one entry changed comes together.
-                let mut of_entry = told.iter_mut().rev().take_while(|((entry, ..), _)| *entry == logged);
+                let mut of_entry =
+                    invalidated.iter_mut().rev().take_while(|((entry, ..), _)| *entry == logged);
                 match of_entry.find(|(other, _)| *other == to) {
                     Some((_, keys)) => keys.push(key.clone()),
-                    None => told.push((to, vec![key.clone()])),
+                    None => invalidated.push((to, vec![key.clone()])),
                 }
             }
         }
@@ -377,9 +378,9 @@ mod tests {
 
         /// Returns the keys of each message about these changes. `*` stands for all keys.
         fn hears(&mut self, changes: &[(WatchedChange, Logged)]) -> Vec<String> {
-            let (mut state, mut told) = (self.0.state.lock(), ToldKeys::new());
-            changes.iter().for_each(|(change, logged)| state.change(change, *logged, &mut told));
-            told.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
+            let (mut state, mut invalidated) = (self.0.state.lock(), InvalidatedKeys::new());
+            changes.iter().for_each(|(change, logged)| state.change(change, *logged, &mut invalidated));
+            invalidated.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
             drop(state);
             let mut heard = Vec::new();
             while let Some(message) = poll_fn(|cx| self.1.poll(cx)).now_or_never() {

@@ -230,7 +230,7 @@ async fn answers(
 ) -> Value {
     let (replies, time_ms) = applied;
     let mut replies = replies.into_iter();
-    let (mut answers, mut told_bytes) = (Vec::with_capacity(parts.len()), 0);
+    let (mut answers, mut answer_bytes) = (Vec::with_capacity(parts.len()), 0);
     for (row, part) in parts {
         let answer = match part {
             QueuedPart::Ready(value) => value,
@@ -246,14 +246,14 @@ async fn answers(
                 });
                 shape.answer(&call.context, replies.map(|reply| Applied { reply, time_ms }).collect())
             }
-            QueuedPart::Server(..) if told_bytes > RESP_OUTPUT_BYTES_MAX => {
+            QueuedPart::Server(..) if answer_bytes > RESP_OUTPUT_BYTES_MAX => {
                 Value::err("not carried out: the answers of this transaction are too long")
             }
             QueuedPart::Server(server, arguments) => {
                 let Call { shared, node, context, .. } = *call;
                 let mut inner = Call { shared, node, context, session: call.session, arguments };
                 let answer = Box::pin(server::run(server, &mut inner)).await.unwrap_or(Value::OK);
-                told_bytes += answer.bytes();
+                answer_bytes += answer.bytes();
                 answer
             }
         };

@@ -86,8 +86,8 @@ impl Slow {
 
     /// Adds the key to the record.
     pub fn with_key(mut self, key: Option<Vec<u8>>) -> Self {
-        let shown = |key: Vec<u8>| key[..key.len().min(SLOW_KEY_BYTES_MAX)].escape_ascii().to_string();
-        self.key = key.map(shown);
+        let printable = |key: Vec<u8>| key[..key.len().min(SLOW_KEY_BYTES_MAX)].escape_ascii().to_string();
+        self.key = key.map(printable);
         self
     }
 
@@ -179,7 +179,7 @@ impl SlowLog {
     /// Keeps and logs a slow operation.
     pub fn note(&self, mut slow: Slow) {
         self.total.fetch_add(1, Relaxed);
-        let told = {
+        let due = {
             let mut kept = self.kept.lock();
             slow.id = kept.next_id;
             kept.next_id += 1;
@@ -187,7 +187,7 @@ impl SlowLog {
             kept.last.truncate(self.kept_max());
             kept.lines.take(boot_ms())
         };
-        if let Some(not_logged) = told {
+        if let Some(not_logged) = due {
             slow.log(not_logged);
         }
     }

@@ -51,7 +51,7 @@ pub(super) trait ConnectionEnd: Sync {
     /// Queues a beat unless something else is queued.
     fn beat(&self);
     /// Notes that bytes arrived.
-    fn heard(&self);
+    fn note_contact(&self);
     /// Handles one frame.
     fn receive(&self, frame: PeerFrame) -> Result<(), Ended>;
 }
@@ -88,12 +88,12 @@ async fn drive_both(
     end: &impl ConnectionEnd,
     context: &TransportContext,
 ) -> Ended {
-    let heard = AtomicBool::new(true);
+    let contact = AtomicBool::new(true);
     // Not biased: a peer that sends without pause must not keep this end from writing.
     let ended = tokio::select! {
-        ended = read_all(input, reader, end, &heard, context) => ended,
+        ended = read_all(input, reader, end, &contact, context) => ended,
         ended = write_all(output, end, context) => ended,
-        ended = watch(end, &heard, context) => ended,
+        ended = watch(end, &contact, context) => ended,
     };
     ended.err().unwrap_or(Ended::Closed)
 }
@@ -102,7 +102,7 @@ async fn read_all(
     input: &mut (impl AsyncRead + Unpin),
     reader: &mut FrameReader,
     end: &impl ConnectionEnd,
-    heard: &AtomicBool,
+    contact: &AtomicBool,
     context: &TransportContext,
 ) -> Result<(), Ended> {
     loop {
@@ -114,8 +114,8 @@ async fn read_all(
         }
         let bytes = reader.fill(input).await?;
         context.counters.bytes_in.add(bytes);
-        heard.store(true, Ordering::Relaxed);
-        end.heard();
+        contact.store(true, Ordering::Relaxed);
+        end.note_contact();
     }
 }
 
@@ -146,7 +146,7 @@ async fn write_all(
 /// clock: a pause of this process counts as one missed beat, however long it was.
 async fn watch(
     end: &impl ConnectionEnd,
-    heard: &AtomicBool,
+    contact: &AtomicBool,
     context: &TransportContext,
 ) -> Result<(), Ended> {
     let mut tick = tokio::time::interval(context.tuning.beat);
@@ -154,7 +154,7 @@ async fn watch(
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        silent = if heard.swap(false, Ordering::Relaxed) { 0 } else { silent + 1 };
+        silent = if contact.swap(false, Ordering::Relaxed) { 0 } else { silent + 1 };
         if silent >= SILENT_BEATS_MAX {
             return Err(Ended::Silent);
         }

@@ -109,9 +109,9 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 /// The time at which something was last received. Any task can read and write it.
 #[derive(Debug, Default)]
-pub(super) struct Heard(AtomicU64);
+pub(super) struct LastContact(AtomicU64);
 
-impl Heard {
+impl LastContact {
     /// Notes that something was received just now.
     pub(super) fn now(&self, context: &TransportContext) {
         // The stored value is one more than the time, because 0 means never.

@@ -8,14 +8,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::context::{Heard, TransportContext};
+use super::context::{LastContact, TransportContext};
 use super::health::{Health, PeerState};
 use super::shared::TransportShared;
 
 /// The failure detector of one peer. All connections of the peer share it.
 #[derive(Debug)]
 pub(super) struct Detector {
-    heard: Heard,
+    last_contact: LastContact,
     /// Whether anything was received since the last pulse.
     fresh: AtomicBool,
     /// Whether the state is `Alive`. With it a read from the connection needs no lock.
@@ -27,7 +27,12 @@ impl Detector {
     /// Returns the detector of a peer from which nothing was received yet.
     pub(super) fn new() -> Self {
         let health = Mutex::new(Health::unheard(Instant::now()));
-        Self { heard: Heard::default(), fresh: AtomicBool::new(false), alive: AtomicBool::new(false), health }
+        Self {
+            last_contact: LastContact::default(),
+            fresh: AtomicBool::new(false),
+            alive: AtomicBool::new(false),
+            health,
+        }
     }
 
     /// Returns the health of the peer.
@@ -37,15 +42,15 @@ impl Detector {
 
     /// Returns the time since anything was received, or `None` if nothing ever was.
     pub(super) fn silent_for(&self, context: &TransportContext) -> Option<Duration> {
-        self.heard.ago(context)
+        self.last_contact.ago(context)
     }
 
     /// Notes that bytes arrived.
     pub(super) fn hear(&self, context: &TransportContext) {
-        self.heard.now(context);
+        self.last_contact.now(context);
         self.fresh.store(true, Ordering::Release);
         if !self.alive.load(Ordering::Acquire) {
-            self.change(context, Health::heard);
+            self.change(context, Health::note_contact);
         }
     }
 
@@ -57,9 +62,9 @@ impl Detector {
     /// Counts one pulse. Returns whether to connect to the peer even if no call needs it: the peer is alive,
     /// or was never tried.
     pub(super) fn pulse(&self, context: &TransportContext) -> bool {
-        let first = self.heard.ago(context).is_none() && self.health.lock().is_new();
-        let heard = self.fresh.swap(false, Ordering::AcqRel);
-        self.change(context, if heard { Health::heard } else { Health::missed });
+        let first = self.last_contact.ago(context).is_none() && self.health.lock().is_new();
+        let has_contact = self.fresh.swap(false, Ordering::AcqRel);
+        self.change(context, if has_contact { Health::note_contact } else { Health::missed });
         first || self.alive.load(Ordering::Acquire)
     }
 

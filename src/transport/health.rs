@@ -109,7 +109,7 @@ impl Health {
     }
 
     /// Notes that something was received from the node.
-    pub(super) fn heard(&mut self, now: Instant) {
+    pub(super) fn note_contact(&mut self, now: Instant) {
         self.silent_pulses = 0;
         self.enter(PeerState::Alive, Evidence::Heard, now);
     }
@@ -150,7 +150,7 @@ mod tests {
     fn alive() -> (Health, Instant) {
         let now = Instant::now();
         let mut health = Health::unheard(now);
-        health.heard(now);
+        health.note_contact(now);
         (health, now)
     }
 
@@ -172,7 +172,7 @@ mod tests {
         assert!(health.is_gone() && health.since == later);
         miss(&mut health, DOWN_PULSES - SUSPECT_PULSES, end);
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Silent));
-        health.heard(end);
+        health.note_contact(end);
         assert_eq!((health.state, health.since, health.is_gone()), (PeerState::Alive, end, false));
         miss(&mut health, SUSPECT_PULSES - 1, end);
         assert_eq!(health.state, PeerState::Alive, "silence is counted anew");
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Refused));
         miss(&mut health, 2 * DOWN_PULSES, began);
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Refused));
-        health.heard(began);
+        health.note_contact(began);
         assert_eq!((health.state, health.evidence), (PeerState::Alive, Evidence::Heard));
     }
 

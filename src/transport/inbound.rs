@@ -163,8 +163,8 @@ impl ConnectionEnd for InboundConnection {
         self.outbox.beat();
     }
 
-    fn heard(&self) {
-        self.shared.heard(self.node);
+    fn note_contact(&self) {
+        self.shared.note_contact(self.node);
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), Ended> {

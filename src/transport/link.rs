@@ -266,7 +266,7 @@ impl super::connection::ConnectionEnd for Link {
         self.state.lock().beat(&self.wake);
     }
 
-    fn heard(&self) {
+    fn note_contact(&self) {
         self.detector.hear(&self.context);
     }
 

@@ -214,7 +214,7 @@ impl Transport {
     /// Returns the time since this node last received anything from another one, on a connection in either
     /// direction. Returns `None` if nothing came since [`Self::set_peer`]. Peers send something with every
     /// pulse, so the time stays near one pulse while a node is up and connected.
-    pub fn last_heard(&self, node: NodeId) -> Option<Duration> {
+    pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
         if node == self.shared.context.node {
             return Some(Duration::ZERO);
         }

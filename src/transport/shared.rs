@@ -85,7 +85,7 @@ impl TransportShared {
     }
 
     /// Notes that something was received from a node.
-    pub(super) fn heard(&self, node: NodeId) {
+    pub(super) fn note_contact(&self, node: NodeId) {
         if let Some(detector) = self.peers.detector(node) {
             detector.hear(&self.context);
         }

@@ -249,7 +249,7 @@ mod tests {
                     match held[at] {
                         None => {
                             let start = Allocator.alloc_zeroed(layout);
-                            prop_assert!(is_all(start, bytes, 0) && start.addr() % layout.align() == 0);
+                            prop_assert!(is_all(start, bytes, 0) && start.addr().is_multiple_of(layout.align()));
                             Some((start, layout))
                         }
                         Some((start, old)) if choice % 2 == 0 => {

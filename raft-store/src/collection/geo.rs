@@ -252,8 +252,8 @@ struct PlaceQuery<'a> {
 impl<'a> PlaceQuery<'a> {
     fn read(mut rest: &'a [Bytes]) -> Result<Self, Rejection> {
         let mut query = Self::default();
-        while let [word, behind @ ..] = rest {
-            rest = query.take(word, behind)?;
+        while let [word, after @ ..] = rest {
+            rest = query.take(word, after)?;
         }
         if query.of_member.is_none() && query.center.is_none() {
             return Err(refused("exactly one of FROMMEMBER or FROMLONLAT can be specified for GEOSEARCH"));
@@ -268,27 +268,27 @@ impl<'a> PlaceQuery<'a> {
     }
 
     /// Reads an option. Returns what is behind it.
-    fn take(&mut self, word: &[u8], behind: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
+    fn take(&mut self, word: &[u8], after: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
         let (has_center, has_shape) =
             (self.of_member.is_some() || self.center.is_some(), self.shape.is_some());
-        match (word, behind) {
-            (word, [member, behind @ ..]) if is(word, "frommember") && !has_center => {
+        match (word, after) {
+            (word, [member, after @ ..]) if is(word, "frommember") && !has_center => {
                 self.of_member = Some(member);
-                return Ok(behind);
+                return Ok(after);
             }
-            (word, [longitude, latitude, behind @ ..]) if is(word, "fromlonlat") && !has_center => {
+            (word, [longitude, latitude, after @ ..]) if is(word, "fromlonlat") && !has_center => {
                 self.center = Some(GeoPosition::read(longitude, latitude)?);
-                return Ok(behind);
+                return Ok(after);
             }
-            (word, [radius, unit, behind @ ..]) if is(word, "byradius") && !has_shape => {
+            (word, [radius, unit, after @ ..]) if is(word, "byradius") && !has_shape => {
                 let (radius, unit) = (length(radius, "need numeric radius")?, metres(unit)?);
                 if radius < 0.0 {
                     return Err(refused("radius cannot be negative"));
                 }
                 self.shape = Some((AreaShape::Circle { radius: radius * unit }, unit));
-                return Ok(behind);
+                return Ok(after);
             }
-            (word, [width, height, unit, behind @ ..]) if is(word, "bybox") && !has_shape => {
+            (word, [width, height, unit, after @ ..]) if is(word, "bybox") && !has_shape => {
                 let (width, height) =
                     (length(width, "need numeric width")?, length(height, "need numeric height")?);
                 if width < 0.0 || height < 0.0 {
@@ -296,12 +296,12 @@ impl<'a> PlaceQuery<'a> {
                 }
                 let unit = metres(unit)?;
                 self.shape = Some((AreaShape::Box { width: width * unit, height: height * unit }, unit));
-                return Ok(behind);
+                return Ok(after);
             }
-            (word, [count, behind @ ..]) if is(word, "count") => {
+            (word, [count, after @ ..]) if is(word, "count") => {
                 let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
                 self.count = Some(count.ok_or_else(|| refused("COUNT must be > 0"))?);
-                return Ok(behind);
+                return Ok(after);
             }
             (word, _) if is(word, "any") => self.is_any_enough = true,
             (word, _) if is(word, "asc") => self.is_farthest_first = Some(false),
@@ -311,7 +311,7 @@ impl<'a> PlaceQuery<'a> {
             (word, _) if is(word, "withcoord") => self.with_position = true,
             _ => return Err(syntax()),
         }
-        Ok(behind)
+        Ok(after)
     }
 
     /// Returns the places, with distances in the unit that was asked for.

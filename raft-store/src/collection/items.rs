@@ -167,13 +167,13 @@ impl Items {
             pages.get(place.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
         let removed = removed.min(count - place.item);
         let start = if place.item == count { old.len() } else { start_of(old, place.item) };
-        let behind = &old[start + start_of(&old[start..], removed)..];
+        let after = &old[start + start_of(&old[start..], removed)..];
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
         added.iter().for_each(|item| put_item(&mut bytes, item));
         // Whoever adds at one end goes on there, so the full page stays as it is.
         let seams = is_at_an_end.then_some(start..bytes.len());
-        bytes.extend_from_slice(behind);
+        bytes.extend_from_slice(after);
         self.bytes = self.bytes + bytes.len() - old.len();
         let made = replace_page(pages, place.page, &bytes, count + added.len() - removed, seams);
         join_near(pages, place.page..place.page + made);
@@ -389,8 +389,8 @@ fn put_item(out: &mut Vec<u8>, item: &[u8]) {
 fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
-        let (item, behind) = split_item(rest)?;
-        rest = behind;
+        let (item, after) = split_item(rest)?;
+        rest = after;
         Some(item)
     })
 }

@@ -126,7 +126,7 @@ fn range(list: &Items, arguments: &[Bytes]) -> Result<Range<usize>, Rejection> {
 
 fn linsert(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
     let [place, pivot, element] = exactly(arguments)?;
-    let behind = match place {
+    let after = match place {
         place if is(place, "before") => 0,
         place if is(place, "after") => 1,
         _ => return Err(syntax()),
@@ -135,7 +135,7 @@ fn linsert(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
         return Ok(CollectionReply::Int(0));
     }
     let Some(at) = list.iter().position(|other| other == pivot) else { return Ok(CollectionReply::Int(-1)) };
-    list.insert(at + behind, element);
+    list.insert(at + after, element);
     llen(list, &[])
 }
 

@@ -42,12 +42,12 @@ pub(super) fn take_time(arguments: &[Bytes]) -> Result<(u64, &[Bytes]), Rejectio
     Ok((u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax)?), others))
 }
 
-pub(super) fn shown((id, fields): StreamEntry) -> CollectionReply {
+pub(super) fn entry_reply((id, fields): StreamEntry) -> CollectionReply {
     let fields = fields.iter().map(CollectionReply::copy).collect();
-    CollectionReply::List(vec![shown_id(id), CollectionReply::List(fields)])
+    CollectionReply::List(vec![id_reply(id), CollectionReply::List(fields)])
 }
 
-pub(super) fn shown_id(id: StreamId) -> CollectionReply {
+pub(super) fn id_reply(id: StreamId) -> CollectionReply {
     CollectionReply::Bytes(id.to_string().into())
 }
 
@@ -57,10 +57,10 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let (mut is_needed, mut trimming) = (false, None);
     let (name, fields) = loop {
         match rest {
-            [word, behind @ ..] if is(word, "nomkstream") => (is_needed, rest) = (true, behind),
+            [word, after @ ..] if is(word, "nomkstream") => (is_needed, rest) = (true, after),
             [word, ..] if is(word, "maxlen") || is(word, "minid") => {
-                let (read, behind) = Trimming::read(rest)?;
-                (trimming, rest) = (Some(read), behind);
+                let (read, after) = Trimming::read(rest)?;
+                (trimming, rest) = (Some(read), after);
             }
             [name, fields @ ..] => break (name, fields),
             [] => return Err(wrong_number("xadd")),
@@ -77,7 +77,7 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     if let Some(trimming) = trimming {
         trimming.apply(stream);
     }
-    Ok(shown_id(id))
+    Ok(id_reply(id))
 }
 
 /// Returns the id of a new entry.
@@ -126,10 +126,10 @@ impl Trimming {
     fn read(arguments: &[Bytes]) -> Result<(Self, &[Bytes]), Rejection> {
         let (by, mut rest) = arguments.split_first().ok_or_else(syntax)?;
         let mut is_about = false;
-        if let [word, behind @ ..] = rest
+        if let [word, after @ ..] = rest
             && (word == "=" || word == "~")
         {
-            (is_about, rest) = (word == "~", behind);
+            (is_about, rest) = (word == "~", after);
         }
         let (threshold, mut rest) = rest.split_first().ok_or_else(syntax)?;
         let kept = if is(by, "minid") {
@@ -139,7 +139,7 @@ impl Trimming {
             KeptByTrimming::Newest(len.map_err(|_| refused("The MAXLEN argument must be >= 0."))?)
         };
         let mut limit = usize::MAX;
-        if let [word, count, behind @ ..] = rest
+        if let [word, count, after @ ..] = rest
             && is(word, "limit")
         {
             if !is_about {
@@ -147,7 +147,7 @@ impl Trimming {
             }
             let count = usize::try_from(integer(count)?);
             let count = count.map_err(|_| refused("The LIMIT argument must be >= 0."))?;
-            (limit, rest) = (if count == 0 { usize::MAX } else { count }, behind);
+            (limit, rest) = (if count == 0 { usize::MAX } else { count }, after);
         }
         Ok((Self { kept, limit }, rest))
     }
@@ -235,11 +235,11 @@ fn xrevrange(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
 fn xread(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let [after, count] = exactly(arguments)?;
     let first = ends(after, b"+")?.0.next().map_or(stream.len(), |next| stream.index_of(next));
-    Ok(CollectionReply::List(stream.from(first).take(count_of(count)?).map(shown).collect()))
+    Ok(CollectionReply::List(stream.from(first).take(count_of(count)?).map(entry_reply).collect()))
 }
 
 fn xlast(stream: &EntryStream, _: &[Bytes]) -> CommandAnswer {
-    Ok(shown_id(stream.last))
+    Ok(id_reply(stream.last))
 }
 
 /// Reads the most entries to answer. 0 stands for all, and so do negative numbers.
@@ -284,11 +284,11 @@ fn range(
         _ => return Err(syntax()),
     };
     let first = stream.index_of(start);
-    let behind = end.next().map_or(stream.len(), |next| stream.index_of(next));
-    let len = behind.saturating_sub(first);
+    let after = end.next().map_or(stream.len(), |next| stream.index_of(next));
+    let len = after.saturating_sub(first);
     let mut entries: Vec<CollectionReply> = match is_reversed {
-        false => stream.from(first).take(len.min(count)).map(shown).collect(),
-        true => stream.from(behind - len.min(count)).take(len.min(count)).map(shown).collect(),
+        false => stream.from(first).take(len.min(count)).map(entry_reply).collect(),
+        true => stream.from(after - len.min(count)).take(len.min(count)).map(entry_reply).collect(),
     };
     if is_reversed {
         entries.reverse();

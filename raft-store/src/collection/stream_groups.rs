@@ -8,7 +8,7 @@ use super::CollectionReply;
 use super::arguments::{exactly, integer, is, refused, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::stream::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::stream_entries::{count_of, ends, id, shown, shown_id, take_time, unfit};
+use super::stream_entries::{count_of, ends, entry_reply, id, id_reply, take_time, unfit};
 use crate::command::Rejection;
 
 /// The commands of this file. `xreadgroup` is the part of the command of that name that is about one stream.
@@ -71,14 +71,14 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
 /// `ENTRIESREAD` follows from the stream, so it is only checked.
 fn makes_stream(mut options: &[Bytes]) -> Result<bool, Rejection> {
     let mut makes_stream = false;
-    while let [word, behind @ ..] = options {
-        options = match behind {
-            behind if is(word, "mkstream") => {
+    while let [word, after @ ..] = options {
+        options = match after {
+            after if is(word, "mkstream") => {
                 makes_stream = true;
-                behind
+                after
             }
-            [count, behind @ ..] if is(word, "entriesread") => match integer(count)? {
-                -1.. => behind,
+            [count, after @ ..] if is(word, "entriesread") => match integer(count)? {
+                -1.. => after,
                 _ => return Err(refused("value for ENTRIESREAD must be positive or -1")),
             },
             _ => return Err(syntax()),
@@ -122,8 +122,8 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
         let mut answer = Vec::new();
         for entry in entries {
             answer.push(match stream.get(entry.id) {
-                Some(found) => shown(found),
-                None => CollectionReply::List(vec![shown_id(entry.id), CollectionReply::Null]),
+                Some(found) => entry_reply(found),
+                None => CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Null]),
             });
         }
         let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
@@ -145,7 +145,7 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
             group.put(&PendingEntry { id: *id, delivered_ms: now_ms, times: 1, consumer });
         }
     }
-    Ok(CollectionReply::List(entries.into_iter().map(shown).collect()))
+    Ok(CollectionReply::List(entries.into_iter().map(entry_reply).collect()))
 }
 
 fn xack(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
@@ -171,29 +171,29 @@ impl ClaimOptions {
         loop {
             rest = match rest {
                 [] => return Ok(options),
-                [word, behind @ ..] if is(word, "force") => {
+                [word, after @ ..] if is(word, "force") => {
                     options.is_forced = true;
-                    behind
+                    after
                 }
-                [word, behind @ ..] if is(word, "justid") => {
+                [word, after @ ..] if is(word, "justid") => {
                     options.only_ids = true;
-                    behind
+                    after
                 }
-                [word, idle, behind @ ..] if is(word, "idle") => {
+                [word, idle, after @ ..] if is(word, "idle") => {
                     options.delivered_ms = Some(now_ms.saturating_sub(number(idle)?));
-                    behind
+                    after
                 }
-                [word, time, behind @ ..] if is(word, "time") => {
+                [word, time, after @ ..] if is(word, "time") => {
                     options.delivered_ms = Some(number(time)?.min(now_ms));
-                    behind
+                    after
                 }
-                [word, times, behind @ ..] if is(word, "retrycount") => {
+                [word, times, after @ ..] if is(word, "retrycount") => {
                     options.times = Some(number(times)?);
-                    behind
+                    after
                 }
-                [word, last, behind @ ..] if is(word, "lastid") => {
+                [word, last, after @ ..] if is(word, "lastid") => {
                     options.last = Some(id(last)?);
-                    behind
+                    after
                 }
                 _ => return Err(refused("Unrecognized XCLAIM option")),
             };
@@ -248,7 +248,7 @@ fn claim(
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
     group.put(&PendingEntry { id, delivered_ms, times, consumer: Bytes::copy_from_slice(consumer) });
     group.see(consumer, now_ms);
-    Ok(Some(if options.only_ids { shown_id(id) } else { shown(found) }))
+    Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found) }))
 }
 
 /// `XAUTOCLAIM group consumer min-idle-time start [COUNT count] [JUSTID]`.
@@ -257,17 +257,17 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax()) };
     let (idle_ms, start) = (u64::try_from(integer(idle)?).unwrap_or(0), ends(start, b"+")?.0);
     let (mut count, mut options, mut rest) = (100, ClaimOptions::default(), rest);
-    while let [word, behind @ ..] = rest {
-        rest = match behind {
+    while let [word, after @ ..] = rest {
+        rest = match after {
             _ if is(word, "justid") => {
                 options.only_ids = true;
-                behind
+                after
             }
-            [number, behind @ ..] if is(word, "count") => {
+            [number, after @ ..] if is(word, "count") => {
                 let number = usize::try_from(integer(number)?).ok();
                 let number = number.filter(|number| (1..=CLAIMED_MAX).contains(number));
                 count = number.ok_or_else(|| refused("COUNT must be > 0"))?;
-                behind
+                after
             }
             _ => return Err(syntax()),
         };
@@ -281,7 +281,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
             break;
         }
         if stream.get(entry.id).is_none() {
-            deleted.push(shown_id(entry.id));
+            deleted.push(id_reply(entry.id));
         }
         claimed.extend(claim(stream, name, consumer, entry.id, (now_ms, idle_ms), &options)?);
     }
@@ -293,7 +293,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
         next = last.id.next().and_then(|next| group.from(next).next()).map_or(next, |entry| entry.id);
     }
     Ok(CollectionReply::List(vec![
-        shown_id(next),
+        id_reply(next),
         CollectionReply::List(claimed),
         CollectionReply::List(deleted),
     ]))
@@ -319,12 +319,12 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let is_meant =
         |entry: &PendingEntry| idle(entry) >= idle_ms && consumer.is_none_or(|name| entry.consumer == *name);
     let entries = group.from(start).take_while(|entry| entry.id <= end).filter(is_meant).take(count);
-    let shown = entries.map(|entry| {
+    let replies = entries.map(|entry| {
         let numbers = [idle(&entry), entry.times].map(|number| CollectionReply::count(number as usize));
         let [idle, times] = numbers;
-        CollectionReply::List(vec![shown_id(entry.id), CollectionReply::Bytes(entry.consumer), idle, times])
+        CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Bytes(entry.consumer), idle, times])
     });
-    Ok(CollectionReply::List(shown.collect()))
+    Ok(CollectionReply::List(replies.collect()))
 }
 
 fn pending_summary(group: &ConsumerGroup) -> CommandAnswer {
@@ -350,5 +350,5 @@ fn pending_summary(group: &ConsumerGroup) -> CommandAnswer {
     };
     let consumers = CollectionReply::List(counts.into_iter().map(consumer).collect());
     let count = CollectionReply::count(group.pending.len());
-    Ok(CollectionReply::List(vec![count, shown_id(first), shown_id(last), consumers]))
+    Ok(CollectionReply::List(vec![count, id_reply(first), id_reply(last), consumers]))
 }

@@ -6,7 +6,7 @@ use super::CollectionReply;
 use super::arguments::{is, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::stream::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::stream_entries::{count_of, shown, shown_id, take_time, unfit};
+use super::stream_entries::{count_of, entry_reply, id_reply, take_time, unfit};
 use super::stream_groups::NO_GROUP;
 use crate::command::Rejection;
 
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[CollectionCommand] =
     &[CollectionCommand::new("xinfo", Run::LookAtStream(xinfo))];
 
 /// The entries that `XINFO STREAM FULL` shows if no number is given.
-const SHOWN_ENTRIES: usize = 10;
+const INFO_ENTRIES: usize = 10;
 
 /// `XINFO STREAM|GROUPS|CONSUMERS …`.
 fn xinfo(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
@@ -23,7 +23,7 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let answer = match arguments {
         [what] if is(what, "stream") => fields(about_stream(stream)),
         [what, full, options @ ..] if is(what, "stream") && is(full, "full") => {
-            everything(stream, shown_entries(options)?)
+            everything(stream, info_entries(options)?)
         }
         [what] if is(what, "groups") => {
             list(stream.groups.iter().map(|group| fields(about_group(stream, group))))
@@ -53,8 +53,9 @@ fn number(number: u64) -> CollectionReply {
 }
 
 fn about_stream(stream: &EntryStream) -> NamedFacts {
-    let entry =
-        |at: Option<usize>| at.and_then(|at| stream.from(at).next()).map_or(CollectionReply::Null, shown);
+    let entry = |at: Option<usize>| {
+        at.and_then(|at| stream.from(at).next()).map_or(CollectionReply::Null, entry_reply)
+    };
     let mut facts = counts(stream);
     facts.extend([
         ("groups", CollectionReply::count(stream.groups.len())),
@@ -70,10 +71,10 @@ fn counts(stream: &EntryStream) -> NamedFacts {
         ("length", CollectionReply::count(stream.len())),
         ("radix-tree-keys", CollectionReply::count(stream.entries.pages())),
         ("radix-tree-nodes", CollectionReply::count(stream.entries.pages())),
-        ("last-generated-id", shown_id(stream.last)),
-        ("max-deleted-entry-id", shown_id(stream.deleted)),
+        ("last-generated-id", id_reply(stream.last)),
+        ("max-deleted-entry-id", id_reply(stream.deleted)),
         ("entries-added", number(stream.added)),
-        ("recorded-first-entry-id", shown_id(first)),
+        ("recorded-first-entry-id", id_reply(first)),
     ]
 }
 
@@ -82,7 +83,7 @@ fn about_group(stream: &EntryStream, group: &ConsumerGroup) -> NamedFacts {
         ("name", CollectionReply::Bytes(group.name.clone())),
         ("consumers", CollectionReply::count(group.consumers.len())),
         ("pending", CollectionReply::count(group.pending.len())),
-        ("last-delivered-id", shown_id(group.last)),
+        ("last-delivered-id", id_reply(group.last)),
         ("entries-read", entries_read(stream, group)),
         ("lag", CollectionReply::count(lag(stream, group))),
     ]
@@ -113,9 +114,9 @@ fn seen_ms(seen: &[u8]) -> u64 {
     seen.first_chunk().map_or(0, |seen| u64::from_be_bytes(*seen))
 }
 
-fn shown_entries(options: &[Bytes]) -> Result<usize, Rejection> {
+fn info_entries(options: &[Bytes]) -> Result<usize, Rejection> {
     match options {
-        [] => Ok(SHOWN_ENTRIES),
+        [] => Ok(INFO_ENTRIES),
         [word, count] if is(word, "count") => count_of(count),
         _ => Err(syntax()),
     }
@@ -125,12 +126,12 @@ fn shown_entries(options: &[Bytes]) -> Result<usize, Rejection> {
 fn everything(stream: &EntryStream, count: usize) -> CollectionReply {
     let groups = stream.groups.iter().map(|group| {
         let pending = |entry: PendingEntry| {
-            let (id, consumer) = (shown_id(entry.id), CollectionReply::Bytes(entry.consumer));
+            let (id, consumer) = (id_reply(entry.id), CollectionReply::Bytes(entry.consumer));
             list([id, consumer, number(entry.delivered_ms), number(entry.times)].into_iter())
         };
         fields(vec![
             ("name", CollectionReply::Bytes(group.name.clone())),
-            ("last-delivered-id", shown_id(group.last)),
+            ("last-delivered-id", id_reply(group.last)),
             ("entries-read", entries_read(stream, group)),
             ("lag", CollectionReply::count(lag(stream, group))),
             ("pel-count", CollectionReply::count(group.pending.len())),
@@ -142,14 +143,14 @@ fn everything(stream: &EntryStream, count: usize) -> CollectionReply {
         ])
     });
     let mut facts = counts(stream);
-    facts.extend([("entries", list(stream.from(0).take(count).map(shown))), ("groups", list(groups))]);
+    facts.extend([("entries", list(stream.from(0).take(count).map(entry_reply))), ("groups", list(groups))]);
     fields(facts)
 }
 
 fn everything_of(group: &ConsumerGroup, name: &[u8], seen: &[u8], count: usize) -> CollectionReply {
     let own = group.from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count);
     let own = own
-        .map(|entry| list([shown_id(entry.id), number(entry.delivered_ms), number(entry.times)].into_iter()));
+        .map(|entry| list([id_reply(entry.id), number(entry.delivered_ms), number(entry.times)].into_iter()));
     fields(vec![
         ("name", CollectionReply::copy(name)),
         ("seen-time", number(seen_ms(seen))),

@@ -123,8 +123,8 @@ impl Decimal {
         let sign = if self.negative && !(whole.is_empty() && decimals.is_empty()) { "-" } else { "" };
         let point = if decimals.is_empty() { "" } else { "." };
         let whole = if whole.is_empty() { vec![0] } else { whole };
-        let shown = |digits: &[u8]| digits.iter().map(|digit| char::from(b'0' + digit)).collect::<String>();
-        Ok([sign, &shown(&whole), point, &shown(decimals)].concat())
+        let text_of = |digits: &[u8]| digits.iter().map(|digit| char::from(b'0' + digit)).collect::<String>();
+        Ok([sign, &text_of(&whole), point, &text_of(decimals)].concat())
     }
 
     /// Appends zeros until the number has this exponent, unless its exponent is already as low.
@@ -291,13 +291,13 @@ mod tests {
         #[test]
         fn agrees_with_whole_numbers(a in any::<i64>(), b in any::<i64>()) {
             const UNITS: i128 = 1_000_000_000;
-            let shown = |units: i128| {
+            let text_of = |units: i128| {
                 let sign = if units < 0 { "-" } else { "" };
                 format!("{sign}{}.{:09}", units.abs() / UNITS, units.abs() % UNITS)
             };
-            let expected = shown(i128::from(a) + i128::from(b));
+            let expected = text_of(i128::from(a) + i128::from(b));
             let expected = expected.trim_end_matches('0').trim_end_matches('.');
-            prop_assert_eq!(added(&shown(a.into()), &shown(b.into())).unwrap(), expected);
+            prop_assert_eq!(added(&text_of(a.into()), &text_of(b.into())).unwrap(), expected);
         }
 
         #[test]

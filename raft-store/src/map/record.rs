@@ -85,7 +85,7 @@ pub(crate) struct Record<'a> {
     /// Everything before the value.
     pub(crate) head: &'a [u8],
     /// The bytes after the head. They begin with the value, if the value is stored here at all.
-    pub(crate) behind: &'a [u8],
+    pub(crate) after: &'a [u8],
 }
 
 /// The content type and the tags of a value, as a record holds them.
@@ -161,9 +161,9 @@ impl<'a> Record<'a> {
         if value_len > VALUE_BYTES_CEILING {
             return Err(DecodeError::Invalid("value length"));
         }
-        let (head, behind) = bytes.split_at(bytes.len() - input.0.len());
+        let (head, after) = bytes.split_at(bytes.len() - input.0.len());
         let is_compressed = flags & IS_COMPRESSED != 0;
-        Ok(Self { key, stamp, value_len, is_compressed, is_collection, described, head, behind })
+        Ok(Self { key, stamp, value_len, is_compressed, is_collection, described, head, after })
     }
 
     /// Reads a record of a page, which was checked before.

@@ -112,10 +112,10 @@ async fn append_voters(
     voters: &BTreeSet<NodeId>,
 ) -> io::Result<()> {
     let payload = Payload::Membership(Membership::new_with_defaults(vec![voters.clone()], []));
-    let (tell, told) = oneshot::channel();
+    let (tell, outcome) = oneshot::channel();
     let done = Box::new(move |result| drop(tell.send(result)));
     log.append(group, vec![to_stored(RaftEntry { log_id, payload })], done).await?;
-    told.await.map_err(io::Error::other)?
+    outcome.await.map_err(io::Error::other)?
 }
 
 /// The end of a closed replica.

@@ -43,10 +43,10 @@ impl<'a> SnapshotPart<'a> {
         let mut rest = chunk;
         while !rest.is_empty() {
             let record = Record::read(rest)?;
-            let short = DecodeError::Short { need: record.value_len, have: record.behind.len() };
-            let (value, behind) = record.behind.split_at_checked(record.value_len).ok_or(short)?;
+            let short = DecodeError::Short { need: record.value_len, have: record.after.len() };
+            let (value, after) = record.after.split_at_checked(record.value_len).ok_or(short)?;
             self.add(&record, value)?;
-            rest = behind;
+            rest = after;
         }
         Ok(self.last.is_some_and(|(slot, ..)| slot > self.span.through))
     }

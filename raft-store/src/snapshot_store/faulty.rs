@@ -77,12 +77,12 @@ impl FaultySnapshots {
         })))
     }
 
-    /// Limits the room for values to `bytes` in all, from now on. `None` removes the limit. With `told` the
+    /// Limits the room for values to `bytes` in all, from now on. `None` removes the limit. With `is_reported` the
     /// disk reports its free space to the store. Without it the store learns that the disk is full only when
     /// a flush fails.
-    pub fn set_capacity(&self, bytes: Option<u64>, told: bool) {
+    pub fn set_capacity(&self, bytes: Option<u64>, is_reported: bool) {
         let mut disk = self.0.lock();
-        (disk.capacity, disk.tells_room) = (bytes, told);
+        (disk.capacity, disk.tells_room) = (bytes, is_reported);
     }
 
     /// Makes the `nth` write from now fail (0 is the next one).

@@ -11,7 +11,7 @@ use crate::cli::fail::{Exit, Failure, quote};
 use crate::cli::table::Table;
 
 /// The number of log lines that are printed when a node fails to start.
-const LOG_LINES_SHOWN: usize = 5;
+const LOG_TAIL_LINES: usize = 5;
 /// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.
 const NODES_TO_SURVIVE: usize = 3;
 
@@ -87,7 +87,7 @@ pub(super) fn died_early(plan: &DemoPlan, death: &Death) -> Failure {
     let text = std::fs::read(&log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
-    let end = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n  ");
+    let end = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n  ");
     let title = format!("Node {} stopped while starting ({})", death.id, death.how());
     Failure::new(Exit::Error, title, format!("the end of its log:\n  {end}"))
 }

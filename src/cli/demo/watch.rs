@@ -32,7 +32,7 @@ pub(super) async fn is_ready(client: &ApiClient) -> bool {
 pub(super) struct StatusLine {
     any: ApiClient,
     each: Vec<ApiClient>,
-    shown: bool,
+    is_live: bool,
     last: Option<(Instant, u64)>,
 }
 
@@ -41,12 +41,12 @@ impl StatusLine {
     pub(super) fn new(plan: &DemoPlan, timeout: Duration, tls: Option<Dialer>) -> Self {
         let endpoints: Vec<String> = plan.nodes.iter().map(|node| node.endpoint()).collect();
         let each = endpoints.iter().map(|e| ApiClient::new(vec![e.clone()], timeout, tls.clone())).collect();
-        Self { any: ApiClient::new(endpoints, timeout, tls), each, shown: on_terminal(), last: None }
+        Self { any: ApiClient::new(endpoints, timeout, tls), each, is_live: on_terminal(), last: None }
     }
 
     /// Queries the cluster and writes the line. Does nothing without a terminal.
     pub(super) async fn refresh(&mut self) {
-        if !self.shown {
+        if !self.is_live {
             return;
         }
         let cluster = self.cluster().await;
@@ -57,7 +57,7 @@ impl StatusLine {
 
     /// Removes the line, to make room for another.
     pub(super) fn clear(&self) {
-        if self.shown {
+        if self.is_live {
             stderr("\r\x1b[K");
         }
     }

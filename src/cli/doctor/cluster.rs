@@ -218,9 +218,9 @@ fn versions(nodes: &[NodeView]) -> Vec<Finding> {
 }
 
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
-    let told = nodes.iter().filter(answers).filter_map(|node| Some((node.clock_ms?, node.id)));
-    let told: Vec<(u64, u64)> = told.collect();
-    let (Some(first), Some(last)) = (told.iter().min(), told.iter().max()) else {
+    let clocks = nodes.iter().filter(answers).filter_map(|node| Some((node.clock_ms?, node.id)));
+    let clocks: Vec<(u64, u64)> = clocks.collect();
+    let (Some(first), Some(last)) = (clocks.iter().min(), clocks.iter().max()) else {
         return vec![Finding::well("clocks", "no node tells its clock")];
     };
     let apart = last.0 - first.0;

@@ -31,15 +31,15 @@ pub(super) fn examine(dir: &Path) -> Vec<Finding> {
 }
 
 fn folder(dir: &Path) -> Vec<Finding> {
-    let shown = dir.display();
+    let name = dir.display();
     match tempfile::NamedTempFile::new_in(dir) {
         Ok(mut file) => {
-            let writable = Finding::well("folder", format!("{shown} is writable"));
+            let writable = Finding::well("folder", format!("{name} is writable"));
             vec![writable, sync(time_syncs(file.as_file_mut())), space(free(dir))]
         }
         Err(error) => {
             let todo = "create it, and give it to the user the node runs as: install -d -o USER -m 0750 DIR";
-            vec![Finding::wrong("folder", format!("{shown} is not writable: {error}"), todo)]
+            vec![Finding::wrong("folder", format!("{name} is not writable: {error}"), todo)]
         }
     }
 }

@@ -104,11 +104,11 @@ fn each<T>(
     before: &[T],
     now: &[T],
     id: impl Fn(&T) -> u64,
-    told: impl Fn(&T) -> String,
+    state: impl Fn(&T) -> String,
 ) {
     for thing in now {
-        let new = told(thing);
-        match before.iter().find(|old| id(old) == id(thing)).map(&told) {
+        let new = state(thing);
+        match before.iter().find(|old| id(old) == id(thing)).map(&state) {
             Some(old) if old == new => {}
             Some(old) => lines.push(format!("{what} {}: {old} -> {new}", id(thing))),
             None => lines.push(format!("{what} {}: new, {new}", id(thing))),
@@ -126,15 +126,15 @@ fn node(node: &NodeView) -> String {
 fn group(group: &GroupSummary) -> String {
     let leader = group.leader.map_or("no leader".to_owned(), |leader| format!("leader {leader}"));
     let term = group.term.map_or_else(String::new, |term| format!(" term {term}"));
-    let mut told = format!("{leader}{term} voters {}", super::ids(&group.voters));
+    let mut state = format!("{leader}{term} voters {}", super::ids(&group.voters));
     if !group.learners.is_empty() {
-        told += &format!(" learners {}", super::ids(&group.learners));
+        state += &format!(" learners {}", super::ids(&group.learners));
     }
     // The meta group holds no client's keys.
     if group.id != 0 {
-        told += &format!(" slots {}", group.slots);
+        state += &format!(" slots {}", group.slots);
     }
-    told
+    state
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) fn renew(args: &RenewArgs) -> Result<String, Failure> {
     let folder = TlsFolder::open(&args.dir);
     let authority = folder.authority()?;
     let validity = for_days(args.days);
-    let mut told = Vec::new();
+    let mut lines = Vec::new();
     for name in &args.names {
         refuse_path(name)?;
         let old = Certificate::all(read(&folder.cert(name))?.as_bytes()).map_err(failed)?;
@@ -40,9 +40,9 @@ pub(super) fn renew(args: &RenewArgs) -> Result<String, Failure> {
         let subject = old.subject.strip_prefix("CN=").unwrap_or(name);
         let renewed = authority.renew(&read(&folder.key(name))?, subject, &old.names, purpose, validity);
         folder.replace(name, &renewed.map_err(failed)?)?;
-        told.push(format!("{name} holds until {}", date(validity.not_after_s as i64)));
+        lines.push(format!("{name} holds until {}", date(validity.not_after_s as i64)));
     }
-    Ok(told.join("\n"))
+    Ok(lines.join("\n"))
 }
 
 /// Refuses names that are not plain file names, so that all files stay in the folder.

@@ -13,11 +13,11 @@ use crate::tls::certificate::{Certificate, date};
 pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     let mut all = Vec::new();
     for file in &args.files {
-        let shown = file.display().to_string();
+        let file_name = file.display().to_string();
         let found = Certificate::all(read(file)?.as_bytes()).map_err(|error| {
-            Failure::new(Exit::Error, "That is no certificate", format!("{shown}: {error}"))
+            Failure::new(Exit::Error, "That is no certificate", format!("{file_name}: {error}"))
         })?;
-        all.extend(found.into_iter().map(|certificate| (shown.clone(), certificate)));
+        all.extend(found.into_iter().map(|certificate| (file_name.clone(), certificate)));
     }
     let now_s = (wall_ms() / 1000) as i64;
     Ok(match format {

@@ -150,7 +150,7 @@ impl IdleReads {
     }
 
     /// Takes note that nobody heard these news. The next ones say that any key may have been read.
-    pub(super) fn not_told(&self, news: &ReadNews) {
+    pub(super) fn note_lost(&self, news: &ReadNews) {
         self.news.lock().extend(news.keys().map(|namespace| (*namespace, None)));
     }
 
@@ -216,7 +216,7 @@ mod tests {
         reads.note(7, position);
         let news = reads.take_news();
         assert_eq!(news, ReadNews::from([(7, Some(vec![position.to_number()]))]));
-        reads.not_told(&news);
+        reads.note_lost(&news);
         assert_eq!(reads.take_news(), ReadNews::from([(7, None)]));
         assert_eq!(reads.take_news(), ReadNews::new());
     }

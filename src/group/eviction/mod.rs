@@ -261,8 +261,8 @@ impl Evictor {
     }
 
     /// Takes note that the leader did not hear these news.
-    pub(super) fn not_told(&self, news: &ReadNews) {
-        self.idle.not_told(news);
+    pub(super) fn note_lost(&self, news: &ReadNews) {
+        self.idle.note_lost(news);
     }
 
     /// Notes what was read at another replica.

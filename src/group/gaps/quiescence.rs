@@ -25,9 +25,9 @@ use crate::limits::KEEPALIVES_MISSED_MAX;
 pub(in crate::group) enum RestPhase {
     /// openraft's timers run.
     Awake,
-    /// The replica leads, and its appends announce that keepalives will replace its heartbeats. `told` are
+    /// The replica leads, and its appends announce that keepalives will replace its heartbeats. `informed` are
     /// the nodes that acknowledged such an append.
-    Closing { leader: LeaderId, told: BTreeSet<NodeId> },
+    Closing { leader: LeaderId, informed: BTreeSet<NodeId> },
     /// The replica leads, and its timers stand still. So do those of the replicas on the nodes `with`, which
     /// are all that could be reached. If one of these nodes falls silent, the others rest on. If it comes
     /// back and its replica does not rest, its answer to a keepalive says so.
@@ -107,11 +107,11 @@ impl Quiescence {
         }
         let next = match (&self.phase, quiet_with) {
             (RestPhase::Awake, Some(_)) if now - self.used >= self.after => {
-                leader.map(|leader| RestPhase::Closing { leader, told: BTreeSet::new() })
+                leader.map(|leader| RestPhase::Closing { leader, informed: BTreeSet::new() })
             }
             (RestPhase::Awake, _) => None,
-            (RestPhase::Closing { leader: as_of, told }, Some(with)) if Some(*as_of) == leader => {
-                with.is_subset(told).then(|| RestPhase::Led { leader: *as_of, with: with.into() })
+            (RestPhase::Closing { leader: as_of, informed }, Some(with)) if Some(*as_of) == leader => {
+                with.is_subset(informed).then(|| RestPhase::Led { leader: *as_of, with: with.into() })
             }
             (RestPhase::Led { leader: as_of, with }, Some(now_with))
                 if Some(*as_of) == leader && now_with.is_subset(with) =>
@@ -131,11 +131,11 @@ impl Quiescence {
     }
 
     /// Notes that the replica on `node` acknowledged an append of this leadership that announced keepalives.
-    pub(in crate::group) fn told(&mut self, leadership: LeaderId, node: NodeId) {
-        if let RestPhase::Closing { leader, told } = &mut self.phase
+    pub(in crate::group) fn note_informed(&mut self, leadership: LeaderId, node: NodeId) {
+        if let RestPhase::Closing { leader, informed } = &mut self.phase
             && *leader == leadership
         {
-            told.insert(node);
+            informed.insert(node);
         }
     }
 
@@ -195,8 +195,8 @@ mod tests {
         let (mut quiescence, began) = new();
         let at = began + AFTER;
         quiescence.look(quiet(at, &[2, 3]), false);
-        quiescence.told(term(3), 2);
-        quiescence.told(term(3), 3);
+        quiescence.note_informed(term(3), 2);
+        quiescence.note_informed(term(3), 3);
         quiescence.look(quiet(at, &[2, 3]), false);
         assert_eq!(*quiescence.phase(), RestPhase::Led { leader: term(3), with: Arc::new([2, 3].into()) });
         (quiescence, at)
@@ -208,11 +208,11 @@ mod tests {
         quiescence.look(quiet(began + AFTER - MS, &[2, 3]), false);
         assert_eq!(*quiescence.phase(), RestPhase::Awake);
         quiescence.look(quiet(began + AFTER, &[2, 3]), false);
-        quiescence.told(term(3), 2);
-        quiescence.told(term(2), 3);
+        quiescence.note_informed(term(3), 2);
+        quiescence.note_informed(term(2), 3);
         quiescence.look(quiet(began + AFTER, &[2, 3]), false);
         assert!(!quiescence.is_still(), "node 3 acknowledged an earlier leadership only");
-        quiescence.told(term(3), 3);
+        quiescence.note_informed(term(3), 3);
         quiescence.look(quiet(began + AFTER, &[2, 3]), false);
         assert!(quiescence.is_still());
     }

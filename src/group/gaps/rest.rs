@@ -132,8 +132,8 @@ impl Rest {
     }
 
     /// Notes that the replica on `node` acknowledged such an append.
-    pub(in crate::group) fn told(&self, leadership: LeaderId, node: NodeId) {
-        self.state.lock().told(leadership, node);
+    pub(in crate::group) fn note_informed(&self, leadership: LeaderId, node: NodeId) {
+        self.state.lock().note_informed(leadership, node);
     }
 
     /// Notes that an append of `leader` was accepted. `keepalive` says whether it announced keepalives.

@@ -67,8 +67,8 @@ impl Group {
     }
 
     /// Returns about how many applied changes the snapshot does not cover. They are applied again at a start.
-    pub(crate) fn changes_behind_snapshot(&self) -> u64 {
-        self.leadership.applied.changes_behind_snapshot()
+    pub(crate) fn changes_since_snapshot(&self) -> u64 {
+        self.leadership.applied.changes_since_snapshot()
     }
 
     /// Returns the number of entries in the map.
@@ -77,7 +77,7 @@ impl Group {
     }
 
     /// Purges the entries that the snapshot covers, but keeps about the newest `keep_bytes` of the log.
-    pub(crate) async fn purge_behind_snapshot(&self, keep_bytes: u64) {
+    pub(crate) async fn purge_up_to_snapshot(&self, keep_bytes: u64) {
         let log = self.log.group_stats(self.id);
         let (Some(first), Some(kept_from)) = (log.first_index, kept_from(&log, keep_bytes)) else { return };
         let Some(covered) = self.leadership.seen(|metrics| index(metrics.snapshot)) else { return };

@@ -52,7 +52,7 @@ pub(super) async fn with_one_left_behind() -> (Rig, NodeId, Vec<NodeId>) {
         // Both, so that it does not matter who leads in the end.
         let covered = rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
         assert!(covered.is_some());
-        rig.at(node).purge_behind_snapshot(0).await;
+        rig.at(node).purge_up_to_snapshot(0).await;
         let missed = rig.at(behind).leadership.progress.index().unwrap() + 1;
         until("the log is purged", || rig.at(node).view(false).log_first.is_none_or(|first| first > missed))
             .await;
@@ -204,17 +204,17 @@ async fn changes_behind_the_snapshot_are_counted_over_a_restart() {
         rig.write(&VOTERS, set(&format!("covered-{number}"), "1")).await;
     }
     rig.converged(&VOTERS).await;
-    assert!(rig.at(node).changes_behind_snapshot() >= 5);
+    assert!(rig.at(node).changes_since_snapshot() >= 5);
     rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
-    assert_eq!(rig.at(node).changes_behind_snapshot(), 0);
+    assert_eq!(rig.at(node).changes_since_snapshot(), 0);
     for number in 0..3 {
         rig.write(&VOTERS, set(&format!("behind-{number}"), "1")).await;
     }
     rig.converged(&VOTERS).await;
-    assert_eq!(rig.at(node).changes_behind_snapshot(), 3);
+    assert_eq!(rig.at(node).changes_since_snapshot(), 3);
     rig.restart(node).await;
     rig.converged(&VOTERS).await;
-    assert_eq!((rig.at(node).changes_behind_snapshot(), rig.at(node).items()), (3, 8));
+    assert_eq!((rig.at(node).changes_since_snapshot(), rig.at(node).items()), (3, 8));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

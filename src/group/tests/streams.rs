@@ -53,7 +53,7 @@ async fn a_stream_goes_on_behind_every_cut_however_often_snapshots_are_taken() {
         rig.write(&ahead, set("key", format!("new {round}"))).await;
         for &node in &ahead {
             rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
-            rig.at(node).purge_behind_snapshot(0).await;
+            rig.at(node).purge_up_to_snapshot(0).await;
         }
     }
     let counted = passed.clone();
@@ -84,7 +84,7 @@ async fn a_follower_that_is_away_holds_neither_snapshots_nor_log() {
     rig.converged(&ahead).await;
     let leader = rig.at(rig.leader_of(&ahead).await);
     let covered = leader.snapshot(Instant::now() + LONG).await.unwrap();
-    leader.purge_behind_snapshot(0).await;
+    leader.purge_up_to_snapshot(0).await;
     until("the log behind the newest snapshot goes", || {
         leader.view(false).log_first.is_none_or(|first| Some(first) > covered)
     })
@@ -123,7 +123,7 @@ async fn the_log_behind_a_snapshot_waits_for_the_follower_that_got_it() {
         rig.write(&ahead, set("key", format!("newer {number}"))).await;
     }
     leader.snapshot(Instant::now() + LONG).await.unwrap();
-    leader.purge_behind_snapshot(0).await;
+    leader.purge_up_to_snapshot(0).await;
     assert_eq!(leader.snapshot_under_way(0), covered, "the log behind it stays");
     let offered = rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).len();
     rig.gate(behind).refuse(|_| false);

@@ -7,7 +7,7 @@ use raft_store::map::Entry;
 use serde::{Serialize, Serializer};
 
 use super::left_ms;
-use crate::http::value::{Shown, encode_base64};
+use crate::http::value::{ValueView, encode_base64};
 
 /// An entry that was read.
 #[derive(Debug, Serialize)]
@@ -25,7 +25,7 @@ pub(in crate::http) struct Details<'a> {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
     #[serde(flatten)]
-    value: Shown<'a>,
+    value: ValueView<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<std::borrow::Cow<'a, str>>,
     pub(super) version: u64,
@@ -54,7 +54,7 @@ impl<'a> Details<'a> {
         };
         Self {
             kind,
-            value: Shown::of(&entry.value, &entry.content),
+            value: ValueView::of(&entry.value, &entry.content),
             tags: entry
                 .content
                 .tags()
@@ -93,7 +93,7 @@ struct Exported<'a> {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
     #[serde(flatten)]
-    value: Option<Shown<'a>>,
+    value: Option<ValueView<'a>>,
     /// A stream, as Redis dumps it: JSON has no place for its groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     dump_b64: Option<String>,
@@ -118,8 +118,8 @@ pub(crate) fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> se
         kind: collection.map(|collection| collection.kind().name()),
         value: (!is_stream).then(|| match std::str::from_utf8(&entry.value) {
             // What came over the Redis protocol is mostly text, though nobody has said so.
-            Ok(text) if *entry.content.of_plain() == Content::Octets => Shown::Text(text),
-            _ => Shown::of(&entry.value, &entry.content),
+            Ok(text) if *entry.content.of_plain() == Content::Octets => ValueView::Text(text),
+            _ => ValueView::of(&entry.value, &entry.content),
         }),
         dump_b64: dumped.map(|dumped| encode_base64(&dumped)),
         content_type: media.map(|media| String::from_utf8_lossy(media)),

@@ -78,7 +78,7 @@ fn what_is_not_listed_needs_admin() {
 fn only_bearer_tokens_are_seen() {
     let shown = |text: &'static str| {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(text))]);
-        super::shown(&headers).map(<[u8]>::to_vec)
+        super::credential(&headers).map(<[u8]>::to_vec)
     };
     assert_eq!(shown("Bearer a_b-c"), Some(b"a_b-c".to_vec()));
     assert_eq!(shown("bEARER  a "), Some(b"a".to_vec()));

@@ -29,14 +29,14 @@ impl Cluster {
         ask: &Ask,
         timeout: Duration,
     ) -> Result<T> {
-        let told: JsonAnswer = if node == self.id {
+        let answered: JsonAnswer = if node == self.id {
             self.clone().answer(ask.clone()).await
         } else {
             let call = self.transport.call(node, Lane::Control, peer::ASK, peer::json(ask), timeout).await;
             let answer = call.map_err(|error| unreachable_node(node, &error))?;
             peer::from_json(&answer).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };
-        let value = told?;
+        let value = answered?;
         serde_json::from_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
     }
 
@@ -93,55 +93,57 @@ impl Cluster {
 
     async fn answer_unboxed(self: Arc<Self>, ask: Ask) -> JsonAnswer {
         match ask {
-            Ask::Node => told(&self.own_view()),
-            Ask::Whereabouts(of_asker) => told(&self.answer_whereabouts(&of_asker)),
+            Ask::Node => json_answer(&self.own_view()),
+            Ask::Whereabouts(of_asker) => json_answer(&self.answer_whereabouts(&of_asker)),
             Ask::Reads { group, news } => {
                 self.storage.replica(group)?.hear_reads(news);
-                told(&())
+                json_answer(&())
             }
-            Ask::Heat { group, part } => told(&self.storage.replica(group)?.join_heat(&part)),
+            Ask::Heat { group, part } => json_answer(&self.storage.replica(group)?.join_heat(&part)),
             Ask::Parts { group, keys, waited_ms, tried_ms } => {
                 self.await_for_other(group, keys, [waited_ms, tried_ms]).await;
-                told(&())
+                json_answer(&())
             }
             Ask::PauseTxns { ms } => {
                 self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
-                told(&())
+                json_answer(&())
             }
-            Ask::Cut { group, id, known } => told(&self.cut_here(group, id, known).await?),
-            Ask::AloneSince { group, version } => told(&self.is_alone_since(group, version).await?),
+            Ask::Cut { group, id, known } => json_answer(&self.cut_here(group, id, known).await?),
+            Ask::AloneSince { group, version } => json_answer(&self.is_alone_since(group, version).await?),
             Ask::ForgetCut { id } => {
                 self.storage.cuts.forget(id);
-                told(&())
+                json_answer(&())
             }
-            Ask::History => told(&self.own_history()),
-            Ask::Led => told(&self.led_groups()),
-            Ask::Group { group, digest } => told(&self.storage.replica(group)?.view(digest)),
-            Ask::GroupAtLeader { group } => told(&self.group_view(group, false).await?),
-            Ask::LedGroup { group, digest } => told(&self.led_view(group, digest)?),
-            Ask::Change { group, change, reason } => told(&self.change_here(group, change, reason).await?),
-            Ask::GiveSlots { group, to, slots } => told(&self.give_slots(group, to, &slots).await?),
-            Ask::Rebalance => told(&self.rebalance_view().await?),
+            Ask::History => json_answer(&self.own_history()),
+            Ask::Led => json_answer(&self.led_groups()),
+            Ask::Group { group, digest } => json_answer(&self.storage.replica(group)?.view(digest)),
+            Ask::GroupAtLeader { group } => json_answer(&self.group_view(group, false).await?),
+            Ask::LedGroup { group, digest } => json_answer(&self.led_view(group, digest)?),
+            Ask::Change { group, change, reason } => {
+                json_answer(&self.change_here(group, change, reason).await?)
+            }
+            Ask::GiveSlots { group, to, slots } => json_answer(&self.give_slots(group, to, &slots).await?),
+            Ask::Rebalance => json_answer(&self.rebalance_view().await?),
             Ask::Transfer { group, to, timeout_ms } => {
                 self.check_heir(group, to).await?;
                 let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;
-                told(&moved.map_err(|error| super::members::change_error(group, error))?)
+                json_answer(&moved.map_err(|error| super::members::change_error(group, error))?)
             }
             Ask::Snapshot { group, timeout_ms } => {
                 let began = Instant::now();
                 let taken = self.storage.replica(group)?.snapshot(deadline(timeout_ms)).await;
                 let last = taken.map_err(|error| super::members::change_error(group, error))?;
                 self.storage.snapshots.succeeded(group, began.elapsed());
-                told(&last)
+                json_answer(&last)
             }
-            Ask::RemoveMember { node } => told(&self.remove_member(node).await?),
+            Ask::RemoveMember { node } => json_answer(&self.remove_member(node).await?),
             Ask::Excludes { group, node } => {
                 let excludes = self.storage.replica(group)?.excludes(node).await;
-                told(&excludes.map_err(|error| super::members::change_error(group, error))?)
+                json_answer(&excludes.map_err(|error| super::members::change_error(group, error))?)
             }
             Ask::Retire { group } => {
                 self.retire(group).await;
-                told(&())
+                json_answer(&())
             }
         }
     }
@@ -172,6 +174,6 @@ fn unreachable_node(node: NodeId, error: &CallError) -> Error {
     }
 }
 
-pub(super) fn told<T: Serialize>(value: &T) -> JsonAnswer {
+pub(super) fn json_answer<T: Serialize>(value: &T) -> JsonAnswer {
     serde_json::to_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
 }

@@ -40,11 +40,11 @@ impl Cluster {
         let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let ask = Ask::Parts { group, keys, waited_ms, tried_ms };
         let within = AWAITED_ELSEWHERE_MAX + Duration::from_secs(1);
-        let told = match self.requests.presumed_leader(group) {
+        let is_delivered = match self.requests.presumed_leader(group) {
             Some(leader) => self.ask::<()>(leader, &ask, within).await.is_ok(),
             None => false,
         };
-        if !told {
+        if !is_delivered {
             sleep(ROUTE_PAUSE).await;
         }
     }

@@ -80,12 +80,12 @@ impl Cluster {
         // A changed document ends the round, and must not lose the news.
         tokio::spawn(async move {
             let ask = Ask::Reads { group: group.id(), news: news.clone() };
-            let told = match group.leader() {
+            let is_delivered = match group.leader() {
                 Some(leader) => cluster.ask::<()>(leader, &ask, RECONCILE_INTERVAL).await.is_ok(),
                 None => false,
             };
-            if !told {
-                group.reads_not_told(&news);
+            if !is_delivered {
+                group.note_news_lost(&news);
             }
         });
     }

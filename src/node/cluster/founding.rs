@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use raft_store::NodeId;
 use tokio::time::Instant;
 
-use super::ask::told;
+use super::ask::json_answer;
 use super::doc::{Founding, Member};
 use super::members::conflict;
 use super::meta::DocChange;
@@ -234,8 +234,8 @@ impl Cluster {
         }
         let question = peer::json(&self.applicant());
         let answer = self.transport.call_addr(seed, peer::JOIN, question, JOIN_TIMEOUT).await;
-        let told: Option<peer::JsonAnswer> = answer.ok().and_then(|answer| peer::from_json(&answer).ok());
-        match told {
+        let answered: Option<peer::JsonAnswer> = answer.ok().and_then(|answer| peer::from_json(&answer).ok());
+        match answered {
             Some(Ok(joined)) => {
                 let joined: Joined =
                     serde_json::from_value(joined).context("reading the answer to a join")?;
@@ -322,7 +322,7 @@ impl Cluster {
         tracing::info!(node = applicant.spec.id, peer = applicant.spec.peer, "node let in");
         self.reconcile_soon.notify_one();
         let peers = doc.nodes.into_iter().map(|(id, member)| (id, member.peer)).collect();
-        told(&Joined { cluster_id, peers })
+        json_answer(&Joined { cluster_id, peers })
     }
 
     /// Brings this node into its cluster. A fresh node looks for one. A founder tells the others about the

@@ -78,34 +78,35 @@ impl Cluster {
         let one = async { self.ask(one?, &question, PROBE_TIMEOUT).await.ok() };
         let there = join_all(places.iter().map(|addr| self.ask_at(addr, &question)));
         let (one, there) = join(one, there).await;
-        there.into_iter().chain([one]).flatten().for_each(|told| self.learn(&told));
+        there.into_iter().chain([one]).flatten().for_each(|report| self.learn(&report));
     }
 
     async fn ask_at(&self, addr: &str, question: &Ask) -> Option<Whereabouts> {
         let answer = self.transport.call_addr(addr, peer::ASK, peer::json(question), PROBE_TIMEOUT).await;
-        let told: JsonAnswer = peer::from_json(&answer.ok()?).ok()?;
-        serde_json::from_value(told.ok()?).ok()
+        let report: JsonAnswer = peer::from_json(&answer.ok()?).ok()?;
+        serde_json::from_value(report.ok()?).ok()
     }
 
     /// Takes over the address that a member reports for itself, if the member is not reached at its known
     /// address.
-    fn learn(&self, told: &Whereabouts) {
-        if let (Some(was), Some(is)) = (self.storage.unreached().get(&told.of), told.nodes.get(&told.of))
+    fn learn(&self, report: &Whereabouts) {
+        if let (Some(was), Some(is)) =
+            (self.storage.unreached().get(&report.of), report.nodes.get(&report.of))
             && was != is
         {
-            tracing::info!(node = told.of, was, is, "a node is at another address");
-            self.moved.lock().found.insert(told.of, is.clone());
+            tracing::info!(node = report.of, was, is, "a node is at another address");
+            self.moved.lock().found.insert(report.of, is.clone());
             let mut others = self.storage.peers();
-            others.insert(told.of, is.clone());
+            others.insert(report.of, is.clone());
             self.keep_addresses(others);
         }
-        self.note_said(told);
+        self.note_said(report);
     }
 
-    fn note_said(&self, told: &Whereabouts) {
+    fn note_said(&self, report: &Whereabouts) {
         let unreached = self.storage.unreached();
         let elsewhere =
-            told.nodes.iter().filter(|(node, addr)| unreached.get(node).is_some_and(|was| was != *addr));
+            report.nodes.iter().filter(|(node, addr)| unreached.get(node).is_some_and(|was| was != *addr));
         self.moved.lock().said.extend(elsewhere.map(|(_, addr)| addr.clone()));
     }
 

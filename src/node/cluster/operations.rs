@@ -102,7 +102,8 @@ impl Cluster {
     /// cluster also judges those of others.
     pub(in crate::node) async fn fail_abandoned(&self, doc: &ClusterDoc, in_charge: bool) -> Result<()> {
         let running = doc.operations.iter().filter(|operation| operation.state == OperationState::Running);
-        let is_silent = |node| self.transport.last_heard(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
+        let is_silent =
+            |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
             Some(node) if node == self.id => !operation.id.starts_with(&self.run),
             node => in_charge && node.is_some_and(is_silent),

@@ -173,13 +173,13 @@ impl Cluster {
         let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
         let placement = self.placement(&doc).await;
         let moves = placement.replica_move().into_iter().chain(placement.leader_moves());
-        let shown = moves.map(|next| MoveView {
+        let views = moves.map(|next| MoveView {
             kind: next.kind.name().to_owned(),
             group: next.group,
             node: Some(next.node),
             reason: next.reason,
         });
-        let next = shown.chain(next_slots(&doc)).collect();
+        let next = views.chain(next_slots(&doc)).collect();
         Ok(RebalanceView { paused: !doc.rebalances, replication: doc.replication, next })
     }
 

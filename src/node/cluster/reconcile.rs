@@ -122,7 +122,8 @@ impl Cluster {
 
     /// Forgets removed nodes once they are silent. Until then, they can still be told that they were removed.
     fn forget_removed(&self, doc: &ClusterDoc) {
-        let silent = |node: &&NodeId| self.transport.last_heard(**node).is_some_and(|for_| for_ > LONELY_FOR);
+        let silent =
+            |node: &&NodeId| self.transport.last_contact(**node).is_some_and(|for_| for_ > LONELY_FOR);
         doc.removed.iter().filter(silent).for_each(|&node| self.transport.remove_peer(node));
     }
 
@@ -154,8 +155,8 @@ impl Cluster {
         let groups = self.storage.replicas.all().into_iter().filter(outdated);
         futures_util::future::join_all(groups.map(async |group| {
             let set = Command::SetLifetimes(SetLifetimes { lifetimes: lifetimes.clone() });
-            let told = tokio::time::timeout(ASK_TIMEOUT, group.propose(Batch::new(&[set]))).await;
-            tracing::debug!(group = group.id(), ?told, "lifetimes set");
+            let written = tokio::time::timeout(ASK_TIMEOUT, group.propose(Batch::new(&[set]))).await;
+            tracing::debug!(group = group.id(), ?written, "lifetimes set");
         }))
         .await;
     }
@@ -167,13 +168,13 @@ impl Cluster {
         if doc.is_some_and(current) {
             return;
         }
-        let told = self.change_doc(|doc| {
+        let written = self.change_doc(|doc| {
             if current(doc) || doc.admit(&self.me, Some(self.storage.store_id())).is_err() {
                 return Ok(DocChange::Keep(()));
             }
             Ok(DocChange::Write(()))
         });
-        if let Err(error) = told.await {
+        if let Err(error) = written.await {
             tracing::debug!(%error, "own addresses not told yet");
         }
     }

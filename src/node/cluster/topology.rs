@@ -36,7 +36,7 @@ pub struct Sign {
     /// The state of the node.
     pub state: PeerState,
     /// The time at which anything was last received from the node, in ms since 1970, or 0 if nothing was yet.
-    pub heard_ms: u64,
+    pub contact_ms: u64,
 }
 
 /// A range of slots that belong to one group.
@@ -76,9 +76,9 @@ impl Cluster {
     }
 
     fn sign_of(&self, node: NodeId) -> Option<Sign> {
-        let ago = self.transport.last_heard(node);
-        let heard_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
-        Some(Sign { state: self.transport.health(node)?.state, heard_ms })
+        let ago = self.transport.last_contact(node);
+        let contact_ms = ago.map_or(0, |ago| clock::wall_ms().saturating_sub(ago.as_millis() as u64));
+        Some(Sign { state: self.transport.health(node)?.state, contact_ms })
     }
 
     /// Returns the voter to ask while there is no leader: this node if it is one, or else another that seems

@@ -132,11 +132,11 @@ fn timing(groups: &[Arc<Group>], text: &mut Exposition) {
     let sizes = groups.iter().map(|group| (group.id(), group.entry_sizes()));
     // A replica that never led has no sizes.
     let led = sizes.filter(|(_, sizes)| sizes.count() > 0);
-    let shown: Vec<Labelled> = led
+    let series: Vec<Labelled> = led
         .map(|(group, sizes)| labelled(format!("group=\"{group}\""), &sizes, 2, SIZE_BOUNDS, 1.0))
         .collect();
     let help = "Commands packed into one entry, where the group is or was led.";
-    text.histograms("quorate_group_entry_commands", help, &shown);
+    text.histograms("quorate_group_entry_commands", help, &series);
     let late = groups.iter().map(|group| (group.id(), group.late().as_secs_f64()));
     let help = "How late keys expire at most now: how far group time is behind, while a key is due.";
     text.each("quorate_group_time_late_seconds", "gauge", help, "group", late);
@@ -145,12 +145,12 @@ fn timing(groups: &[Arc<Group>], text: &mut Exposition) {
 /// Writes the metrics of the followers of groups led here.
 pub(super) fn followers(times: &AppendTimes, text: &mut Exposition) {
     let all = times.all();
-    let shown: Vec<Labelled> = all
+    let series: Vec<Labelled> = all
         .iter()
         .map(|(peer, appends)| labelled(format!("peer=\"{peer}\""), &appends.times, 1, usize::MAX, 1e-9))
         .collect();
     let help = "From sending entries to a follower until it says that they are on disk.";
-    text.histograms("quorate_peer_append_seconds", help, &shown);
+    text.histograms("quorate_peer_append_seconds", help, &series);
     let failed = all.iter().map(|(peer, appends)| (*peer, appends.failed));
     let help = "Appends to a follower that were not answered.";
     text.each("quorate_peer_append_failures_total", "counter", help, "peer", failed);
@@ -163,8 +163,8 @@ fn labelled<const FIRST: u32>(
     bounds: usize,
     unit: f64,
 ) -> Labelled {
-    let shown = of.cumulative().step_by(step).take(bounds);
-    let buckets = shown.map(|(bound, below)| (bound as f64 * unit, below)).collect();
+    let series = of.cumulative().step_by(step).take(bounds);
+    let buckets = series.map(|(bound, below)| (bound as f64 * unit, below)).collect();
     Labelled { labels, buckets, count: of.count(), sum: of.sum() as f64 * unit }
 }
 
@@ -209,10 +209,10 @@ mod tests {
         for size in [1, 2, 3, 17, 1 << 20] {
             sizes.record(size);
         }
-        let shown = labelled("group=\"1\"".into(), &sizes, 2, SIZE_BOUNDS, 1.0);
+        let series = labelled("group=\"1\"".into(), &sizes, 2, SIZE_BOUNDS, 1.0);
         let expected =
             [(1.0, 1), (4.0, 3), (16.0, 3), (64.0, 4), (256.0, 4), (1024.0, 4), (4096.0, 4), (16384.0, 4)];
-        assert_eq!((shown.buckets.as_slice(), shown.count), (&expected[..], 5));
+        assert_eq!((series.buckets.as_slice(), series.count), (&expected[..], 5));
     }
 
     #[test]

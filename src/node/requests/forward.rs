@@ -46,7 +46,7 @@ struct ForwardedWrite {
     deadline: Instant,
     /// The trace of the write, if it is traced. Such a write is sent by itself.
     traced: Option<Arc<Traced>>,
-    told: oneshot::Sender<ForwardedAnswer>,
+    reply: oneshot::Sender<ForwardedAnswer>,
 }
 
 impl Forwarder {
@@ -63,8 +63,8 @@ impl Forwarder {
         batch: Batch,
         deadline: Instant,
     ) -> ForwardedAnswer {
-        let (told, outcome) = oneshot::channel();
-        let part = ForwardedWrite { group, batch, deadline, traced: trace::traced(), told };
+        let (reply, outcome) = oneshot::channel();
+        let part = ForwardedWrite { group, batch, deadline, traced: trace::traced(), reply };
         if self.queue_to(node).try_send(part).is_err() {
             return Err(CallError::NotSent(format!("too many writes wait to be sent to node {node}")));
         }
@@ -133,21 +133,21 @@ fn go_together(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
 
 /// Sends one bunch and answers each of its writes.
 async fn send(transport: &Transport, node: NodeId, bunch: Vec<ForwardedWrite>) {
-    let told = ask(transport, node, &bunch).await;
-    if bunch.len() > 1 && is_refusal(&told) {
+    let result = ask(transport, node, &bunch).await;
+    if bunch.len() > 1 && is_refusal(&result) {
         join_all(bunch.into_iter().map(|part| async move {
             let alone = ask(transport, node, std::slice::from_ref(&part)).await;
             tell(vec![part], alone);
         }))
         .await;
     } else {
-        tell(bunch, told);
+        tell(bunch, result);
     }
 }
 
 /// Returns whether nothing was proposed, for a reason that need not be true of each write alone.
-fn is_refusal(told: &ForwardedAnswer) -> bool {
-    matches!(told, Ok(Err(Declined::Error(error))) if error.outcome == Some(Outcome::NotApplied))
+fn is_refusal(result: &ForwardedAnswer) -> bool {
+    matches!(result, Ok(Err(Declined::Error(error))) if error.outcome == Some(Outcome::NotApplied))
 }
 
 async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> ForwardedAnswer {
@@ -157,8 +157,8 @@ async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> F
     let answer = transport.call(node, Lane::Control, peer::WRITE, body, left(deadline)).await?;
     match peer::forwarded(answer, raft_store::command::replies) {
         Ok(Ok(written)) if written.replies.len() != batch.count as usize => {
-            let (told, asked) = (written.replies.len(), batch.count);
-            let detail = format!("answered with {told} replies to {asked} commands");
+            let (replies, asked) = (written.replies.len(), batch.count);
+            let detail = format!("answered with {replies} replies to {asked} commands");
             Err(CallError::Lost(detail))
         }
         Ok(answer) => Ok(answer),
@@ -167,17 +167,17 @@ async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> F
 }
 
 /// Answers each write: with the replies to its own commands, or with the error of the whole bunch.
-fn tell(bunch: Vec<ForwardedWrite>, told: ForwardedAnswer) {
-    match told {
+fn tell(bunch: Vec<ForwardedWrite>, result: ForwardedAnswer) {
+    match result {
         Ok(Ok(Replies { time_ms, replies })) => {
             let mut replies = replies.into_iter();
             for part in bunch {
                 let replies = replies.by_ref().take(part.batch.count as usize).collect();
                 // The request may have been cancelled, so nobody may receive this.
-                let _ = part.told.send(Ok(Ok(Replies { time_ms, replies })));
+                let _ = part.reply.send(Ok(Ok(Replies { time_ms, replies })));
             }
         }
-        refused => bunch.into_iter().for_each(|part| drop(part.told.send(refused.clone()))),
+        refused => bunch.into_iter().for_each(|part| drop(part.reply.send(refused.clone()))),
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
         let part = |&(group, count, ms): &(GroupId, u32, u64)| {
             let batch = Batch::received(Bytes::new(), count);
             let deadline = now + Duration::from_millis(ms);
-            ForwardedWrite { group, batch, deadline, traced: None, told: oneshot::channel().0 }
+            ForwardedWrite { group, batch, deadline, traced: None, reply: oneshot::channel().0 }
         };
         let mut parts = writes.iter().map(part).collect();
         let bunches = bunches(&mut parts);
@@ -219,7 +219,7 @@ mod tests {
             batch: Batch::new(slice::from_ref(command)),
             deadline: Instant::now(),
             traced: None,
-            told: oneshot::channel().0,
+            reply: oneshot::channel().0,
         };
         let finish = Command::Finish(Finish { id: TxnId(1), commits: true });
         let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });

@@ -66,9 +66,9 @@ impl Requests {
             && self.check_log(group).is_ok()
             && self.knows_its_slots(&replica)
         {
-            let shown = self.shown.reached(group);
+            let reached = self.monotonic.reached(group);
             let found = self.read_local(&replica, &read.query).await;
-            if !found.answer.findings.lack_slots() && self.shown.show(group, shown, &found.answer) {
+            if !found.answer.findings.lack_slots() && self.monotonic.show(group, reached, &found.answer) {
                 return Ok(found);
             }
         }
@@ -164,9 +164,9 @@ impl Requests {
             return attempt_of(self.propose_here(group, batch.clone(), deadline).await);
         }
         let began = Instant::now();
-        let told = self.forwarder.write(node, group, batch.clone(), deadline).await;
+        let result = self.forwarder.write(node, group, batch.clone(), deadline).await;
         note_forwarded(began);
-        match told {
+        match result {
             Ok(answer) => attempt_of(answer),
             Err(CallError::Lost(why)) => ended(unknown(group, deadline, format!("node {node}: {why}"))),
             Err(CallError::NotSent(why) | CallError::Refused(why)) => Attempt::Nobody(why),
@@ -179,11 +179,11 @@ impl Requests {
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
     ) -> Attempt<GroupAnswer> {
-        let shown = self.shown.reached(read.group);
+        let reached = self.monotonic.reached(read.group);
         match self.try_any_read(node, read, deadline).await {
             Attempt::Ended(Ok(found))
                 if read.consistency == Consistency::Local
-                    && !self.shown.show(read.group, shown, &found.answer) =>
+                    && !self.monotonic.show(read.group, reached, &found.answer) =>
             {
                 Attempt::Nobody("its replica is behind what this node has shown".into())
             }

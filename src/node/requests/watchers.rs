@@ -49,7 +49,7 @@ pub struct WatchSpec {
 
 /// A change, as a watcher is told of it.
 #[derive(Debug)]
-pub struct ToldChange {
+pub struct DeliveredChange {
     batch: Arc<NewsBatch>,
     /// Its place in the batch.
     place: usize,
@@ -60,7 +60,7 @@ pub struct ToldChange {
     pub time_ms: u64,
 }
 
-impl ToldChange {
+impl DeliveredChange {
     /// Returns what has changed.
     pub fn change(&self) -> &WatchedChange {
         &self.news().change
@@ -80,7 +80,7 @@ impl ToldChange {
 #[derive(Debug)]
 pub enum WatchEvent {
     /// Something has changed.
-    Changed(ToldChange),
+    Changed(DeliveredChange),
     /// Everything was told that had changed by then.
     Progress(Instant),
     /// Some changes are remembered nowhere. Whoever keeps something of these keys has to read them again; later changes
@@ -98,7 +98,7 @@ pub struct Watcher {
     phase: WatchPhase,
     /// Changes whose entries have yet to be read, with the number of those in the first batch that are done.
     waiting: (VecDeque<Arc<NewsBatch>>, usize),
-    ready: VecDeque<ToldChange>,
+    ready: VecDeque<DeliveredChange>,
     /// The cursor once all that is here was told.
     next_cursor: Option<WatchCursor>,
     next_progress: Instant,
@@ -191,13 +191,13 @@ impl Watcher {
 
     /// Returns the next event if no waiting is needed for it.
     pub fn next_ready(&mut self) -> Option<WatchEvent> {
-        while let Some(told) = self.ready.pop_front() {
+        while let Some(delivered) = self.ready.pop_front() {
             let cursor = self.cursor.get_or_insert_default();
-            let KeyNews { group, place, .. } = *told.news();
+            let KeyNews { group, place, .. } = *delivered.news();
             // What the inbox got first may have been read from the groups too.
             if cursor.place(group) < place {
                 cursor.pass(group, place);
-                return Some(WatchEvent::Changed(told));
+                return Some(WatchEvent::Changed(delivered));
             }
         }
         None
@@ -214,8 +214,10 @@ impl Watcher {
     ) -> Result<Bytes, E> {
         let first = self.next().await;
         let shared = match &first {
-            WatchEvent::Changed(told) if self.is_in_step && !self.watch.values && told.place == 0 => {
-                Some(told.batch.clone())
+            WatchEvent::Changed(delivered)
+                if self.is_in_step && !self.watch.values && delivered.place == 0 =>
+            {
+                Some(delivered.batch.clone())
             }
             _ => None,
         };
@@ -239,8 +241,8 @@ impl Watcher {
         let (batches, done) = &self.waiting;
         let Some(batch) = batches.front() else { return };
         let at_once = if self.watch.values { WATCHER_ENTRIES_AT_ONCE } else { NEWS_TOGETHER_MAX };
-        let told = |place| ToldChange { batch: batch.clone(), place, entry: None, time_ms: 0 };
-        let mut some: Vec<_> = (*done..batch.news.len()).take(at_once).map(told).collect();
+        let delivered = |place| DeliveredChange { batch: batch.clone(), place, entry: None, time_ms: 0 };
+        let mut some: Vec<_> = (*done..batch.news.len()).take(at_once).map(delivered).collect();
         if self.watch.values {
             // This node's replica may be behind that of the group which has the key by now.
             for consistency in [Consistency::Local, Consistency::Linearizable] {
@@ -261,15 +263,15 @@ impl Watcher {
 
     /// Adds the entries that are missing. Leaves out the last changes if there is no room for their entries. Fails if a group
     /// has no leader.
-    async fn add_entries(&self, some: &mut Vec<ToldChange>, consistency: Consistency) -> Result<(), ()> {
-        let is_missing = |told: &ToldChange| told.entry.is_none() && told.time_ms == 0;
-        let key = |told: &ToldChange| match &told.change().what {
-            WhatChanged::Put(key) if is_missing(told) => Some(key.clone()),
+    async fn add_entries(&self, some: &mut Vec<DeliveredChange>, consistency: Consistency) -> Result<(), ()> {
+        let is_missing = |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == 0;
+        let key = |delivered: &DeliveredChange| match &delivered.change().what {
+            WhatChanged::Put(key) if is_missing(delivered) => Some(key.clone()),
             _ => None,
         };
         let (places, reads): (Vec<usize>, Vec<Read>) = (0..)
             .zip(some.iter())
-            .filter_map(|(place, told)| Some((place, key(told)?)))
+            .filter_map(|(place, delivered)| Some((place, key(delivered)?)))
             .map(|(place, key)| {
                 (place, Read { key, consistency, max_staleness: None, part: ValuePart::Whole })
             })
@@ -281,12 +283,12 @@ impl Watcher {
         for (place, found) in places.into_iter().zip(found) {
             match found {
                 Ok(ReadOk { entry, time_ms, .. }) => {
-                    let told = &mut some[place];
+                    let delivered = &mut some[place];
                     let (version, wanted) =
-                        (entry.as_ref().map(|entry| entry.version), told.change().version);
+                        (entry.as_ref().map(|entry| entry.version), delivered.change().version);
                     if version >= Some(wanted) || consistency == Consistency::Linearizable {
-                        told.entry = entry.filter(|entry| entry.version == wanted).map(Box::new);
-                        told.time_ms = time_ms;
+                        delivered.entry = entry.filter(|entry| entry.version == wanted).map(Box::new);
+                        delivered.time_ms = time_ms;
                     }
                 }
                 Err(error) if error.kind == ErrorKind::TooLarge && place > 0 => {

@@ -36,7 +36,7 @@ async fn who_left_a_group_gives_its_space_back_and_may_come_again() {
     write(three.at(1), set("{one}", "old")).await.unwrap();
     let replica = three.at(gone).parts.storage.replicas.get(group).unwrap();
     replica.snapshot(within(LONG)).await.unwrap();
-    replica.purge_behind_snapshot(0).await;
+    replica.purge_up_to_snapshot(0).await;
     drop(replica);
 
     change(three.at(leader), group, GroupChange::RemoveVoter(gone)).await;

@@ -50,7 +50,7 @@ async fn take_snapshots(three: &Three, group: GroupId) {
         let replica = three.at(node).parts.storage.replicas.get(group).unwrap();
         until("it has applied everything", || replica.view(false).applied >= applied).await;
         replica.snapshot(within(LONG)).await.unwrap();
-        replica.purge_behind_snapshot(0).await;
+        replica.purge_up_to_snapshot(0).await;
         until("its log is purged", || {
             replica.view(false).log_first.is_none_or(|first| Some(first) > applied)
         })

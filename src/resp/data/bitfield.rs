@@ -117,23 +117,23 @@ enum FieldStep {
 impl FieldStep {
     fn read_all(context: &Context, mut rest: &[Bytes]) -> Result<Vec<Self>, Value> {
         let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
-        while let [word, behind @ ..] = rest {
-            rest = match behind {
-                [how, behind @ ..] if is(word, "overflow") => {
+        while let [word, after @ ..] = rest {
+            rest = match after {
+                [how, after @ ..] if is(word, "overflow") => {
                     overflow = Overflow::read(how)?;
-                    behind
+                    after
                 }
-                [kind, offset, behind @ ..] if is(word, "get") => {
+                [kind, offset, after @ ..] if is(word, "get") => {
                     steps.push(Self::Get(BitField::read(context, kind, offset)?));
-                    behind
+                    after
                 }
-                [kind, offset, number, behind @ ..] if is(word, "set") || is(word, "incrby") => {
+                [kind, offset, number, after @ ..] if is(word, "set") || is(word, "incrby") => {
                     let (field, number) = (BitField::read(context, kind, offset)?, integer(number)?);
                     steps.push(match is(word, "set") {
                         true => Self::Set(field, number, overflow),
                         false => Self::Add(field, number, overflow),
                     });
-                    behind
+                    after
                 }
                 _ => return Err(syntax()),
             };

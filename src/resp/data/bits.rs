@@ -100,8 +100,8 @@ fn ones(value: &[u8], bits: Range<usize>) -> usize {
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
     let all: usize = value[first..=last].iter().map(|byte| byte.count_ones() as usize).sum();
     let before = value[first] & !(0xff >> (bits.start % 8));
-    let behind = value[last] & (0x7f >> ((bits.end - 1) % 8));
-    all - (before.count_ones() + behind.count_ones()) as usize
+    let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
+    all - (before.count_ones() + after.count_ones()) as usize
 }
 
 fn bitpos(context: &Context, args: &[Bytes]) -> Planned {

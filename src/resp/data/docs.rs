@@ -33,18 +33,18 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
     }
     text += "\n## Refused\n\nAnswered with `ERR unknown command`, as Redis does, and the reason.\n\n| | Commands | Why |\n|---|---|---|\n";
     for family in REFUSED {
-        let names = family.commands.iter().map(|name| shown(name)).collect::<Vec<_>>();
+        let names = family.commands.iter().map(|name| markdown(name)).collect::<Vec<_>>();
         let _ = writeln!(text, "| {} | {} | {} |", family.name, names.join(", "), family.why);
     }
     text
 }
 
 fn row(spec: &Spec) -> String {
-    format!("| {} | {} | {} |\n", shown(spec.name), spec.summary, spec.differs.unwrap_or_default())
+    format!("| {} | {} | {} |\n", markdown(spec.name), spec.summary, spec.differs.unwrap_or_default())
 }
 
 /// Returns a name as people write it.
-fn shown(name: &str) -> String {
+fn markdown(name: &str) -> String {
     format!("`{}`", name.to_uppercase().replace('|', " "))
 }
 

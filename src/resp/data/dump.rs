@@ -46,23 +46,23 @@ struct RestoreOptions {
 impl RestoreOptions {
     fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
-        while let [word, behind @ ..] = rest {
-            rest = match behind {
+        while let [word, after @ ..] = rest {
+            rest = match after {
                 _ if is(word, "replace") => {
                     options.replaces = true;
-                    behind
+                    after
                 }
                 _ if is(word, "absttl") => {
                     options.is_absolute = true;
-                    behind
+                    after
                 }
-                [seconds, behind @ ..] if is(word, "idletime") => {
+                [seconds, after @ ..] if is(word, "idletime") => {
                     within(seconds, i64::MAX, "Invalid IDLETIME value, must be >= 0")?;
-                    behind
+                    after
                 }
-                [frequency, behind @ ..] if is(word, "freq") => {
+                [frequency, after @ ..] if is(word, "freq") => {
                     within(frequency, 255, "Invalid FREQ value, must be >= 0 and <= 255")?;
-                    behind
+                    after
                 }
                 _ => return Err(syntax()),
             };

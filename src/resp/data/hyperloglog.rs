@@ -161,17 +161,17 @@ fn to_dense(registers: &[u8]) -> impl Iterator<Item = u8> {
 /// Reads runs of registers: `00nnnnnn` is n+1 zeros, `01nnnnnn nnnnnnnn` too, and `1vvvvvnn` is n+1 times v+1.
 fn from_sparse(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let mut registers = Vec::with_capacity(REGISTERS);
-    while let [first, behind @ ..] = bytes {
+    while let [first, after @ ..] = bytes {
         let (value, count);
-        (value, count, bytes) = match (first >> 6, behind) {
-            (0, _) => (0, first & 63, behind),
-            (1, [second, behind @ ..]) => {
+        (value, count, bytes) = match (first >> 6, after) {
+            (0, _) => (0, first & 63, after),
+            (1, [second, after @ ..]) => {
                 let zeros = usize::from(first & 63) << 8 | usize::from(*second);
                 registers.resize(registers.len() + zeros, 0);
-                (0, 0, behind)
+                (0, 0, after)
             }
             (1, []) => return None,
-            _ => ((first >> 2 & 31) + 1, first & 3, behind),
+            _ => ((first >> 2 & 31) + 1, first & 3, after),
         };
         registers.resize(registers.len() + usize::from(count) + 1, value);
         if registers.len() > REGISTERS {

@@ -69,15 +69,15 @@ pub fn scanned(pattern: Option<&Glob>, found: impl IntoIterator<Item = Key>, nex
 /// all of them.
 pub fn matching(pattern: Option<&Glob>, found: impl IntoIterator<Item = Key>) -> impl Iterator<Item = Value> {
     let matches = move |key: &Key| pattern.is_none_or(|pattern| pattern.matches(key.user_key()));
-    found.into_iter().filter(matches).map(|key| told(&key))
+    found.into_iter().filter(matches).map(|key| to_value(&key))
 }
 
 /// Makes the answer to [`Keyspace::Random`].
 pub fn drawn(key: Option<&Key>) -> Value {
-    key.map_or(Value::Null, told)
+    key.map_or(Value::Null, to_value)
 }
 
-fn told(key: &Key) -> Value {
+fn to_value(key: &Key) -> Value {
     Value::Bulk(Bytes::copy_from_slice(key.user_key()))
 }
 

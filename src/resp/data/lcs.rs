@@ -40,7 +40,7 @@ fn lcs(context: &Context, args: &[Bytes]) -> Planned {
         let mut values =
             found.into_iter().map(|found| found.entry.map(|entry| entry.value).unwrap_or_default());
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-        told(&a, &b, options)
+        to_value(&a, &b, options)
     });
     Ok(Plan::Read { keys, part: ValuePart::Whole, shape })
 }
@@ -48,15 +48,15 @@ fn lcs(context: &Context, args: &[Bytes]) -> Planned {
 impl LcsOptions {
     fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
-        while let [word, behind @ ..] = rest {
-            rest = behind;
-            match (word, behind) {
+        while let [word, after @ ..] = rest {
+            rest = after;
+            match (word, after) {
                 (word, _) if is(word, "idx") => options.pieces = true,
                 (word, _) if is(word, "len") => options.len = true,
                 (word, _) if is(word, "withmatchlen") => options.with_len = true,
-                (word, [min, behind @ ..]) if is(word, "minmatchlen") => {
+                (word, [min, after @ ..]) if is(word, "minmatchlen") => {
                     options.piece_len_min = usize::try_from(integer(min)?).unwrap_or(0);
-                    rest = behind;
+                    rest = after;
                 }
                 _ => return Err(syntax()),
             }
@@ -68,7 +68,7 @@ impl LcsOptions {
     }
 }
 
-fn told(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
+fn to_value(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
     let Some(table) = LcsTable::of(a, b) else {
         return Value::err("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
     };
@@ -79,7 +79,7 @@ fn told(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
     let pieces = table.pieces();
     if options.pieces {
         let long = pieces.iter().filter(|piece| piece.len >= options.piece_len_min);
-        let matches = long.map(|piece| piece.told(options.with_len)).collect();
+        let matches = long.map(|piece| piece.to_value(options.with_len)).collect();
         return Value::Map(vec![(Value::text("matches"), Value::Array(matches)), (Value::text("len"), len)]);
     }
     Value::Bulk(pieces.iter().rev().flat_map(|piece| &a[piece.a..piece.a + piece.len]).copied().collect())
@@ -145,12 +145,12 @@ impl<'a> LcsTable<'a> {
 }
 
 impl LcsPiece {
-    fn told(&self, with_len: bool) -> Value {
+    fn to_value(&self, with_len: bool) -> Value {
         let range = |from: usize| Value::Array(vec![Value::count(from), Value::count(from + self.len - 1)]);
-        let mut told = vec![range(self.a), range(self.b)];
+        let mut to_value = vec![range(self.a), range(self.b)];
         if with_len {
-            told.push(Value::count(self.len));
+            to_value.push(Value::count(self.len));
         }
-        Value::Array(told)
+        Value::Array(to_value)
     }
 }

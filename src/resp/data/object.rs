@@ -77,8 +77,9 @@ fn object(context: &Context, args: &[Bytes]) -> Planned {
     }
 }
 
-fn of_value(key: Key, told: fn(&Entry) -> Value) -> Plan {
-    read_head(key, move |_, entry, _| entry.map_or(Value::Null, |entry| told(&entry))).with(ValuePart::Whole)
+fn of_value(key: Key, to_value: fn(&Entry) -> Value) -> Plan {
+    read_head(key, move |_, entry, _| entry.map_or(Value::Null, |entry| to_value(&entry)))
+        .with(ValuePart::Whole)
 }
 
 fn encoding(entry: &Entry) -> &'static str {

@@ -41,15 +41,15 @@ fn pexpiretime(context: &Context, args: &[Bytes]) -> Planned {
 }
 
 /// Plans a command that is answered from the milliseconds that a key has left.
-fn time_of(context: &Context, args: &[Bytes], told: fn(&Context, u64) -> u64) -> Planned {
+fn time_of(context: &Context, args: &[Bytes], in_unit: fn(&Context, u64) -> u64) -> Planned {
     let [name] = exactly(args)?;
     Ok(read_head(key(context, name)?, move |context, entry, time_ms| {
         Value::Int(match entry.map(|entry| entry.deadline) {
             None => ABSENT,
             Some(None) => NEVER,
             Some(Some(deadline)) => {
-                let told = told(context, deadline.saturating_sub(time_ms));
-                i64::try_from(told).unwrap_or(i64::MAX)
+                let time = in_unit(context, deadline.saturating_sub(time_ms));
+                i64::try_from(time).unwrap_or(i64::MAX)
             }
         })
     }))

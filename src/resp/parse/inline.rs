@@ -11,9 +11,9 @@ pub(super) fn split(line: &[u8]) -> Option<Frame> {
     let mut words = Frame::new();
     let mut rest = without_spaces(line);
     while !rest.is_empty() {
-        let (word, behind) = word(rest)?;
+        let (word, after) = word(rest)?;
         words.push(word);
-        rest = without_spaces(behind);
+        rest = without_spaces(after);
     }
     Some(words)
 }
@@ -36,9 +36,9 @@ fn word(mut rest: &[u8]) -> Option<(Bytes, &[u8])> {
             [byte, ..] if is_space(*byte) => break,
             [b'"', quoted @ ..] => double(quoted, &mut word),
             [b'\'', quoted @ ..] => single(quoted, &mut word),
-            [byte, behind @ ..] => {
+            [byte, after @ ..] => {
                 word.push(*byte);
-                rest = behind;
+                rest = after;
                 continue;
             }
         };
@@ -52,31 +52,31 @@ fn word(mut rest: &[u8]) -> Option<(Bytes, &[u8])> {
 /// the closing quote.
 fn double<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, behind) = match rest {
-            [b'\\', b'x', high, low, behind @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
-                (hex(*high) << 4 | hex(*low), behind)
+        let (byte, after) = match rest {
+            [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                (hex(*high) << 4 | hex(*low), after)
             }
-            [b'\\', escaped, behind @ ..] => (unescaped(*escaped), behind),
-            [b'"', behind @ ..] => return ends_word(behind).then_some(behind),
-            [byte, behind @ ..] => (*byte, behind),
+            [b'\\', escaped, after @ ..] => (unescaped(*escaped), after),
+            [b'"', after @ ..] => return ends_word(after).then_some(after),
+            [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
         word.push(byte);
-        rest = behind;
+        rest = after;
     }
 }
 
 /// Does the same as `double` for single quotes.
 fn single<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, behind) = match rest {
-            [b'\\', b'\'', behind @ ..] => (b'\'', behind),
-            [b'\'', behind @ ..] => return ends_word(behind).then_some(behind),
-            [byte, behind @ ..] => (*byte, behind),
+        let (byte, after) = match rest {
+            [b'\\', b'\'', after @ ..] => (b'\'', after),
+            [b'\'', after @ ..] => return ends_word(after).then_some(after),
+            [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
         word.push(byte);
-        rest = behind;
+        rest = after;
     }
 }
 

@@ -1,6 +1,6 @@
 //! `CLUSTER`: describes nodes and slots to clients of Redis Cluster.
 
-mod told;
+mod report;
 
 use bytes::Bytes;
 use raft_store::limits::SCAN_KEYS_MAX;
@@ -15,7 +15,7 @@ use crate::node::{Scan, Scope};
 use crate::resp::errors;
 use crate::resp::session::Face;
 use crate::resp::value::Value;
-use told::ClusterReport;
+use report::ClusterReport;
 
 const HELP: &[&str] = &[
     "COUNTKEYSINSLOT <slot>",
@@ -44,8 +44,8 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
         return None;
     }
     let topology = call.shared.routes.current(call.node).ok()?;
-    let told = ClusterReport { cluster: String::new(), topology: &topology };
-    told.master_of(topology.me).map(|master| told.address(master))
+    let report = ClusterReport { cluster: String::new(), topology: &topology };
+    report.master_of(topology.me).map(|master| report.address(master))
 }
 
 /// Runs a subcommand.
@@ -60,18 +60,18 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         Ok(topology) => topology,
         Err(error) => return errors::answer(&error),
     };
-    let told = ClusterReport { cluster: call.node.cluster_id().unwrap_or_default(), topology: &topology };
+    let report = ClusterReport { cluster: call.node.cluster_id().unwrap_or_default(), topology: &topology };
     let word = subcommand.to_ascii_lowercase();
     match (word.as_slice(), arguments) {
-        (b"slots", []) => told.slots(),
-        (b"shards", []) => told.shards(),
-        (b"nodes", []) => Value::Verbatim(told.nodes()),
-        (b"info", []) => Value::Verbatim(told.info()),
-        (b"myid", []) => Value::Bulk(told.id(topology.me).into()),
+        (b"slots", []) => report.slots(),
+        (b"shards", []) => report.shards(),
+        (b"nodes", []) => Value::Verbatim(report.nodes()),
+        (b"info", []) => Value::Verbatim(report.info()),
+        (b"myid", []) => Value::Bulk(report.id(topology.me).into()),
         (b"keyslot", [key]) => Value::Int(slot_of(key).into()),
         (b"countkeysinslot", [slot]) => count_keys(call, slot).await,
         (b"getkeysinslot", [slot, count]) => keys(call, slot, count).await,
-        (b"replicas" | b"slaves", [node]) => told.replicas_of(node),
+        (b"replicas" | b"slaves", [node]) => report.replicas_of(node),
         (b"help", []) => help("CLUSTER", HELP),
         (
             b"slots" | b"shards" | b"nodes" | b"info" | b"myid" | b"keyslot" | b"countkeysinslot"

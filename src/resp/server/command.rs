@@ -149,7 +149,7 @@ pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
 
 /// Returns the keys of the command that these words call. The closure makes the answer for a key from the key
 /// and its flags.
-fn keys(words: &[Bytes], shown: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
+fn keys(words: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
     let Some(facts) = facts::called(words) else { return Value::err("Invalid command specified") };
     if facts.keys.is_empty() {
         return Value::err("The command has no key arguments");
@@ -157,7 +157,7 @@ fn keys(words: &[Bytes], shown: impl Fn(Value, Vec<&'static str>) -> Value) -> V
     if !facts.takes(words.len()) {
         return Value::err("Invalid number of arguments specified for command");
     }
-    let key = |(key, flags): (&Bytes, &Vec<_>)| shown(Value::Bulk(key.clone()), done(words, flags));
+    let key = |(key, flags): (&Bytes, &Vec<_>)| to_value(Value::Bulk(key.clone()), done(words, flags));
     match facts.keys(words) {
         Some(keys) if !keys.is_empty() || facts.has_optional_keys() => {
             Value::Array(keys.into_iter().map(key).collect())

@@ -94,8 +94,8 @@ fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
     let patterns: Vec<Glob> =
         patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();
     let asked = |name: &str| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
-    let told = table.iter().filter(|(name, _)| asked(name));
-    Value::Map(told.map(|(name, value)| (Value::text(name), Value::Bulk(value.clone().into()))).collect())
+    let matching = table.iter().filter(|(name, _)| asked(name));
+    Value::Map(matching.map(|(name, value)| (Value::text(name), Value::Bulk(value.clone().into()))).collect())
 }
 
 /// Returns the most bytes that the connection's namespace may hold. Without a bound of its own, that is the bound of

@@ -133,14 +133,14 @@ fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn commandstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
-    let told = totals.commands.iter().map(|(name, of)| {
+    let lines = totals.commands.iter().map(|(name, of)| {
         let each_us = of.total_us as f64 / of.calls.max(1) as f64;
         format!(
             "cmdstat_{name}:calls={},usec={},usec_per_call={each_us:.2},rejected_calls={},failed_calls={}",
             of.calls, of.total_us, of.refused, of.failed
         )
     });
-    told.collect()
+    lines.collect()
 }
 
 fn errorstats(_: &Call<'_>, totals: &Totals) -> InfoLines {

@@ -89,13 +89,13 @@ pub(in crate::resp) async fn publish_everywhere(
     is_shard: bool,
     messages: &[ChannelMessage],
 ) -> u64 {
-    let (mut told, mut here) = (vec![if is_shard { SPUBLISH } else { PUBLISH }], 0);
+    let (mut body, mut here) = (vec![if is_shard { SPUBLISH } else { PUBLISH }], 0);
     for (channel, text) in messages {
-        put_bytes(&mut told, channel);
-        put_bytes(&mut told, text);
+        put_bytes(&mut body, channel);
+        put_bytes(&mut body, text);
         here += hub.publish(is_shard, channel, text) as u64;
     }
-    let there = node.tell_all(told.into()).await;
+    let there = node.tell_all(body.into()).await;
     here + there.into_iter().filter_map(|answer| Decoder::new(answer).varint().ok()).sum::<u64>()
 }
 

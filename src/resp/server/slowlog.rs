@@ -27,10 +27,10 @@ pub(super) fn run(call: &Call<'_>) -> Value {
         return Value::err("syntax error");
     };
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
-        (b"get", []) => told(log.last(GET_DEFAULT)),
+        (b"get", []) => to_value(log.last(GET_DEFAULT)),
         (b"get", [count]) => match number(count) {
-            Some(-1) => told(log.last(usize::MAX)),
-            Some(count @ 0..) => told(log.last(usize::try_from(count).unwrap_or(usize::MAX))),
+            Some(-1) => to_value(log.last(usize::MAX)),
+            Some(count @ 0..) => to_value(log.last(usize::try_from(count).unwrap_or(usize::MAX))),
             _ => Value::err("count should be greater than or equal to -1"),
         },
         (b"len", []) => Value::count(log.len()),
@@ -44,7 +44,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
     }
 }
 
-fn told(slow: Vec<Slow>) -> Value {
+fn to_value(slow: Vec<Slow>) -> Value {
     Value::Array(slow.into_iter().map(entry).collect())
 }
 

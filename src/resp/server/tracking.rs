@@ -68,8 +68,8 @@ async fn begin(call: &mut Call<'_>, options: TrackingOptions) -> Value {
         call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(&shared.hub, client));
     let mailbox = subscriptions.mailbox().clone();
     let number = mailbox.number;
-    let told = (mode == TrackingMode::Broadcast).then(|| prefixes.clone());
-    let tracked = TrackingClient { mailbox, redirect: options.redirect.clone(), prefixes: told };
+    let broadcast = (mode == TrackingMode::Broadcast).then(|| prefixes.clone());
+    let tracked = TrackingClient { mailbox, redirect: options.redirect.clone(), prefixes: broadcast };
     if timeout(REQUEST_TIMEOUT_DEFAULT, shared.tracker.join(call.node, tracked)).await.is_err() {
         return Value::err("not every group has a leader, so changes cannot be told; try again");
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use crate::support::{Cluster, Process, Redis};
 
 /// Told to who speaks something else.
-const TOLD: &str = "-ERR Protocol error: this port speaks the Redis protocol\r\n";
+const BROADCAST: &str = "-ERR Protocol error: this port speaks the Redis protocol\r\n";
 
 async fn answer_to(addr: SocketAddr, sent: &str) -> String {
     let mut redis = Redis::connect(addr).await;
@@ -29,7 +29,7 @@ async fn nothing_that_comes_with_an_http_request_is_carried_out() {
     for addr in [cluster.servers[0].resp, cluster.servers[0].resp_cluster] {
         assert_eq!(Redis::connect(addr).await.ask("SET kept 1").await, "+OK");
         for sent in &sent {
-            assert_eq!(answer_to(addr, sent).await, TOLD, "{sent}");
+            assert_eq!(answer_to(addr, sent).await, BROADCAST, "{sent}");
         }
         let mut redis = Redis::connect(addr).await;
         assert_eq!((redis.ask("GET kept").await, redis.ask("GET x").await), ("\"1\"".into(), "nil".into()));
@@ -41,7 +41,7 @@ async fn nothing_that_comes_with_an_http_request_is_carried_out() {
 async fn an_attack_by_way_of_a_browser_is_logged_once() {
     let node = Process::start();
     for _ in 0..3 {
-        assert_eq!(answer_to(node.resp, "POST / HTTP/1.1\r\n").await, TOLD);
+        assert_eq!(answer_to(node.resp, "POST / HTTP/1.1\r\n").await, BROADCAST);
     }
     let message = "closed a connection on which HTTP or another protocol came";
     node.says(message).await;

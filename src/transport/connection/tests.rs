@@ -47,7 +47,7 @@ impl ConnectionEnd for Once {
 
     fn beat(&self) {}
 
-    fn heard(&self) {}
+    fn note_contact(&self) {}
 
     fn receive(&self, frame: PeerFrame) -> Result<(), Ended> {
         Err(Ended::Unexpected(frame.kind))

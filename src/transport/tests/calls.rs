@@ -141,8 +141,8 @@ async fn a_full_queue_refuses_calls_and_given_up_calls_are_not_sent() {
 async fn both_ends_know_when_they_last_heard_each_other() {
     let (one, two) = pair(echo()).await;
     introduce(&two, 1, &one);
-    assert_eq!((one.last_heard(2), one.last_heard(9)), (None, None));
+    assert_eq!((one.last_contact(2), one.last_contact(9)), (None, None));
     call(&one, 2, "x").await.unwrap();
-    assert!(one.last_heard(2).unwrap() < LONG && two.last_heard(1).unwrap() < LONG);
-    assert_eq!(one.last_heard(1), Some(Duration::ZERO));
+    assert!(one.last_contact(2).unwrap() < LONG && two.last_contact(1).unwrap() < LONG);
+    assert_eq!(one.last_contact(1), Some(Duration::ZERO));
 }

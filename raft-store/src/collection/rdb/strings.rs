@@ -68,26 +68,26 @@ fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
         return Err(INVALID);
     }
     let mut out = Vec::with_capacity(len as usize);
-    while let [first, behind @ ..] = packed {
+    while let [first, after @ ..] = packed {
         let (count, far) = (usize::from(first >> 5), usize::from(first & 0x1f));
         if count == 0 {
-            let (run, behind) = behind.split_at_checked(far + 1).ok_or(INVALID)?;
+            let (run, after) = after.split_at_checked(far + 1).ok_or(INVALID)?;
             out.extend_from_slice(run);
-            packed = behind;
+            packed = after;
             continue;
         }
-        let (more, behind) = match behind {
-            [more, behind @ ..] if count == 7 => (usize::from(*more), behind),
-            behind => (0, behind),
+        let (more, after) = match after {
+            [more, after @ ..] if count == 7 => (usize::from(*more), after),
+            after => (0, after),
         };
-        let [near, behind @ ..] = behind else { return Err(INVALID) };
+        let [near, after @ ..] = after else { return Err(INVALID) };
         let from = out.len().checked_sub((far << 8 | usize::from(*near)) + 1).ok_or(INVALID)?;
         // The copy may reach into itself.
         let end = out.len() + count + more + 2;
         while out.len() < end {
             out.extend_from_within(from..out.len().min(from + end - out.len()));
         }
-        packed = behind;
+        packed = after;
     }
     if out.len() as u64 == len { Ok(out.into()) } else { Err(INVALID) }
 }

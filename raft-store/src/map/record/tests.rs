@@ -100,8 +100,8 @@ proptest! {
         let record = Record::read(&bytes).unwrap();
         prop_assert!(record.key == KeyRef::from(&key()));
         prop_assert_eq!((record.stamp, record.content()), (stamp, content));
-        prop_assert_eq!((record.value_len, record.behind), (value.len(), &value[..]));
-        prop_assert_eq!([record.head, record.behind].concat(), bytes);
+        prop_assert_eq!((record.value_len, record.after), (value.len(), &value[..]));
+        prop_assert_eq!([record.head, record.after].concat(), bytes);
     }
 
     /// No two forms of one entry: what is read at all is written again to the byte.

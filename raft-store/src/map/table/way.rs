@@ -30,8 +30,8 @@ impl TableBranch {
         loop {
             let children = &branch.children[branch.child_of(hash, KeyRef::FIRST)..];
             match children {
-                [Child { node: TableNode::Branch(below), .. }, behind @ ..] => {
-                    way.push(behind.iter());
+                [Child { node: TableNode::Branch(below), .. }, after @ ..] => {
+                    way.push(after.iter());
                     branch = below;
                 }
                 leaves => {

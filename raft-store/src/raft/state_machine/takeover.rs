@@ -26,7 +26,7 @@ const READERS: u32 = 2;
 pub(super) struct ComingMap {
     meta: SnapshotMeta,
     /// The last entry that was applied to the map given up.
-    behind: Option<LogId>,
+    after: Option<LogId>,
     map: oneshot::Receiver<TtlMap>,
 }
 
@@ -62,13 +62,13 @@ impl GroupStateMachine {
     /// If the snapshot does not say what it covers.
     pub fn take_over(&mut self, snapshot: &StoredSnapshot) -> io::Result<Option<Takeover>> {
         let meta = covers::snapshot_meta(snapshot)?;
-        let behind = self.coming.as_ref().map_or_else(|| self.last_applied(), |coming| coming.behind);
-        if self.group == META_GROUP || meta.last_log_id <= behind {
+        let after = self.coming.as_ref().map_or_else(|| self.last_applied(), |coming| coming.after);
+        if self.group == META_GROUP || meta.last_log_id <= after {
             return Ok(None);
         }
         let (new, map) = oneshot::channel();
         // The map of a takeover that failed, or that openraft had no use for.
-        let unused = self.coming.replace(ComingMap { meta, behind, map });
+        let unused = self.coming.replace(ComingMap { meta, after, map });
         crate::blocking::free(unused);
         let mut current = self.map.write();
         self.applied.send_replace(None);

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::error::ErrorKind::{
     BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
 };
-use crate::http::locks::{LockBody, Released, ShownLock};
+use crate::http::locks::{LockBody, LockView, Released};
 use crate::http::openapi::call::DescribedCall;
 use crate::http::openapi::document::Document;
 use crate::http::openapi::parameters::{OWNER, TIMEOUT, WAIT};
@@ -15,16 +15,16 @@ const LOCK: &str = "/v1/locks/{ns}/{name}";
 
 /// Describes this path.
 pub(super) fn add(document: &mut Document) {
-    let (taken, shown) = (document.schema::<LockBody>(), document.schema::<ShownLock>());
+    let (taken, view) = (document.schema::<LockBody>(), document.schema::<LockView>());
     let get =
-        lock("getLock", "Show who holds a lock").gives(200, "The lock", &[], shown.clone()).fails(&[Miss]);
+        lock("getLock", "Show who holds a lock").gives(200, "The lock", &[], view.clone()).fails(&[Miss]);
     document.add("head", LOCK, get.clone().head("headLock", "Tell whether somebody holds a lock"));
     document.add("get", LOCK, get);
     let put = lock("takeLock", "Take a lock, or prolong it")
         .text("Its fence is above those of all owners before. A write with `X-Quorate-Fence` counts only while the lock is held with it.")
         .with(&[&WAIT])
         .takes(taken, json!({ "owner": "worker-1", "ttl_ms": 10_000 }))
-        .gives(200, "You hold it", &[], shown)
+        .gives(200, "You hold it", &[], view)
         .fails(BODY)
         .fails(&[Locked, QuotaExceeded, DiskFull]);
     document.add("put", LOCK, put);

@@ -90,14 +90,14 @@ pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> Planned {
     Ok(if call.command.edits() {
         write_one(Command::OnCollection(OnCollection { key, call }), answered)
     } else {
-        ask(key, call, told)
+        ask(key, call, to_value)
     })
 }
 
 /// Returns the answer to a change.
 fn answered(reply: Reply) -> Value {
     match reply {
-        Reply::Answered(answer) => CollectionReply::decode(answer).map_or_else(|_| unanswered(), told),
+        Reply::Answered(answer) => CollectionReply::decode(answer).map_or_else(|_| unanswered(), to_value),
         reply => otherwise(reply),
     }
 }
@@ -107,20 +107,25 @@ fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, Value> {
     CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))
 }
 
-/// Plans a command that only looks. `told` gets its answer.
-fn ask(key: Key, call: CollectionCall, told: impl FnOnce(CollectionReply) -> Value + Send + 'static) -> Plan {
+/// Plans a command that only looks. `to_value` gets its answer.
+fn ask(
+    key: Key,
+    call: CollectionCall,
+    to_value: impl FnOnce(CollectionReply) -> Value + Send + 'static,
+) -> Plan {
     let part = ValuePart::Answer(call.clone());
     let shape = ReadShape::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
-        Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unanswered(), told),
-        None => call.look(None).map_or_else(|rejection| rejected(&rejection), told),
+        Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unanswered(), to_value),
+        None => call.look(None).map_or_else(|rejection| rejected(&rejection), to_value),
     });
     Plan::Read { keys: Few::from([key]), part, shape }
 }
 
 /// Returns the answer of a collection as clients get it.
-fn told(reply: CollectionReply) -> Value {
-    let all = |replies: Vec<CollectionReply>| replies.into_iter().map(told).collect();
-    let pairs = |pairs: Vec<(_, _)>| pairs.into_iter().map(|(one, other)| (told(one), told(other))).collect();
+fn to_value(reply: CollectionReply) -> Value {
+    let all = |replies: Vec<CollectionReply>| replies.into_iter().map(to_value).collect();
+    let pairs =
+        |pairs: Vec<(_, _)>| pairs.into_iter().map(|(one, other)| (to_value(one), to_value(other))).collect();
     match reply {
         CollectionReply::Done => Value::OK,
         CollectionReply::Null => Value::Null,

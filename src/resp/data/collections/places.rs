@@ -93,15 +93,15 @@ fn around(context: &Context, args: &[Bytes], from: Around, may_store: bool) -> P
     search.extend_from_slice(center);
     search.extend([Bytes::from_static(b"byradius"), radius.clone(), unit.clone()]);
     let mut target = None;
-    while let [word, behind @ ..] = options {
-        options = match behind {
-            [key, behind @ ..] if may_store && (is(word, "store") || is(word, "storedist")) => {
+    while let [word, after @ ..] = options {
+        options = match after {
+            [key, after @ ..] if may_store && (is(word, "store") || is(word, "storedist")) => {
                 target = Some((key, word));
-                behind
+                after
             }
             _ => {
                 search.push(word.clone());
-                behind
+                after
             }
         };
     }

@@ -8,7 +8,7 @@ use super::super::super::value::Value;
 use super::super::args::{Planned, at_least, is, key, syntax};
 use super::super::glob::Glob;
 use super::super::spec::{DataCommand, KeyPositions, READ, Spec};
-use super::{ask, call, told};
+use super::{ask, call, to_value};
 
 const COMPLEXITY: &str = "O(1) a call, O(N) for all N parts";
 
@@ -54,7 +54,7 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> Planned {
     }
     let call = call(name, vec![cursor.clone(), count])?;
     Ok(ask(key(context, name_of_key)?, call, move |reply| {
-        as_text(matching(told(reply), step, pattern.as_ref()))
+        as_text(matching(to_value(reply), step, pattern.as_ref()))
     }))
 }
 

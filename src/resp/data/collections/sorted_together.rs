@@ -80,26 +80,26 @@ struct CombineOptions {
 impl CombineOptions {
     fn read(mut rest: &[Bytes], keys: usize, operation: SetOperation) -> Result<Self, Value> {
         let (mut options, has_scores) = (Self::default(), operation != SetOperation::Difference);
-        while let [word, behind @ ..] = rest {
+        while let [word, after @ ..] = rest {
             rest = match word {
                 word if is(word, "withscores") => {
                     options.with_scores = true;
-                    behind
+                    after
                 }
                 word if is(word, "weights") && has_scores => {
-                    let (weights, behind) = behind.split_at_checked(keys).ok_or_else(syntax)?;
+                    let (weights, after) = after.split_at_checked(keys).ok_or_else(syntax)?;
                     options.weights = weights.iter().map(weight).collect::<Result<_, _>>()?;
-                    behind
+                    after
                 }
                 word if is(word, "aggregate") && has_scores => {
-                    let ([how], behind) = at_least(behind).map_err(|_| syntax())?;
+                    let ([how], after) = at_least(after).map_err(|_| syntax())?;
                     options.aggregate = match how {
                         how if is(how, "sum") => Aggregate::Sum,
                         how if is(how, "min") => Aggregate::Min,
                         how if is(how, "max") => Aggregate::Max,
                         _ => return Err(syntax()),
                     };
-                    behind
+                    after
                 }
                 _ => return Err(syntax()),
             };

@@ -189,24 +189,24 @@ impl StreamArguments {
                     read.streams = keys.iter().cloned().zip(ids.iter().cloned()).collect();
                     return Ok(read);
                 }
-                [word, count, behind @ ..] if is(word, "count") => {
+                [word, count, after @ ..] if is(word, "count") => {
                     read.count = Some(count.clone());
-                    behind
+                    after
                 }
-                [word, time, behind @ ..] if is(word, "block") => {
+                [word, time, after @ ..] if is(word, "block") => {
                     let ms = parse_integer(time);
                     let ms = ms.ok_or_else(|| Value::err("timeout is not an integer or out of range"))?;
                     let ms = u64::try_from(ms).map_err(|_| Value::err("timeout is negative"))?;
                     read.block = Some(Duration::from_millis(ms));
-                    behind
+                    after
                 }
-                [word, group, consumer, behind @ ..] if is(word, "group") => {
+                [word, group, consumer, after @ ..] if is(word, "group") => {
                     read.group = Some([group.clone(), consumer.clone()]);
-                    behind
+                    after
                 }
-                [word, behind @ ..] if is(word, "noack") => {
+                [word, after @ ..] if is(word, "noack") => {
                     read.forgets = true;
-                    behind
+                    after
                 }
                 _ => return Err(syntax()),
             };

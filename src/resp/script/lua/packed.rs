@@ -215,7 +215,7 @@ impl FormatItem {
                 return Ok(end + 1);
             }
             b'c' => {
-                let size = if self.size == 0 { told_size(call, values)? } else { self.size };
+                let size = if self.size == 0 { take_size(call, values)? } else { self.size };
                 let text = data.get(..size).ok_or_else(|| call.refuse(2, "data string too short"))?;
                 values.push(string(text)?);
                 return Ok(size);
@@ -243,7 +243,7 @@ impl FormatItem {
 }
 
 /// Takes the last value off, which tells the size of the string behind it.
-fn told_size(call: &LuaCall, values: &mut Vec<Value>) -> mlua::Result<usize> {
+fn take_size(call: &LuaCall, values: &mut Vec<Value>) -> mlua::Result<usize> {
     let size = values.pop().map(|value| number(call.lua, &value)).transpose()?.flatten();
     let size = size.ok_or_else(|| call.fail("format 'c0' needs a previous size"))?;
     Ok(to_unsigned(size) as usize)

@@ -133,17 +133,17 @@ impl ClusterReport<'_> {
         let master = self.master_of(node);
         let role = if master.is_some() { "slave" } else { "master" };
         let me = if node == self.topology.me { "myself," } else { "" };
-        let (fails, heard_ms, link) = match self.topology.signs.get(&node) {
+        let (fails, contact_ms, link) = match self.topology.signs.get(&node) {
             None => ("", 0, "connected"),
-            Some(&Sign { state: PeerState::Alive, heard_ms }) => ("", heard_ms, "connected"),
-            Some(&Sign { state: PeerState::Down, heard_ms }) => (",fail", heard_ms, "disconnected"),
-            Some(&Sign { state: PeerState::Suspect, heard_ms: 0 }) => ("", 0, "disconnected"),
-            Some(&Sign { state: PeerState::Suspect, heard_ms }) => (",fail?", heard_ms, "disconnected"),
+            Some(&Sign { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
+            Some(&Sign { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
+            Some(&Sign { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
+            Some(&Sign { state: PeerState::Suspect, contact_ms }) => (",fail?", contact_ms, "disconnected"),
         };
         let master = master.map_or_else(|| "-".to_owned(), |master| self.id(master));
         let epoch = self.topology.epoch;
         let mut line =
-            format!("{id} {host}:{port}@{peers} {me}{role}{fails} {master} 0 {heard_ms} {epoch} {link}");
+            format!("{id} {host}:{port}@{peers} {me}{role}{fails} {master} 0 {contact_ms} {epoch} {link}");
         for range in self.topology.slots.iter().filter(|range| range.contact == Some(node)) {
             // Writing to a string cannot fail.
             let _ = match range.from == range.to {

@@ -19,7 +19,7 @@ fn topology(third: PeerState) -> Topology {
         contact: Some(leader),
         replicas: replicas.to_vec(),
     };
-    let sign = |state| Sign { state, heard_ms: 77 };
+    let sign = |state| Sign { state, contact_ms: 77 };
     Topology {
         epoch: 5,
         me: 1,
@@ -89,7 +89,7 @@ fn slots_are_served_while_their_leader_lives() {
     for (state, told_as) in
         [(PeerState::Alive, "ok"), (PeerState::Suspect, "pfail"), (PeerState::Down, "fail")]
     {
-        topology.signs.insert(2, Sign { state, heard_ms: 77 });
+        topology.signs.insert(2, Sign { state, contact_ms: 77 });
         let info = told(&topology).info();
         let slots = |how: &str| info.contains(&format!("cluster_slots_{how}:{}", 1 + u32::from(how == "ok")));
         match told_as {
