@@ -128,6 +128,8 @@ pub const REPLAYED_BYTES: u64 = 8 << 20;
 /// The bytes of a map that are freed before their memory is given back to the system. Giving it back holds up
 /// other allocations for some milliseconds.
 pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
+/// So many bytes of slots that have moved are freed, but not given back. On most nodes the next slots that come need them.
+pub const FREED_FOR_REUSE_BYTES: u64 = 40 << 20;
 /// The most groups in one cluster, including the meta group.
 pub const GROUPS_MAX: u32 = 1025;
 

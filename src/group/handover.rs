@@ -8,6 +8,7 @@ use raft_store::mutant;
 use raft_store::slot::Slot;
 
 use super::Group;
+use crate::limits::SLOTS_PART_BYTES;
 
 /// Slots that are being copied. While this exists, the replica notes which of their keys change.
 pub(crate) struct FollowedSlots {
@@ -48,9 +49,9 @@ impl FollowedSlots {
         &self.replica
     }
 
-    /// Returns the next keys that take about `bytes`, and the position from which to continue.
-    pub(crate) fn part(&self, from: Position, bytes: usize) -> (Vec<CopiedKey>, Option<Position>) {
-        self.replica.map.read().copy_part(&self.slots, from, bytes)
+    /// Returns the next part of the keys, and the position from which to continue.
+    pub(crate) fn part(&self, from: Position) -> (Vec<CopiedKey>, Option<Position>) {
+        self.replica.map.read().copy_part(&self.slots, from, SLOTS_PART_BYTES)
     }
 
     /// Returns the keys that have changed since the last call, as they are now. Returns `None` if it is not known which

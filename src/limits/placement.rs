@@ -31,8 +31,6 @@ pub const SLOTS_AT_ONCE_BYTES: u64 = 8 << 20;
 pub const SLOTS_AT_ONCE_IDLE_BYTES: u64 = 32 << 20;
 /// About how many bytes of keys one log entry copies to their new owner.
 pub const SLOTS_PART_BYTES: usize = 512 << 10;
-/// The same while nobody else writes. One part does not fill an entry, so two share it and its sync.
-pub const SLOTS_PART_IDLE_BYTES: usize = raft_store::limits::PACKED_BYTES_TARGET / 16 * 15;
 /// How often the clocks of two groups are compared at most before slots go from one to the other.
 pub const CLOCKS_COMPARED_MAX: usize = 5;
 /// A comparison that took no longer is good enough.

@@ -21,8 +21,8 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::group::{Batch, FollowedSlots, GivenSlots, Group, Proof, ProposeError};
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, SLOTS_AT_ONCE_BYTES,
-    SLOTS_AT_ONCE_IDLE_BYTES, SLOTS_CHANGED_FEW, SLOTS_PART_BYTES, SLOTS_PART_IDLE_BYTES,
-    SLOTS_PARTS_AT_ONCE, SLOTS_ROUNDS_MAX, SLOTS_YIELDED_SHARE,
+    SLOTS_AT_ONCE_IDLE_BYTES, SLOTS_CHANGED_FEW, SLOTS_PART_BYTES, SLOTS_PARTS_AT_ONCE, SLOTS_ROUNDS_MAX,
+    SLOTS_YIELDED_SHARE,
 };
 use crate::random;
 
@@ -65,10 +65,6 @@ impl<'a> CopyPace<'a> {
             entries: requests.entries_written(),
             parts: 0,
         }
-    }
-
-    fn part_bytes(&self) -> usize {
-        if self.parts_at_once > 1 { SLOTS_PART_IDLE_BYTES } else { SLOTS_PART_BYTES }
     }
 
     /// Counts a part that was applied. Returns whether it ends a round in which others wrote, too.
@@ -204,7 +200,7 @@ impl<'a> Receiver<'a> {
 
     /// Sends keys, in parts that fit into one entry each.
     async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
-        self.copy_parts(self.parts(keys, SLOTS_PART_BYTES)).await
+        self.copy_parts(self.parts(keys)).await
     }
 
     async fn copy_parts(&mut self, parts: Vec<Vec<CopiedKey>>) -> Result<()> {
@@ -225,9 +221,8 @@ impl<'a> Receiver<'a> {
         let (mut under_way, mut time_ms) = (FuturesUnordered::new(), self.time_ms);
         loop {
             while let Some(from) = rest.filter(|_| under_way.len() < pace.parts_at_once) {
-                let (keys, next) = followed.part(from, pace.part_bytes());
-                under_way
-                    .extend(self.parts(keys, pace.part_bytes()).into_iter().map(|keys| self.copy_part(keys)));
+                let (keys, next) = followed.part(from);
+                under_way.extend(self.parts(keys).into_iter().map(|keys| self.copy_part(keys)));
                 rest = next;
             }
             let Some(applied_ms) = under_way.next().await else { break };
@@ -244,12 +239,12 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Divides keys into parts of about `bytes`, by the clock of this group.
-    fn parts(&self, keys: Vec<CopiedKey>, bytes: usize) -> Vec<Vec<CopiedKey>> {
-        let (mut parts, mut size) = (Vec::new(), bytes);
+    /// Divides keys into parts, by the clock of this group.
+    fn parts(&self, keys: Vec<CopiedKey>) -> Vec<Vec<CopiedKey>> {
+        let (mut parts, mut size) = (Vec::new(), SLOTS_PART_BYTES);
         for copied in keys {
             // The largest value leaves no room for others in a proposal.
-            if size >= bytes || copied.bytes() >= bytes {
+            if size.max(copied.bytes()) >= SLOTS_PART_BYTES {
                 parts.push(Vec::new());
                 size = 0;
             }
@@ -264,7 +259,7 @@ impl<'a> Receiver<'a> {
     /// Lets the group take over what was given, with the keys that changed last.
     async fn take(mut self, from: GroupId, given: GivenSlots, changed: Vec<CopiedKey>) -> Result<HandedOver> {
         let begun_ms = self.time_ms;
-        let mut parts = self.parts(changed, SLOTS_PART_BYTES);
+        let mut parts = self.parts(changed);
         let keys = parts.pop().unwrap_or_default();
         self.copy_parts(parts).await?;
         let GivenSlots { slots, epoch, version, removed, invalidated } = given;

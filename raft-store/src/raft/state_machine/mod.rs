@@ -39,7 +39,8 @@ use takeover::ComingMap;
 use super::types::*;
 use crate::command::{PackedEntry, Replies};
 use crate::limits::{
-    FREED_AT_ONCE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_FOR_ONE_BYTE,
+    FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS,
+    SNAPSHOT_MEMORY_FOR_ONE_BYTE,
 };
 use crate::map::{Dropped, KeyEvent, TtlMap, WatchedChange};
 use crate::snapshot_store::{SnapshotStore, StoredSnapshot};
@@ -189,6 +190,7 @@ impl GroupStateMachine {
         mutant!(ApplyTwice => if self.just_restored.swap(false, Relaxed) { drop(map.apply(packed)) });
         map.note_events(self.observer.wants_events());
         map.watch(self.observer.watches());
+        let moved_slots = map.moves_slots();
         let (replies, dropped, events) = (map.apply(packed), map.take_dropped(), map.take_events());
         if replies.is_ok() {
             // Under the lock, so that a reader of the map finds the changes and the log id that belong to its content.
@@ -199,9 +201,13 @@ impl GroupStateMachine {
         if !events.is_empty() {
             self.observer.happened(events);
         }
-        if let Some(dropped) = dropped {
+        if let Some(mut dropped) = dropped {
             // Freeing millions of entries takes a while, so no task waits for it.
-            crate::blocking::begin(move || free(dropped));
+            crate::blocking::begin(move || {
+                if !moved_slots || dropped.free(FREED_FOR_REUSE_BYTES) {
+                    free(dropped);
+                }
+            });
         }
         replies.map_err(|error| self.corrupt(format_args!("entry {log_id} does not decode: {error}")))
     }
