@@ -261,15 +261,18 @@ impl Placement {
                 let voters = self.groups[&group].voters.iter();
                 voters.filter(|&&node| self.is_steady(node)).map(move |&to| (group, from, to))
             });
-            let better =
-                heirs.filter(|&(group, from, to)| is_more_even(leads(from), leads(to), weights[&group]));
+            let better = heirs
+                .clone()
+                .filter(|&(group, from, to)| is_more_even(leads(from), leads(to), weights[&group]));
             let best = better.max_by_key(|&(group, from, to)| {
                 let evenness = evenness(leads(from), leads(to), weights[&group]);
                 (leads(from) - leads(to), evenness, Reverse(group))
             });
-            let Some((group, from, to)) = best else { break };
+            let direct = best.map(|(group, from, to)| ((group, from, to), from));
+            let next = direct.or_else(|| make_way(&heirs.collect::<Vec<_>>(), leads, &weights));
+            let Some(((group, from, to), busy)) = next else { break };
             let reason =
-                format!("node {from} leads {}, node {to} {}", shares(leads(from)), shares(leads(to)));
+                format!("node {busy} leads {}, node {to} {}", shares(leads(busy)), shares(leads(to)));
             moves.push(Move { kind: MoveKind::Lead, group, node: to, reason });
             leaders.insert(group, to);
             *led.entry(from).or_default() -= weights[&group];
@@ -277,6 +280,30 @@ impl Placement {
         }
         moves
     }
+}
+
+/// A group, its leader, and a voter that could take over.
+type Handover = (GroupId, NodeId, NodeId);
+
+/// Returns a handover that gains nothing by itself, but lets a busy node hand over next. Also returns that node. So leaderships get
+/// to a node that shares no group with it.
+fn make_way(
+    handovers: &[Handover],
+    leads: impl Fn(NodeId) -> u64,
+    weights: &BTreeMap<GroupId, u64>,
+) -> Option<(Handover, NodeId)> {
+    // For each node, the busiest one that could hand a group to it, and that group's weight.
+    let mut givers: BTreeMap<NodeId, (u64, NodeId, u64)> = BTreeMap::new();
+    for &(group, from, to) in handovers.iter().filter(|(_, from, to)| from != to) {
+        let giver = givers.entry(to).or_default();
+        *giver = (*giver).max((leads(from), from, weights[&group]));
+    }
+    handovers.iter().filter(|(_, from, to)| from != to).find_map(|&(group, from, to)| {
+        let (&(most, busy, next_weight), weight) = (givers.get(&from)?, weights[&group]);
+        let helps =
+            is_more_even(most, leads(to), weight) && is_more_even(most, leads(from) - weight, next_weight);
+        helps.then_some(((group, from, to), busy))
+    })
 }
 
 /// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the other.
@@ -453,6 +480,21 @@ mod tests {
         let moves = cluster.leader_moves();
         moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
         assert_eq!((moves.len(), cluster.leader_moves()), (4, Vec::new()));
+    }
+
+    #[test]
+    fn leaders_spread_between_nodes_that_share_no_group() {
+        let voters: [&[NodeId]; 6] = [&[4, 5, 6], &[1, 5, 6], &[2, 4, 5], &[3, 4, 6], &[1, 2, 3], &[1, 2, 3]];
+        let mut cluster = placement(&[""; 6], &voters);
+        cluster
+            .groups
+            .values_mut()
+            .zip([5, 1, 2, 4, 2, 3])
+            .for_each(|(group, node)| group.leader = Some(node));
+        let moves = cluster.leader_moves();
+        moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
+        let leaders: BTreeSet<_> = cluster.groups.values().map(|group| group.leader).collect();
+        assert_eq!((moves.len(), leaders.len(), cluster.leader_moves()), (2, 6, Vec::new()));
     }
 
     #[test]
