@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::disk::DiskFile;
 use super::frame::{HEADER_BYTES, Home};
-use super::options::{BULK_BATCH_BYTES, ZERO_FILL_CHUNK};
+use super::options::{BULK_BATCH_BYTES, PAGE_BYTES, ZERO_FILL_CHUNK};
 use super::segment::Zeros;
 
 /// The segment that is being written.
@@ -31,12 +31,15 @@ impl SegmentHead {
         Ok(Self { home, file, offset, size, batches: 0, began_at: offset, written_to })
     }
 
-    /// Writes a batch at the offset, and moves on. Where zeros were skipped, a small batch writes some behind itself, so that the
-    /// next syncs are as quick as elsewhere.
-    pub(super) fn write(&mut self, batch: &[u8]) -> io::Result<()> {
+    /// Writes a batch at the offset, padded with zeros to the end of its last page, and moves on to where the padding begins. Where
+    /// zeros were skipped, a small batch writes more of them, so that the next syncs are as quick as elsewhere.
+    pub(super) fn write(&mut self, batch: &mut Vec<u8>) -> io::Result<()> {
+        let (bytes, end) = (batch.len() as u64, self.offset + batch.len() as u64);
+        let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.size).max(end);
+        batch.resize((padded_end - self.offset) as usize, 0);
         self.file.write_at(self.offset, batch)?;
-        (self.offset, self.batches) = (self.offset + batch.len() as u64, self.batches + 1);
-        if self.offset > self.written_to && (batch.len() as u64) < BULK_BATCH_BYTES {
+        (self.offset, self.batches) = (end, self.batches + 1);
+        if self.offset > self.written_to && bytes < BULK_BATCH_BYTES {
             self.written_to = self.size.min(self.offset + ZERO_FILL_CHUNK as u64).max(self.offset);
             self.file.write_at(self.offset, &vec![0; (self.written_to - self.offset) as usize])?;
         }
@@ -97,13 +100,13 @@ mod tests {
     #[test]
     fn zeros_that_were_skipped_follow_small_batches_only_and_end_with_the_file() {
         let mut head = head(Zeros::Skipped);
-        head.write(&BULK).unwrap();
+        head.write(&mut BULK.into()).unwrap();
         assert_eq!(content(&head), [(1, BULK.len()), (9, SIZE - BULK.len())]);
-        (0..2).for_each(|_| head.write(&[2; 8]).unwrap());
+        (0..2).for_each(|_| head.write(&mut vec![2; 8]).unwrap());
         let left = ZERO_FILL_CHUNK - BULK.len() - 8;
         assert_eq!(content(&head)[1..], [(2, 16), (0, ZERO_FILL_CHUNK - 8), (9, left)]);
-        head.write(&vec![3; ZERO_FILL_CHUNK]).unwrap();
-        head.write(&[4; 8]).unwrap();
+        head.write(&mut vec![3; ZERO_FILL_CHUNK]).unwrap();
+        head.write(&mut vec![4; 8]).unwrap();
         assert_eq!(content(&head)[2..], [(3, ZERO_FILL_CHUNK), (4, 8), (0, left - 16)]);
     }
 
@@ -111,9 +114,18 @@ mod tests {
     fn only_large_batches_let_the_next_segments_skip_their_zeros() {
         let mut head = head(Zeros::Written);
         assert_eq!(head.next_zeros(), Zeros::Written);
-        head.write(&BULK).unwrap();
+        head.write(&mut BULK.into()).unwrap();
         assert_eq!(head.next_zeros(), Zeros::Skipped);
-        head.write(&[2; 8]).unwrap();
-        assert_eq!((head.next_zeros(), content(&head)[2].0), (Zeros::Written, 9));
+        head.write(&mut vec![2; 8]).unwrap();
+        assert_eq!((head.next_zeros(), content(&head)[3].0), (Zeros::Written, 9));
+    }
+
+    #[test]
+    fn a_write_ends_with_a_page_and_the_next_batch_follows_without_a_gap() {
+        let (mut head, page) = (head(Zeros::Written), PAGE_BYTES as usize);
+        head.write(&mut vec![1; 8]).unwrap();
+        assert_eq!(content(&head), [(1, 8), (0, page - 8), (9, SIZE - page)]);
+        head.write(&mut vec![2; page]).unwrap();
+        assert_eq!(content(&head), [(1, 8), (2, page), (0, page - 8), (9, SIZE - 2 * page)]);
     }
 }

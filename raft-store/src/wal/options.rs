@@ -26,6 +26,8 @@ pub(super) const RELOCATED_BYTES_PER_BATCH: u64 = 256 << 10;
 pub(super) const LOOKED_AT_PER_BATCH: usize = 64 << 10;
 /// The bytes of zeros written at a time when a segment is prepared. Each chunk is synced before the next.
 pub(super) const ZERO_FILL_CHUNK: usize = 256 << 10;
+/// A write ends at a multiple of this. The system would first read a page that is written in part, unless it has it in its cache.
+pub(super) const PAGE_BYTES: u64 = if cfg!(test) { 32 } else { 4 << 10 };
 /// A segment whose batches had so many bytes on average was written in bulk. A sync of that much gains nothing from zeros.
 pub(super) const BULK_BATCH_BYTES: u64 = if cfg!(test) { 256 } else { 64 << 10 };
 /// The bytes read at a time when a log is opened, unless a batch has more. They stay in the processor's cache

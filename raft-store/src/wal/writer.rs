@@ -314,7 +314,7 @@ impl Writer {
         let (bytes, offset, segment) = (batch.bytes.len(), self.head.offset, self.head.home.segment);
         let place = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
         mutant!(FlushedBeforeFsync => self.head.file.sync_data()?);
-        self.head.write(&batch.bytes).map_err(|error| while_doing(place("writing"))(error))?;
+        self.head.write(&mut batch.bytes).map_err(|error| while_doing(place("writing"))(error))?;
         let sync_ns = if deferred {
             self.unsynced_since_ns.get_or_insert_with(self.options.clock);
             None
