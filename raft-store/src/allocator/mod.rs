@@ -10,6 +10,8 @@
 //! take 370. Other C libraries are left alone.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod small;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod spare;
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
@@ -64,10 +66,14 @@ pub fn keep_large_blocks_apart() {
     }
 }
 
-/// Frees the blocks that [`Allocator`] keeps, unless one was needed since the last call. A server calls this now and then.
+/// Frees the small blocks that [`Allocator`] keeps for this thread, and the large ones unless one was needed since the last call.
+/// A server calls this now and then.
 pub fn free_spare_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    spare::free_unused();
+    {
+        small::free_kept();
+        spare::free_unused();
+    }
 }
 
 /// Lets one thread at a time free much memory. So others wait for the allocator no longer than one part
@@ -97,7 +103,10 @@ pub(crate) fn give_back_parts(mut free: impl FnMut() -> bool) {
     loop {
         let more = free();
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
-        glibc::malloc_trim(0);
+        {
+            small::free_kept();
+            glibc::malloc_trim(0);
+        }
         if !more {
             break;
         }

@@ -1,4 +1,4 @@
-//! An allocator that uses large blocks again. Everything else is glibc's.
+//! An allocator that uses large blocks again, and [`small`] ones. Everything else is glibc's.
 //!
 //! A large block has pages of its own, so the system maps and clears them for each buffer that comes and goes. That took a
 //! third of the processor time of a restore. Here a few freed blocks wait for the next request of about their size.
@@ -9,7 +9,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::ptr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{LARGE_BLOCK_BYTES, glibc};
+use super::{LARGE_BLOCK_BYTES, glibc, small};
 
 /// Most blocks that wait, and most bytes in all of them.
 const BLOCKS_MAX: usize = 32;
@@ -143,7 +143,7 @@ pub(super) fn free_unused() {
 }
 
 // SAFETY: blocks that need more alignment than `malloc` gives are `System`'s from beginning to end. All others are from
-// `malloc`, have at least the size asked for, and are either in use or spare, never both.
+// `malloc`, have at least the size asked for as `small` rounds it, and are either in use or spare, never both.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -151,6 +151,9 @@ unsafe impl GlobalAlloc for Allocator {
             return unsafe { System.alloc(layout) };
         }
         let bytes = layout.size();
+        if bytes <= small::BYTES_MAX {
+            return small::allocate(bytes);
+        }
         is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
     }
 
@@ -161,7 +164,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
         let bytes = layout.size();
         let Some(start) = is_reused(bytes).then(|| reuse(bytes)).flatten() else {
-            return glibc::calloc(bytes, 1);
+            return glibc::calloc(small::rounded(bytes), 1);
         };
         unsafe { start.write_bytes(0, bytes) };
         start
@@ -172,6 +175,8 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             if layout.align() > MALLOC_ALIGN {
                 System.dealloc(start, layout);
+            } else if layout.size() <= small::BYTES_MAX {
+                small::free(start, layout.size());
             } else if is_reused(layout.size()) {
                 keep(start);
             } else {
@@ -189,10 +194,14 @@ unsafe impl GlobalAlloc for Allocator {
             if is_reused(bytes) && fits(glibc::malloc_usable_size(start), bytes) {
                 return start;
             }
-            // To copy is cheaper than to get new pages.
-            let grows = is_reused(bytes) && bytes > layout.size();
-            let Some(larger) = grows.then(|| reuse(bytes)).flatten() else {
-                return glibc::realloc(start, bytes);
+            // To copy is cheaper than to get new pages, or to take glibc's lock.
+            let larger = match bytes {
+                _ if bytes <= small::rounded(layout.size()) => None,
+                ..=small::BYTES_MAX => Some(small::allocate(bytes)),
+                _ => is_reused(bytes).then(|| reuse(bytes)).flatten(),
+            };
+            let Some(larger) = larger.filter(|larger| !larger.is_null()) else {
+                return glibc::realloc(start, small::rounded(bytes));
             };
             larger.copy_from_nonoverlapping(start, layout.size());
             self.dealloc(start, layout);
@@ -235,12 +244,16 @@ mod tests {
         unsafe { std::slice::from_raw_parts(start, bytes) == vec![value; bytes] }
     }
 
+    fn sizes() -> impl Strategy<Value = usize> {
+        prop_oneof![1..100_usize, 1..2 * small::BYTES_MAX, 1..3 * LARGE_BLOCK_BYTES]
+    }
+
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
+        #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
         fn blocks_keep_their_bytes_and_never_overlap(
-            steps in prop::collection::vec((0..4_usize, 1..3 * LARGE_BLOCK_BYTES, 0..8_u32), 1..100),
+            steps in prop::collection::vec((0..4_usize, sizes(), 0..8_u32), 1..100),
         ) {
             let mut held: [Option<(*mut u8, Layout)>; 4] = [None; 4];
             for (at, bytes, choice) in steps {
@@ -264,7 +277,12 @@ mod tests {
                         }
                     }
                 };
-                held[at].inspect(|(start, layout)| unsafe { start.write_bytes(at as u8 + 1, layout.size()) });
+                if let Some((start, layout)) = held[at] {
+                    let needed = if layout.align() > MALLOC_ALIGN { bytes } else { small::rounded(bytes) };
+                    let usable = unsafe { glibc::malloc_usable_size(start) };
+                    prop_assert!(usable >= needed);
+                    unsafe { start.write_bytes(at as u8 + 1, bytes) };
+                }
             }
             held.into_iter().flatten().for_each(|(start, layout)| unsafe { Allocator.dealloc(start, layout) });
         }

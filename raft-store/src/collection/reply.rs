@@ -50,7 +50,8 @@ impl CollectionReply {
 
     /// Returns the answer as bytes, for [`Self::decode`].
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
+        // Most answers are a number, which fills this exactly.
+        let mut out = Vec::with_capacity(1 + size_of::<u64>());
         self.put(&mut out);
         out.into()
     }

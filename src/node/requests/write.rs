@@ -1,7 +1,7 @@
 //! Many writes at once: sorted by group, sent side by side, answered in the order asked. Writes about the same key
 //! keep their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::future::{join, join_all};
 use raft_store::GroupId;
@@ -9,6 +9,7 @@ use raft_store::command::{CompressFrom, Encode, Rejection, Replies, Reply};
 use raft_store::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
 use raft_store::map::KeyRef;
 use raft_store::slot::Slot;
+use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
 use super::Requests;
@@ -23,13 +24,16 @@ use crate::node::WriteOk;
 /// The results so far, in the order asked. A result is `None` while the write has to be sent, or sent again.
 type WriteResults = Vec<Option<Result<WriteOk>>>;
 
+/// A list that mostly has one item.
+type MostlyOne<T> = SmallVec<[T; 1]>;
+
 /// The writes of one group.
 struct GroupWrites {
     group: GroupId,
     /// Their places in the order asked.
-    places: Vec<usize>,
+    places: MostlyOne<usize>,
     /// For each message that was sent, the number of its writes and the answer.
-    answers: Vec<(usize, Result<Replies>)>,
+    answers: MostlyOne<(usize, Result<Replies>)>,
     /// Whether the group did not own a slot.
     is_moving: bool,
 }
@@ -53,13 +57,14 @@ impl Requests {
             let others =
                 groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
             // Most requests are about one group, which needs no more than its own future.
-            let (done, crossed) = match last {
+            let (done, crossed): (MostlyOne<_>, _) = match last {
                 Some(only) if others.len() == 0 && !crosses => {
-                    (vec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())
+                    (smallvec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())
                 }
                 last => {
                     let last = last.map(|group| self.write_in_order(group, writes, weakest, deadline));
-                    join(join_all(others.chain(last)), join_all(across)).await
+                    let (done, crossed) = join(join_all(others.chain(last)), join_all(across)).await;
+                    (done.into(), crossed)
                 }
             };
             crossed.into_iter().for_each(|(place, result)| results[place] = Some(result));
@@ -81,8 +86,8 @@ impl Requests {
         &self,
         writes: &[W],
         results: &mut WriteResults,
-    ) -> (Vec<GroupWrites>, Vec<usize>) {
-        let mut groups: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+    ) -> (MostlyOne<GroupWrites>, Vec<usize>) {
+        let mut groups = MostlyOne::new();
         // The keys of the writes within a group are needed only if others follow.
         let (mut across, mut within, mut taken) = (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
         for (place, write) in writes.iter().enumerate() {
@@ -99,19 +104,18 @@ impl Requests {
             if !taken.is_empty() && write.keys().any(|key| taken.contains(&key)) {
                 taken.extend(write.keys());
             } else if let Some(group) = group {
-                groups.entry(group).or_default().push(place);
+                GroupWrites::among(&mut groups, group).places.push(place);
                 within.iter_mut().for_each(|within| within.extend(write.keys()));
             } else {
-                let sent = || groups.values().flatten().flat_map(|&place| writes[place].keys()).collect();
+                let places = groups.iter().flat_map(|of| &of.places);
+                let sent = || places.flat_map(|&place| writes[place].keys()).collect();
                 let within = within.get_or_insert_with(sent);
                 let waits = across.len() >= TXNS_AT_ONCE_MAX || write.keys().any(|key| within.contains(&key));
                 taken.extend(write.keys());
                 across.extend((!waits).then_some(place));
             }
         }
-        let writes_of =
-            |(group, places)| GroupWrites { group, places, answers: Vec::new(), is_moving: false };
-        (groups.into_iter().map(writes_of).collect(), across)
+        (groups, across)
     }
 
     /// Returns the group of these slots, or `None` if they are in several groups.
@@ -179,6 +183,18 @@ fn next_batch<W: Encode>(writes: &[W], places: &[usize], from: CompressFrom<'_>)
 }
 
 impl GroupWrites {
+    /// Returns the writes of a group, and adds them if they are missing. `all` are in order of their groups.
+    fn among(all: &mut MostlyOne<Self>, group: GroupId) -> &mut Self {
+        let at = all.binary_search_by_key(&group, |of| of.group).unwrap_or_else(|at| {
+            all.insert(
+                at,
+                Self { group, places: SmallVec::new(), answers: SmallVec::new(), is_moving: false },
+            );
+            at
+        });
+        &mut all[at]
+    }
+
     /// Turns the answers into results. Writes that were not sent, or have to be sent again, get none.
     fn settle(self, results: &mut WriteResults, deadline: Instant) {
         let (group, mut places) = (self.group, self.places.into_iter());
@@ -231,7 +247,7 @@ mod tests {
     fn result(answer: Result<Reply>, deadline: Instant) -> Option<Result<WriteOk>> {
         let replies = answer.map(|reply| Replies { time_ms: 5, replies: vec![reply] });
         let mut results = vec![None];
-        GroupWrites { group: 1, places: vec![0], answers: vec![(1, replies)], is_moving: false }
+        GroupWrites { group: 1, places: smallvec![0], answers: smallvec![(1, replies)], is_moving: false }
             .settle(&mut results, deadline);
         results.remove(0)
     }
