@@ -52,6 +52,9 @@ await() {
     return 1
 }
 
+# Prints the processor time of all that was started, in hundredths of a second.
+processor_ticks() { for pid in "${pids[@]}"; do cat "/proc/$pid/stat"; done | awk '{ all += $14 + $15 } END { print all + 0 }'; }
+
 # Whether a port takes connections.
 listens() { (exec 3<>"/dev/tcp/$host/$1"); }
 

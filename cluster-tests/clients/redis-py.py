@@ -97,9 +97,12 @@ class Writer:
         for key, _ in entries:
             pipeline.get(key)
         lost = [key for (key, value), found in zip(entries, pipeline.execute()) if found != value]
-        # Every primary is asked for its part.
+        # Every primary is asked for its part. After a MOVED the client may take one of them for a replica, until it reads the
+        # slots again (docs/operations.md).
+        if self.mode == "cluster":
+            self.client.nodes_manager.initialize()
         scanned = set(self.client.scan_iter(match=f"py-{self.mode}-*", count=1000))
-        return lost + [key for key in self.acknowledged if key not in scanned]
+        return lost + [f"{key} (not scanned)" for key in self.acknowledged if key not in scanned]
 
 
 def main(mode, port):
