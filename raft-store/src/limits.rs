@@ -85,6 +85,9 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
 /// The largest snapshot chunk that the snapshot store takes, in bytes before compression. It has room for one
 /// value of the largest size, its entry and the chunk's framing.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
+/// The bytes in one value of the database. A longer chunk is stored in pieces, since the database writes a value at once,
+/// and the log's syncs wait meanwhile. Two pieces fit into a slot, as two chunks do.
+pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 /// The snapshot bytes that are written before the snapshot store flushes on its own. The log's next write may
 /// wait until they are on the disk. Snapshots of up to this size share a volume.
 pub const SNAPSHOT_UNFLUSHED_BYTES_MAX: usize = 2 << 20;

@@ -94,7 +94,6 @@ impl Node {
         wanted: WantedFill,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
-        self.parts.requests.all_nodes_know("turns to fetch a key").map_err(Error::without_outcome)?;
         let (turn, owner, ttl_ms) = (key.fill_turn(), String::new(), wanted.within.as_millis() as u64);
         let lock = WantedLock { key: turn.clone(), owner, ttl_ms, wait_until: wanted.wait_until };
         let token = free.version + 1;
@@ -133,7 +132,6 @@ impl Node {
         token: Option<FillToken>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.parts.requests.all_nodes_know("absent keys")?;
         let (owner, wait_until) = (ABSENT.to_owned(), deadline);
         let absent = WantedLock { key: key.fill_turn(), owner, ttl_ms, wait_until };
         // Nobody gets this number as a token.

@@ -31,7 +31,6 @@ impl Node {
         request: &RequestName,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        self.parts.requests.all_nodes_know("requests that may be repeated")?;
         let first = command.key().cloned().ok_or_else(|| refused("the request names no key"))?;
         if self.are_apart(&command.keys().cloned().collect::<Vec<_>>()) {
             return Err(refused("the keys of a request that may be repeated need a common {hash tag}"));

@@ -131,8 +131,8 @@ impl InboundConnection {
     fn new(shared: Arc<TransportShared>, hello: Hello, handler: Arc<dyn Handler>) -> Self {
         let connection = shared.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
         let outbox = Arc::new(Outbox::new());
-        let Hello { node, version, .. } = hello;
-        shared.inbound.lock().insert(connection, AcceptedPeer { node, version, outbox: Arc::clone(&outbox) });
+        let node = hello.node;
+        shared.inbound.lock().insert(connection, AcceptedPeer { node, outbox: Arc::clone(&outbox) });
         Self { shared, handler, outbox, node: hello.node, connection, cluster: Mutex::new(hello.cluster) }
     }
 

@@ -206,11 +206,6 @@ impl Transport {
         dial::call_once(context, addr, hello, (service, body), timeout).await
     }
 
-    /// Returns whether a node is connected that runs the program before this one, as while a cluster is upgraded.
-    pub fn has_older_peers(&self) -> bool {
-        self.shared.inbound.lock().values().any(|peer| peer.version < PROTOCOL_VERSION)
-    }
-
     /// Returns the time since this node last received anything from another one, on a connection in either
     /// direction. Returns `None` if nothing came since [`Self::set_peer`]. Peers send something with every
     /// pulse, so the time stays near one pulse while a node is up and connected.

@@ -35,8 +35,6 @@ pub(super) struct TransportShared {
 /// The other end of an accepted connection.
 pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
-    /// The version that it speaks.
-    pub(super) version: u16,
     pub(super) outbox: Arc<Outbox>,
 }
 

@@ -5,7 +5,8 @@
 //!
 //! All data is sealed: it begins with a magic number, the format version, and a CRC32 over everything. The
 //! sealed part of a chunk's frame names its group, its snapshot and its index. So a chunk that is stored at
-//! the wrong key, or sent in the wrong order, is detected as surely as a flipped bit.
+//! the wrong key, or sent in the wrong order, is detected as surely as a flipped bit. So is a missing piece
+//! of a long frame, because the seal covers all pieces.
 
 use bytes::Bytes;
 
@@ -128,9 +129,10 @@ impl StoreFrame {
     }
 }
 
-/// Returns the key of one chunk.
-pub(super) fn chunk_key(id: SnapshotId, index: u32) -> Vec<u8> {
-    [CHUNKS, &id.group.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes()].concat()
+/// Returns the key of a piece of a chunk. Most chunks have only piece 0, whose key has no number.
+pub(super) fn piece_key(id: SnapshotId, index: u32, piece: u32) -> Vec<u8> {
+    let piece: &[u8] = if piece == 0 { &[] } else { &piece.to_be_bytes() };
+    [CHUNKS, &id.group.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes(), piece].concat()
 }
 
 /// A change of a group's current snapshot: to another one, or to none.

@@ -12,7 +12,8 @@ use super::volume::Volume;
 use super::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
 use crate::GroupId;
 use crate::limits::{
-    SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_KEPT_BYTES_MIN, SNAPSHOT_KEPT_PARTS, SNAPSHOT_UNFLUSHED_BYTES_MAX,
+    SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_KEPT_BYTES_MIN, SNAPSHOT_KEPT_PARTS, SNAPSHOT_PIECE_BYTES,
+    SNAPSHOT_UNFLUSHED_BYTES_MAX,
 };
 
 /// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
@@ -92,7 +93,7 @@ impl SnapshotWriter {
     fn write(&mut self, volume: &Volume) -> Result<()> {
         let first = self.chunks - self.waiting.len() as u32;
         for (index, sealed) in (first..).zip(self.waiting.drain(..)) {
-            let written = volume.put(self.id, &frame::chunk_key(self.id, index), &sealed);
+            let written = volume.put(self.id, &frame::piece_key(self.id, index, 0), &sealed);
             written.map_err(|error| error.within(format_args!("chunk {index} of {}", self.id)))?;
         }
         Ok(())
@@ -205,8 +206,7 @@ impl StoredSnapshot {
     fn try_read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
         let (id, missing) = (self.id(), || self.corrupt(index, CorruptReason::Missing));
         let volume = self.volume.as_ref().ok_or_else(missing)?;
-        let kept_max = (self.record.bytes as usize / SNAPSHOT_KEPT_PARTS).max(SNAPSHOT_KEPT_BYTES_MIN);
-        let sealed = volume.get(&frame::chunk_key(id, index), kept_max);
+        let sealed = self.read_pieces(volume, index);
         let sealed = sealed.map_err(|error| error.within(format_args!("chunk {index} of {id}")))?;
         let sealed = sealed.ok_or_else(missing)?;
         let frame = StoreFrame::decode(&sealed).map_err(|reason| self.corrupt(index, reason))?;
@@ -214,6 +214,19 @@ impl StoredSnapshot {
             return Err(self.corrupt(index, CorruptReason::Misplaced));
         }
         Ok((sealed, frame))
+    }
+
+    /// Returns the pieces of a chunk's frame, joined. Only a full piece can have another one behind it.
+    fn read_pieces(&self, volume: &Volume, index: u32) -> Result<Option<Bytes>> {
+        let kept_max = (self.record.bytes as usize / SNAPSHOT_KEPT_PARTS).max(SNAPSHOT_KEPT_BYTES_MIN);
+        let mut pieces: Vec<Bytes> = Vec::new();
+        while pieces.last().is_none_or(|last| last.len() == SNAPSHOT_PIECE_BYTES)
+            && let Some(piece) =
+                volume.get(&frame::piece_key(self.id(), index, pieces.len() as u32), kept_max)?
+        {
+            pieces.push(piece);
+        }
+        Ok(if pieces.len() > 1 { Some(pieces.concat().into()) } else { pieces.pop() })
     }
 
     fn corrupt(&self, chunk: u32, reason: CorruptReason) -> SnapshotError {

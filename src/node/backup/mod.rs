@@ -95,7 +95,6 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<BackupStream> {
         let doc = self.requests.member_doc().map_err(Error::without_outcome)?;
-        self.requests.all_nodes_know("backups").map_err(Error::without_outcome)?;
         if let Some(since) = &since {
             check_base(since, &doc.cluster_id)?;
         }

@@ -84,7 +84,6 @@ impl Cluster {
         schedule: Option<BackupSchedule>,
     ) -> Result<Option<BackupSchedule>> {
         if let Some(schedule) = &schedule {
-            self.requests.all_nodes_know("scheduled backups")?;
             schedule.check().map_err(|wrong| Error::not_applied(ErrorKind::InvalidValue, wrong))?;
         }
         self.change_doc(|doc| {

@@ -33,15 +33,6 @@ impl Cluster {
         change: impl Fn(&mut NamespaceSettings),
     ) -> Result<NamespaceSettings> {
         let changed = self.change_doc(|doc| {
-            // Nodes refuse a document that has what they do not know.
-            let mut wanted = NamespaceSettings::default();
-            change(&mut wanted);
-            if wanted.loader.is_some() {
-                self.requests.all_nodes_know("loaders")?;
-            }
-            if wanted.replication.is_some() {
-                self.requests.all_nodes_know("kinds of replication")?;
-            }
             let id = doc.namespace(name).map_or_else(|| create(doc, name), Ok)?;
             let settings = doc.settings.entry(id).or_default();
             change(settings);

@@ -33,7 +33,6 @@ impl Requests {
 
     /// Lets everything disappear that these invalidations cover. Takes as long for millions of keys as for one.
     pub(in crate::node) async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
-        self.all_nodes_know("invalidations")?;
         let scope = match &all[..] {
             // All keys with a prefix that contains a hash tag are in one slot.
             [Invalidation::Prefix(_, prefix)] => slot_of_prefix(prefix).map_or(Scope::All, Scope::Slot),

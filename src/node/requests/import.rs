@@ -33,7 +33,6 @@ impl Requests {
         replaces: bool,
         deadline: Instant,
     ) -> Result<ImportCounts> {
-        self.all_nodes_know("entries from elsewhere")?;
         let (mut left, mut counts) = (keys, ImportCounts::default());
         while !left.is_empty() {
             let parts = self.parts_of(std::mem::take(&mut left))?;

@@ -132,15 +132,6 @@ impl Requests {
         Ok(())
     }
 
-    /// Refuses what the program before this one does not know, while a node that runs it is connected.
-    pub(in crate::node) fn all_nodes_know(&self, what: &str) -> Result<()> {
-        if !self.transport.has_older_peers() {
-            return Ok(());
-        }
-        let detail = format!("a node of the cluster does not know {what} yet; upgrade all nodes first");
-        Err(Error::not_applied(ErrorKind::NotReady, detail))
-    }
-
     /// Returns the cluster's document as this node has it. It may be a moment old.
     pub(in crate::node) fn doc(&self) -> Option<Arc<ClusterDoc>> {
         self.doc.borrow().clone()

@@ -10,7 +10,7 @@ fn memory() -> (Home, FaultySnapshots, SnapshotStore) {
 }
 
 fn key(snapshot: &StoredSnapshot, chunk: u32) -> (u64, Vec<u8>) {
-    (snapshot.volume.as_ref().unwrap().number(), frame::chunk_key(snapshot.id(), chunk))
+    (snapshot.volume.as_ref().unwrap().number(), frame::piece_key(snapshot.id(), chunk, 0))
 }
 
 #[test]

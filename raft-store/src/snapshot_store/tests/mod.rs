@@ -5,6 +5,7 @@ mod commit;
 mod damage;
 mod frames;
 mod full;
+mod pieces;
 mod simulated;
 mod space;
 
