@@ -93,7 +93,9 @@ impl SnapshotWriter {
     fn write(&mut self, volume: &Volume) -> Result<()> {
         let first = self.chunks - self.waiting.len() as u32;
         for (index, sealed) in (first..).zip(self.waiting.drain(..)) {
-            let written = volume.put(self.id, &frame::piece_key(self.id, index, 0), &sealed);
+            let written = (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).try_for_each(|(piece, bytes)| {
+                volume.put(self.id, &frame::piece_key(self.id, index, piece), bytes)
+            });
             written.map_err(|error| error.within(format_args!("chunk {index} of {}", self.id)))?;
         }
         Ok(())

@@ -43,3 +43,16 @@ fn a_missing_piece_is_damage() {
         assert!(snapshot.read_raw(0).is_err() && snapshot.store.is_damaged(1));
     }
 }
+
+#[test]
+fn the_database_gets_no_more_than_a_piece_at_once() {
+    let long = noise(2 * SNAPSHOT_UNFLUSHED_BYTES_MAX);
+    for home in Home::both() {
+        let store = home.open();
+        write_current(&store, 1, 10, &[b"before", &long, b"after"]);
+        assert_eq!(chunks(&current(&home.crashed().open(), 1)), [&b"before"[..], &long, b"after"]);
+        if let Home::Memory(faulty) = &home {
+            assert_eq!(faulty.0.lock().durable.values().map(Bytes::len).max(), Some(SNAPSHOT_PIECE_BYTES));
+        }
+    }
+}
