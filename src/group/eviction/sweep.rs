@@ -28,6 +28,9 @@ struct SweepState {
 #[derive(Debug)]
 struct SweepPass {
     begin: SweepBegin,
+    /// The version of the last invalidation then. One that came from another group is above the map's own version until its slots
+    /// have come too, and they may never come.
+    last_invalidated: u64,
     from: Position,
     has_found: bool,
 }
@@ -75,7 +78,12 @@ impl Sweep {
             return SweepStep::Rest;
         }
         let begin = SweepBegin { version: map.version(), epoch: map.owned().0, at: now };
-        let pass = state.pass.get_or_insert(SweepPass { begin, from: Position::default(), has_found: false });
+        let pass = state.pass.get_or_insert_with(|| SweepPass {
+            begin,
+            last_invalidated: map.last_invalidated(),
+            from: Position::default(),
+            has_found: false,
+        });
         let (victims, next) = map.invalidated_keys(pass.from, INVALIDATED_AT_ONCE);
         pass.has_found |= !victims.is_empty();
         match next {
@@ -88,8 +96,10 @@ impl Sweep {
 
 impl SweepState {
     fn end(&mut self) {
-        if let Some(SweepPass { begin, .. }) = self.pass.take().filter(|pass| !pass.has_found) {
-            self.swept = begin.version;
+        if let Some(SweepPass { begin, last_invalidated, .. }) =
+            self.pass.take().filter(|pass| !pass.has_found)
+        {
+            self.swept = begin.version.max(last_invalidated);
             self.clean.get_or_insert(begin);
         }
     }
@@ -101,7 +111,7 @@ mod tests {
 
     use bytes::Bytes;
     use raft_store::command::{
-        Condition, Content, Expiry, Invalidate, Invalidation, PackedEntry, Packer, Set,
+        Condition, Content, Expiry, Invalidate, Invalidation, KeepInvalidated, PackedEntry, Packer, Set,
     };
     use raft_store::key::Key;
     use raft_store::map::SlotSet;
@@ -138,5 +148,15 @@ mod tests {
         assert_eq!(run(began), (3_000 - 1_111, true));
         assert_eq!(run(began + INVALIDATED_KEPT - Duration::from_millis(1)), (3_000 - 1_111, true));
         assert_eq!(run(began + INVALIDATED_KEPT), (3_000 - 1_111, false));
+    }
+
+    #[test]
+    fn an_invalidation_whose_slots_have_not_come_is_searched_for_once() {
+        let mut map = TtlMap::owning_all();
+        let all = vec![(Invalidation::Tag(0, Bytes::from_static(b"red")), map.version() + 1_000)];
+        map.apply(&packed(&[Command::KeepInvalidated(KeepInvalidated { slots: SlotSet::all(), all })]))
+            .unwrap();
+        let (sweep, now) = (Sweep::default(), Instant::now());
+        assert_eq!([sweep.step(&map, now), sweep.step(&map, now)], [SweepStep::Next, SweepStep::Rest]);
     }
 }
