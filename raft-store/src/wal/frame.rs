@@ -173,7 +173,12 @@ pub(super) fn parse(home: Home, bytes: &[u8]) -> Option<LogFrame> {
 /// Returns the first intact head of `home` at or after `from`, and its offset. Needs one pass, whatever the
 /// bytes are.
 pub(super) fn next_head(home: Home, bytes: &[u8], from: usize) -> Option<(usize, FrameHead)> {
-    let places = bytes.get(from..)?.as_chunks::<ALIGN>().0.iter().zip((from..).step_by(ALIGN));
+    // A segment that is not full ends with megabytes of zeros, and a start reads them all.
+    const ZEROS: [u8; 4 << 10] = [0; _];
+    let blocks = bytes.get(from..)?.chunks(ZEROS.len()).zip((from..).step_by(ZEROS.len()));
+    let places = blocks
+        .filter(|(block, _)| **block != ZEROS)
+        .flat_map(|(block, at)| block.as_chunks::<ALIGN>().0.iter().zip((at..).step_by(ALIGN)));
     let mut marked = places.filter(|(place, _)| has_magic(*place));
     marked.find_map(|(_, at)| head(home, bytes, at).map(|head| (at, head)))
 }
@@ -229,6 +234,14 @@ mod tests {
         bytes.extend(batch(HOME, 9, b"hello"));
         assert_eq!(next_head(HOME, &bytes, 0).map(|(at, head)| (at, head.batch)), Some((at, 9)));
         assert_eq!(next_head(HOME, &bytes, at + ALIGN), None);
+    }
+
+    #[test]
+    fn a_head_is_found_behind_any_number_of_zeros() {
+        for at in (ALIGN..10_000).step_by(ALIGN) {
+            let bytes = [vec![0; at], batch(HOME, 9, b"hello"), vec![0; 5_000]].concat();
+            assert_eq!(next_head(HOME, &bytes, ALIGN).map(|(at, _)| at), Some(at));
+        }
     }
 
     #[test]
