@@ -65,7 +65,7 @@ pub use requests::{
 pub use startup::Starting;
 pub use stop::StopError;
 pub use storage::{forced, lost, snapshot_policy};
-pub use types::{Consistency, GroupChange, Read, ReadOk, WriteOk};
+pub use types::{Consistency, Few, GroupChange, Read, ReadOk, WriteOk};
 
 /// A node of the cluster. Clones are cheap and share it.
 #[derive(Clone)]

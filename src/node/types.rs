@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::config::Consistency;
 
+/// A list that mostly has one item, which needs no allocation.
+pub type Few<T> = smallvec::SmallVec<[T; 1]>;
+
 /// A read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {

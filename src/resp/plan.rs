@@ -11,10 +11,10 @@ use bytes::Bytes;
 use raft_store::command::{Command, Reply};
 use raft_store::key::{Key, NamespaceId};
 use raft_store::map::{Entry, ValuePart};
-use smallvec::SmallVec;
 
 use super::data::glob::Glob;
 use super::value::Value;
+pub use crate::node::Few;
 
 /// The context in which commands are planned and answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +34,6 @@ pub struct Context {
 /// Turns the arguments after a command's name into a plan, or into the error that answers it. The number of
 /// arguments was already checked against the command's arity.
 pub type Planner = fn(&Context, &[Bytes]) -> Result<Plan, Value>;
-
-/// The parts of a command. Mostly there is one, which needs no allocation.
-pub type Few<T> = SmallVec<[T; 1]>;
 
 /// What a command asks for.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use raft_store::command::{CompressFrom, Encode, Rejection, Replies, Reply};
 use raft_store::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
 use raft_store::map::KeyRef;
 use raft_store::slot::Slot;
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::Requests;
@@ -19,21 +19,18 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::Batch;
 use crate::limits::TXNS_AT_ONCE_MAX;
 use crate::namespace::Replication;
-use crate::node::WriteOk;
+use crate::node::{Few, WriteOk};
 
 /// The results so far, in the order asked. A result is `None` while the write has to be sent, or sent again.
 type WriteResults = Vec<Option<Result<WriteOk>>>;
-
-/// A list that mostly has one item.
-type MostlyOne<T> = SmallVec<[T; 1]>;
 
 /// The writes of one group.
 struct GroupWrites {
     group: GroupId,
     /// Their places in the order asked.
-    places: MostlyOne<usize>,
+    places: Few<usize>,
     /// For each message that was sent, the number of its writes and the answer.
-    answers: MostlyOne<(usize, Result<Replies>)>,
+    answers: Few<(usize, Result<Replies>)>,
     /// Whether the group did not own a slot.
     is_moving: bool,
 }
@@ -57,7 +54,7 @@ impl Requests {
             let others =
                 groups.into_iter().map(|group| self.write_in_order(group, writes, weakest, deadline));
             // Most requests are about one group, which needs no more than its own future.
-            let (done, crossed): (MostlyOne<_>, _) = match last {
+            let (done, crossed): (Few<_>, _) = match last {
                 Some(only) if others.len() == 0 && !crosses => {
                     (smallvec![self.write_in_order(only, writes, weakest, deadline).await], Vec::new())
                 }
@@ -86,8 +83,8 @@ impl Requests {
         &self,
         writes: &[W],
         results: &mut WriteResults,
-    ) -> (MostlyOne<GroupWrites>, Vec<usize>) {
-        let mut groups = MostlyOne::new();
+    ) -> (Few<GroupWrites>, Vec<usize>) {
+        let mut groups = Few::new();
         // The keys of the writes within a group are needed only if others follow.
         let (mut across, mut within, mut taken) = (Vec::new(), None::<BTreeSet<KeyRef<'_>>>, BTreeSet::new());
         for (place, write) in writes.iter().enumerate() {
@@ -184,12 +181,9 @@ fn next_batch<W: Encode>(writes: &[W], places: &[usize], from: CompressFrom<'_>)
 
 impl GroupWrites {
     /// Returns the writes of a group, and adds them if they are missing. `all` are in order of their groups.
-    fn among(all: &mut MostlyOne<Self>, group: GroupId) -> &mut Self {
+    fn among(all: &mut Few<Self>, group: GroupId) -> &mut Self {
         let at = all.binary_search_by_key(&group, |of| of.group).unwrap_or_else(|at| {
-            all.insert(
-                at,
-                Self { group, places: SmallVec::new(), answers: SmallVec::new(), is_moving: false },
-            );
+            all.insert(at, Self { group, places: Few::new(), answers: Few::new(), is_moving: false });
             at
         });
         &mut all[at]
