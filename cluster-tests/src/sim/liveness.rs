@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use quorate::views::OperationState;
+use raft_store::GroupId;
+use raft_store::slot::Slot;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -68,22 +70,19 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     for to in 1..=run.cluster.plan.groups {
         let later_ns = run.cluster.now_ns + SECOND / 2;
         run.until("half a second", WITHIN_NS, |cluster| cluster.now_ns >= later_ns)?;
-        let (tell, mut moved) = oneshot::channel();
-        if let Some(machine) = run.cluster.machines.get(&number) {
-            machine.spawn(move |node| async move {
-                let begun = loop {
-                    match node.move_slots((slot, slot), to).await {
-                        Ok(begun) => break begun,
-                        Err(_) => end_moves(&node).await,
-                    }
-                };
-                // A transaction that a fault left undecided holds its slots for some seconds more.
-                let until = Instant::now() + Duration::from_nanos(WITHIN_NS);
-                let ended = node.await_operation(&begun.id, until).await;
-                let _ = tell.send(ended.is_ok_and(|ended| ended.state == OperationState::Done));
-            });
+        let (mut moved, mut done) = (begin_move(&run.cluster, number, slot, to), None);
+        run.until("a slot moves", WITHIN_NS, |cluster| {
+            let answer = moved.try_recv();
+            // A fault from before the healing can still end the node, and the question with it.
+            if answer == Err(oneshot::error::TryRecvError::Closed) {
+                moved = begin_move(cluster, number, slot, to);
+            }
+            done = answer.ok();
+            done.is_some()
+        })?;
+        if done != Some(true) {
+            return Err(Violation::new("liveness", format!("a move failed; {}", run.cluster.describe())));
         }
-        run.until("a slot moves", WITHIN_NS, |_| moved.try_recv() == Ok(true))?;
     }
     let passed_ms = (run.cluster.now_ns - written_ns) / MS;
     let left_ms = until_done(run, number, name, &Input::Get(Consistency::Linearizable))?;
@@ -92,6 +91,26 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     }
     let detail = format!("after {passed_ms} of {MOVING_TTL_MS} ms a key has {left_ms:?} ms left");
     Err(Violation::new("deadline-anew", detail))
+}
+
+/// Asks a node to move a slot. The answer is whether the move was done.
+fn begin_move(cluster: &Cluster, number: u64, slot: Slot, to: GroupId) -> oneshot::Receiver<bool> {
+    let (tell, moved) = oneshot::channel();
+    if let Some(machine) = cluster.machines.get(&number) {
+        machine.spawn(move |node| async move {
+            let begun = loop {
+                match node.move_slots((slot, slot), to).await {
+                    Ok(begun) => break begun,
+                    Err(_) => end_moves(&node).await,
+                }
+            };
+            // A transaction that a fault left undecided holds its slots for some seconds more.
+            let until = Instant::now() + Duration::from_nanos(WITHIN_NS);
+            let ended = node.await_operation(&begun.id, until).await;
+            let _ = tell.send(ended.is_ok_and(|ended| ended.state == OperationState::Done));
+        });
+    }
+    moved
 }
 
 /// Whether every group has a leader.
