@@ -14,6 +14,7 @@ mod roster;
 mod storage;
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -115,8 +116,10 @@ pub async fn with_cluster(
         test(&mut cluster).await
     };
     let result = timeout(limit, whole).await.unwrap_or_else(|_| Err(anyhow!("over {limit:?}")));
-    if result.is_err() {
+    if let Err(error) = &result {
         cluster.show();
+        // Past the capture of tests, beside the logs: whoever gets only a part of the output needs this line most.
+        let _ = writeln!(std::io::stderr(), "=== failed: {error:#}");
     }
     result
 }

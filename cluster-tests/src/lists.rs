@@ -62,13 +62,9 @@ impl ListClients {
         Self { stop, tasks, succeeded }
     }
 
-    /// Waits until `count` more transactions have succeeded.
-    pub async fn succeed(&self, count: u64, within: Duration) -> anyhow::Result<()> {
-        let goal = self.succeeded.load(Ordering::Relaxed) + count;
-        wait::until(&format!("{count} more transactions succeeded"), within, async || {
-            (self.succeeded.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .await
+    /// Waits until `count` more transactions have succeeded, each within `pause_max` of the one before.
+    pub async fn succeed(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+        wait::grows("another transaction succeeds", &self.succeeded, count, pause_max).await
     }
 
     /// Stops the clients, writes what they saw into a folder, and judges it.

@@ -105,13 +105,9 @@ impl QueueClients {
         Self { stop, tasks, taken }
     }
 
-    /// Waits until `count` more numbers were taken.
-    pub async fn take(&self, count: u64, within: Duration) -> anyhow::Result<()> {
-        let goal = self.taken.load(Ordering::Relaxed) + count;
-        wait::until(&format!("{count} more numbers were taken"), within, async || {
-            (self.taken.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .await
+    /// Waits until `count` more numbers were taken, each within `pause_max` of the one before.
+    pub async fn take(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+        wait::grows("another number is taken", &self.taken, count, pause_max).await
     }
 
     /// Stops the clients, empties the queue, and judges what they saw.

@@ -1,8 +1,9 @@
 //! Waiting for a condition, with a deadline: tests never sleep for a guess.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use tokio::time::{Instant, sleep};
 
 /// Between two looks at a condition.
@@ -23,5 +24,37 @@ pub async fn until<T>(
             bail!("not within {within:?}: {what}");
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until `counter` has grown by `count`; an error that names `what` once it has stood still for `pause_max`. How fast it
+/// grows depends on what else the machine does, so only the whole test's limit bounds that.
+pub async fn grows(what: &str, counter: &AtomicU64, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+    let first = counter.load(Ordering::Relaxed);
+    let mut last = first;
+    while last < first + count {
+        let grown = async || Some(counter.load(Ordering::Relaxed)).filter(|now| *now > last);
+        let next = until(what, pause_max, grown).await;
+        last = next.with_context(|| format!("stuck at {} of {count}", last - first))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_counter_may_grow_slowly_but_not_stand_still() {
+        let (counter, second) = (AtomicU64::new(7), Duration::from_secs(1));
+        let add = async |times| {
+            for _ in 0..times {
+                sleep(second / 2).await;
+                counter.fetch_add(1, Ordering::Relaxed);
+            }
+        };
+        assert!(tokio::join!(grows("one more", &counter, 5, second), add(5)).0.is_ok());
+        let stuck = tokio::join!(grows("one more", &counter, 5, second), add(4)).0.unwrap_err();
+        assert_eq!(format!("{stuck:#}"), "stuck at 4 of 5: not within 1s: one more");
     }
 }

@@ -94,15 +94,9 @@ impl Workload {
 }
 
 impl Running {
-    /// Waits until `count` more writes have been acknowledged.
-    pub async fn acknowledges(&self, count: u64, within: Duration) -> anyhow::Result<Duration> {
-        let began = Instant::now();
-        let goal = self.shared.acknowledged.load(Ordering::Relaxed) + count;
-        wait::until(&format!("{count} more writes acknowledged"), within, async || {
-            (self.shared.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .await?;
-        Ok(began.elapsed())
+    /// Waits until `count` more writes have been acknowledged, each within `pause_max` of the one before.
+    pub async fn acknowledges(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+        wait::grows("another write is acknowledged", &self.shared.acknowledged, count, pause_max).await
     }
 
     /// Has the clients use these nodes from now on; while there are none, they wait.

@@ -3,7 +3,7 @@
 use cluster_tests::admin;
 use cluster_tests::cluster::{Options, with_cluster};
 
-use super::support::{FAILOVER_MAX, everything, set_eventually};
+use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_under_load_loses_nothing_and_catches_up() -> anyhow::Result<()> {
@@ -25,8 +25,7 @@ async fn leader_killed(options: Options) -> anyhow::Result<()> {
         let leader = admin::leader(cluster, group).await?;
         cluster.kill(leader)?;
         // Some clients still ask the dead node, as clients do.
-        let next = cluster.endpoints()[0].1;
-        set_eventually(next, "probe", "the killed leader's group takes writes").await?;
+        every_group_takes_writes(cluster.endpoints()[0].1).await?;
         running.acknowledges(300, FAILOVER_MAX).await?;
         cluster.restart(leader).await?;
         running.acknowledges(200, FAILOVER_MAX).await?;
@@ -47,6 +46,7 @@ async fn all_killed_at_once_under_load_lose_nothing() -> anyhow::Result<()> {
             cluster.kill_all()?;
             cluster.ids().into_iter().try_for_each(|id| cluster.start(id))?;
             cluster.ready().await?;
+            every_group_takes_writes(cluster.endpoints()[0].1).await?;
         }
         running.acknowledges(200, FAILOVER_MAX).await?;
         running.judge(cluster, keys).await?;
@@ -69,7 +69,7 @@ async fn leader_paused_through_an_election_serves_nothing_stale() -> anyhow::Res
         // Requests already at the paused node are answered once it wakes, when its lease is long over.
         let others: Vec<_> = everyone.iter().copied().filter(|(id, _)| *id != leader).collect();
         running.use_nodes(others.clone());
-        set_eventually(others[0].1, "probe", "written while the leader slept").await?;
+        every_group_takes_writes(others[0].1).await?;
         running.acknowledges(300, FAILOVER_MAX).await?;
         cluster.resume(leader)?;
         running.use_nodes(everyone);
@@ -88,6 +88,7 @@ async fn stopped_and_started_one_after_the_other() -> anyhow::Result<()> {
         let running = workload.start(cluster.endpoints());
         for id in cluster.ids() {
             cluster.terminate(id).await?;
+            every_group_takes_writes(cluster.endpoints()[0].1).await?;
             running.acknowledges(100, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }

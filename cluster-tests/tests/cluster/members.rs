@@ -5,7 +5,7 @@ use cluster_tests::admin;
 use cluster_tests::cluster::{Cluster, Options, with_cluster};
 use cluster_tests::wait;
 
-use super::support::{FAILOVER_MAX, everything};
+use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
 
 /// The group of the cluster's own state.
 const META_GROUP: u64 = 0;
@@ -34,6 +34,7 @@ async fn voters_are_added_and_removed_under_load_through_any_node() -> anyhow::R
         admin::remove_voter(cluster.http(leader)?, group, other).await?;
         let left: Vec<u64> = (1..=5).filter(|id| ![leader, other].contains(id)).collect();
         voters(cluster, group, &left).await?;
+        every_group_takes_writes(cluster.http(leader)?).await?;
         running.acknowledges(200, FAILOVER_MAX).await?;
         running.judge(cluster, keys).await?;
         admin::converged(cluster, group, &left).await
@@ -77,6 +78,7 @@ async fn removed_and_wiped_node_comes_back_under_a_new_id() -> anyhow::Result<()
         ensure!(new == 4, "the new node has id {new}");
         admin::add_voter(cluster.http(new)?, group, new).await?;
         voters(cluster, group, &[1, 2, 4]).await?;
+        every_group_takes_writes(cluster.http(new)?).await?;
         running.use_nodes(cluster.endpoints());
         running.acknowledges(200, FAILOVER_MAX).await?;
         running.judge(cluster, keys).await?;

@@ -8,7 +8,7 @@ use cluster_tests::{admin, wait};
 use hyper::Method;
 use serde_json::json;
 
-use super::support::{FAILOVER_MAX, everything};
+use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
 
 /// Longer than any test.
 const NEVER_MS: u64 = 3_600_000;
@@ -25,6 +25,7 @@ async fn leaders_spread_again_when_a_node_comes_back() -> anyhow::Result<()> {
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
         cluster.kill(1)?;
+        every_group_takes_writes(cluster.http(2)?).await?;
         running.acknowledges(100, FAILOVER_MAX).await?;
         wait::until("the others lead all", SPREAD_WITHIN, async || {
             let led = led(cluster).await?;

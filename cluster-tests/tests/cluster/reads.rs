@@ -44,7 +44,7 @@ async fn history_without_faults_is_linearizable() -> anyhow::Result<()> {
         let workload = Workload::default();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
-        running.acknowledges(1000, FAILOVER_MAX * 2).await?;
+        running.acknowledges(1000, FAILOVER_MAX).await?;
         let history = running.judge(cluster, keys).await?;
         let unknown = history.iter().filter(|op| op.outcome == Outcome::Unknown).count();
         assert_eq!(unknown, 0, "nothing was done to the cluster, so every outcome is known");

@@ -7,7 +7,7 @@ use cluster_tests::lists::ListClients;
 use cluster_tests::wait;
 use cluster_tests::workload::{Protocol, Workload};
 
-use super::support::{FAILOVER_MAX, registers};
+use super::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 
 /// Writes acknowledged between two faults.
 const WRITES: u64 = 300;
@@ -35,6 +35,7 @@ async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() ->
         for id in cluster.ids() {
             lists.succeed(TRANSACTIONS, FAILOVER_MAX).await?;
             cluster.kill(id)?;
+            every_group_takes_writes(cluster.endpoints()[0].1).await?;
             lists.succeed(TRANSACTIONS, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }
@@ -87,6 +88,7 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
         for id in cluster.ids() {
             running.acknowledges(WRITES, FAILOVER_MAX).await?;
             cluster.kill(id)?;
+            every_group_takes_writes(cluster.endpoints()[0].1).await?;
             running.acknowledges(WRITES, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }

@@ -4,10 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use cluster_tests::admin;
 use cluster_tests::client::Client;
 use cluster_tests::history::{Consistency, Input, Outcome, Output, Seen};
 use cluster_tests::wait;
 use cluster_tests::workload::{Mix, Workload};
+use futures_util::future::try_join_all;
+use raft_store::slot::slot_of;
 
 /// Within this, writes must go on after a node died: election, and a machine shared with all the clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -22,6 +25,17 @@ pub(crate) async fn set(node: SocketAddr, key: &str, value: &str) -> anyhow::Res
 /// The same, tried again until it is acknowledged: each try is another write of the same value.
 pub(crate) async fn set_eventually(node: SocketAddr, key: &str, value: &str) -> anyhow::Result<u64> {
     wait::until("a write is acknowledged", FAILOVER_MAX, async || set(node, key, value).await.ok()).await
+}
+
+/// Waits until every data group has acknowledged a write through `node`. A count of all writes would hide a group that is stuck.
+pub(crate) async fn every_group_takes_writes(node: SocketAddr) -> anyhow::Result<()> {
+    let writes = admin::cluster(node).await?.slots.into_iter().map(async |range| {
+        let mut keys = (0..u32::MAX).map(|number| format!("probe-{number}"));
+        let key = keys.find(|key| (range.first..=range.last).contains(&slot_of(key.as_bytes())));
+        let written = set_eventually(node, &key.context("no key has these slots")?, "probe").await;
+        written.with_context(|| format!("group {}", range.group))
+    });
+    try_join_all(writes).await.map(drop)
 }
 
 /// Reads a key; the read must be answered.

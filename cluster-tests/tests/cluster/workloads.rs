@@ -17,7 +17,7 @@ async fn every_workload_is_right_without_faults() -> anyhow::Result<()> {
         let workload = everything();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
-        running.acknowledges(WRITES, FAILOVER_MAX * 6).await?;
+        running.acknowledges(WRITES, FAILOVER_MAX).await?;
         let history = running.judge(cluster, keys).await?;
         let unknown = history.iter().filter(|op| op.outcome == Outcome::Unknown).count();
         assert_eq!(unknown, 0, "nothing was done to the cluster, so every outcome is known");
