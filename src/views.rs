@@ -313,7 +313,7 @@ pub struct RebalanceView {
     pub paused: bool,
     /// Replicas that each group should have.
     pub replication: usize,
-    /// What moves next, or would if it were not paused: at most one replica, slots of one group, and leaderships.
+    /// The plan, also while it is paused: at most 64 moves of replicas in their order, then leaderships and slots.
     pub next: Vec<MoveView>,
 }
 

@@ -7,12 +7,14 @@ pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long no leadership moves after one stayed where it was. On a busy machine a voter may not take over in time, and while
 /// it tries, its group waits.
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
-/// How long nothing moves after the move of a replica has failed.
+/// How long the replicas of a group stay after the move of one has failed.
 pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
 /// Groups with fewer operations than this in a [`HISTORY_PERIOD`](super::HISTORY_PERIOD), on average, count as equally busy.
 pub const BUSY_OPERATIONS: u64 = 10_000;
 /// Groups with fewer bytes than this, on average, count as equally large.
 pub const LARGE_BYTES: u64 = 256 << 20;
+/// Most moves of replicas that a plan shows.
+pub const PLANNED_MOVES_MAX: usize = 64;
 /// Most leaderships that move at once.
 pub const LEADERS_MOVED_MAX: usize = 32;
 /// How long a node must have been up before it gets replicas and leaderships. Each further time that it went down

@@ -9,7 +9,7 @@ const STEP: u64 = 1 << 40;
 /// Far more changes than a group makes between two syncs.
 const LOST_MAX: u64 = 1 << 32;
 
-/// Skip versions, after a majority of the group lost power with entries that it had not synced. Clients may have seen
+/// Skip versions, after a majority of the group lost entries, with its power or for good. Clients may have seen
 /// the versions in those entries, so none of them may name another value. The reply is [`Reply::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SkipVersions;

@@ -18,6 +18,7 @@ use super::log_store::{GroupLog, from_stored, to_stored};
 use super::snapshot_meta;
 use super::state_machine::blocking;
 use super::types::{LeaderId, LogId, Membership, Payload, RaftEntry, Vote};
+use crate::command::{Command, Packer, SkipVersions};
 use crate::snapshot_store::SnapshotStore;
 use crate::wal::{EntryId, SharedLog};
 use crate::{GroupId, NodeId};
@@ -112,6 +113,10 @@ async fn append_voters(
     voters: &BTreeSet<NodeId>,
 ) -> io::Result<()> {
     let payload = Payload::Membership(Membership::new_with_defaults(vec![voters.clone()], []));
+    append(log, group, log_id, payload).await
+}
+
+async fn append(log: &SharedLog, group: GroupId, log_id: LogId, payload: Payload) -> io::Result<()> {
     let (tell, outcome) = oneshot::channel();
     let done = Box::new(move |result| drop(tell.send(result)));
     log.append(group, vec![to_stored(RaftEntry { log_id, payload })], done).await?;
@@ -145,7 +150,7 @@ pub async fn end(
     let first = last.index.saturating_sub(ENTRIES_LOOKED_AT);
     let entries = log.fetch(group, first, last.index + 1, u64::MAX).await?;
     let written = entries.into_iter().rev().filter_map(|entry| match from_stored(entry).ok()?.payload {
-        Payload::Normal(packed) => Some(packed.wall_ms()),
+        Payload::Normal(packed) => Some(packed.wall_ms()).filter(|wall_ms| *wall_ms > 0),
         _ => None,
     });
     Ok(Some(ReplicaEnd { last, written_ms: written.take(1).next() }))
@@ -175,7 +180,11 @@ pub async fn stand_alone(
     let leader_id = LeaderId::new(term, node);
     voted.save_vote(&Vote { leader_id, committed: false }).await?;
     let log_id = LogId { leader_id, index: last.index + 1 };
-    append_voters(log, group, log_id, &BTreeSet::from([node])).await
+    append_voters(log, group, log_id, &BTreeSet::from([node])).await?;
+    // Clients may have seen the versions in the entries that are lost. An entry from the past moves no clock.
+    let mut skip = Packer::new();
+    skip.push(&Command::SkipVersions(SkipVersions));
+    append(log, group, LogId { index: log_id.index + 1, ..log_id }, Payload::Normal(skip.finish(0, 0))).await
 }
 
 /// Frees the disk space of a closed replica, except its vote. The log is cleared first. A log that begins

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_store::GroupId;
-use raft_store::command::{AssignSlots, Command, Reply};
+use raft_store::command::{AssignSlots, Command, Reply, SkipVersions};
 use raft_store::map::SlotSet;
 use tokio::time::timeout;
 
@@ -48,16 +48,20 @@ impl Cluster {
         let groups: Vec<_> =
             self.storage.data_groups().filter(|group| doc.groups.contains_key(&group.id())).collect();
         // Transactions that were under way end first: some of them may give slots.
-        if groups.iter().any(|group| group.map().read().moves_slots()) {
+        if groups.len() < doc.groups.len() || groups.iter().any(|group| group.map().read().moves_slots()) {
             return Err(later());
         }
         let owned = groups.iter().map(|group| (group.id(), group.map().read().owned().1.clone())).collect();
         let settled = one_owner_each(&doc.table(), &owned);
         for group in &groups {
             let (epoch, slots) = (group.map().read().owned().0 + 1, settled[&group.id()].clone());
-            let assign = Batch::new(&[Command::AssignSlots(AssignSlots { epoch, slots })]);
-            let assigned = timeout(ASK_TIMEOUT, group.propose(assign)).await.map_err(|_| later())?;
-            if assigned.map_err(|_| later())?.replies != [Reply::Done] {
+            // A new group stands for a lost one, whose versions clients may still have.
+            let skip = (epoch == 1).then_some(Command::SkipVersions(SkipVersions));
+            let assign = Command::AssignSlots(AssignSlots { epoch, slots });
+            let commands: Vec<_> = skip.into_iter().chain([assign]).collect();
+            let assigned =
+                timeout(ASK_TIMEOUT, group.propose(Batch::new(&commands))).await.map_err(|_| later())?;
+            if assigned.map_err(|_| later())?.replies.iter().any(|reply| *reply != Reply::Done) {
                 return Err(later());
             }
         }

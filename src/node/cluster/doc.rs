@@ -64,13 +64,15 @@ pub(crate) struct ClusterDoc {
     pub(crate) removed: BTreeSet<NodeId>,
     /// The nodes that are being emptied.
     pub(crate) drained: BTreeSet<NodeId>,
-    /// The data groups and the nodes that hold them, as of their last change. This is only a hint for
-    /// routing.
+    /// The data groups and the nodes that hold them. The groups decide that, and their leaders note it here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// The number of replicas that each group should have.
     pub(crate) replication: usize,
     /// Whether replicas and leaderships move by themselves.
     pub(crate) rebalances: bool,
+    /// Whether slots do not move by themselves, because somebody cancelled the last move. It would begin again at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) slots_stay: bool,
     pub(crate) slots: Vec<SlotRange>,
     /// The epoch of each group when its slots were last noted here. A new group has none.
     #[serde(default)]
@@ -138,6 +140,7 @@ impl Founding {
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             replication: self.replication,
             rebalances: self.rebalances,
+            slots_stay: false,
             slots: slots.ranges().to_vec(),
             slot_epochs: (1..=self.groups).map(|group| (group, 1)).collect(),
             removed_groups: BTreeSet::new(),
@@ -251,10 +254,13 @@ impl ClusterDoc {
 
     /// Returns whether an operation of one of these kinds is under way for a node.
     fn runs(&self, kinds: &[&str], node: NodeId) -> bool {
-        let running = self.operations.iter().filter(|operation| operation.state == OperationState::Running);
-        running
-            .into_iter()
+        self.running()
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
+    }
+
+    /// Returns the operations that are under way.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Operation> {
+        self.operations.iter().filter(|operation| operation.state == OperationState::Running)
     }
 
     /// Returns the slot table.
@@ -325,10 +331,10 @@ impl ClusterDoc {
 
     /// Records an operation that moves slots. Returns `false`, and does not, while another one does.
     pub(crate) fn begin_moving(&mut self, operation: &Operation) -> bool {
-        let moves =
-            |known: &Operation| known.state == OperationState::Running && MOVE_SLOTS.contains(&&*known.kind);
-        let is_free = !self.operations.iter().any(moves);
+        let is_free = !self.running().any(|known| MOVE_SLOTS.contains(&&*known.kind));
         if is_free {
+            // What a person begins takes the place of what was cancelled.
+            self.slots_stay &= operation.reason.is_some();
             self.record(operation.clone());
         }
         is_free
@@ -366,8 +372,7 @@ impl ClusterDoc {
 
     /// Returns whether an operation is under way. Nobody may have ended it.
     pub(crate) fn is_running(&self, id: &str) -> bool {
-        let running = |known: &&Operation| known.id == id && known.state == OperationState::Running;
-        self.operations.iter().any(|known| running(&known))
+        self.running().any(|known| known.id == id)
     }
 
     /// Returns the group that owns a slot.
@@ -376,13 +381,18 @@ impl ClusterDoc {
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
-    /// Replaces the older state of an operation, or adds a new operation in front of the others.
+    /// Replaces the older state of an operation, or adds a new operation in front of the others. The oldest one that has
+    /// ended makes room.
     pub(crate) fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,
             None => self.operations.insert(0, operation),
         }
-        self.operations.truncate(OPERATIONS_KEPT_MAX);
+        if self.operations.len() > OPERATIONS_KEPT_MAX {
+            let ended =
+                self.operations.iter().skip(1).rposition(|known| known.state != OperationState::Running);
+            self.operations.remove(ended.map_or(OPERATIONS_KEPT_MAX, |at| at + 1));
+        }
     }
 
     /// Marks abandoned operations as failed. Returns whether any of them was still running.
@@ -480,6 +490,20 @@ pub(super) mod tests {
         assert!(doc.fail_abandoned(std::slice::from_ref(&running.id)));
         assert_eq!(doc.operations[0].state, OperationState::Failed);
         assert!(!doc.fail_abandoned(&[running.id]), "it had failed already");
+    }
+
+    #[test]
+    fn a_long_operation_is_remembered_however_many_end_beside_it() {
+        let mut doc = founding(3, 3).document();
+        let long = new_operation(1, "move-slots", None, None);
+        doc.record(long.clone());
+        for _ in 0..2 * OPERATIONS_KEPT_MAX {
+            doc.record(Operation {
+                state: OperationState::Done,
+                ..new_operation(1, "add-voter", Some(1), Some(2))
+            });
+        }
+        assert!(doc.is_running(&long.id) && doc.operations.len() == OPERATIONS_KEPT_MAX);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Asks the other nodes which groups they lead, for the groups without a replica here. Clients that route by themselves
 //! need to know (`CLUSTER SLOTS`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -13,7 +13,7 @@ use crate::limits::LEADERS_INTERVAL;
 use crate::node::peer::Ask;
 
 /// A group that the answering node leads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LedGroup {
     pub(super) group: GroupId,
     pub(super) term: u64,
@@ -23,6 +23,9 @@ pub(super) struct LedGroup {
     /// The bytes that the group's map takes.
     #[serde(default)]
     pub(super) bytes: u64,
+    /// The voters. A node of the program before names none.
+    #[serde(default)]
+    pub(super) voters: BTreeSet<NodeId>,
 }
 
 impl Cluster {
@@ -32,7 +35,8 @@ impl Cluster {
         let led = leading.filter_map(|replica| {
             let (term, _) = replica.leadership_seen()?;
             let (group, bytes) = (replica.id(), replica.memory_bytes());
-            Some(LedGroup { group, term, operations: self.loads.in_last_period(group), bytes })
+            let operations = self.loads.in_last_period(group);
+            Some(LedGroup { group, term, operations, bytes, voters: replica.voters() })
         });
         led.collect()
     }
@@ -97,8 +101,8 @@ impl Cluster {
 pub(super) fn leader_of(
     group: GroupId,
     answers: &BTreeMap<NodeId, Vec<LedGroup>>,
-) -> Option<(NodeId, LedGroup)> {
-    let all = answers.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, *led)));
+) -> Option<(NodeId, &LedGroup)> {
+    let all = answers.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
     let leading = all.filter(|(_, led)| led.group == group);
     leading.max_by_key(|(_, led)| led.term)
 }
@@ -109,10 +113,10 @@ mod tests {
 
     #[test]
     fn of_two_leaders_the_later_one_counts() {
-        let one = |group, term| LedGroup { group, term, operations: None, bytes: 0 };
+        let one = |group, term| LedGroup { group, term, ..LedGroup::default() };
         let led = |term| vec![one(5, 1), one(7, term)];
         let answers = BTreeMap::from([(1, led(3)), (2, led(4)), (3, led(2)), (4, Vec::new())]);
-        assert_eq!(leader_of(7, &answers), Some((2, one(7, 4))));
+        assert_eq!(leader_of(7, &answers), Some((2, &one(7, 4))));
         assert_eq!(leader_of(9, &answers), None);
     }
 }

@@ -43,7 +43,7 @@ impl GroupLoads {
 
     /// Returns how much a group takes, by what its leader says now. What the leader does not know yet, the last one said:
     /// otherwise the group would seem idle, and its node would get more.
-    pub(super) fn learn(&self, group: GroupId, said: Option<LedGroup>) -> GroupLoad {
+    pub(super) fn learn(&self, group: GroupId, said: Option<&LedGroup>) -> GroupLoad {
         let mut known = self.known.lock();
         let load = known.entry(group).or_default();
         if let Some(said) = said {
@@ -71,9 +71,9 @@ mod tests {
     #[test]
     fn what_the_last_leader_said_holds_until_the_new_one_knows() {
         let loads = GroupLoads::default();
-        let said = |operations, bytes| Some(LedGroup { group: 7, term: 1, operations, bytes });
+        let said = |operations, bytes| Some(LedGroup { operations, bytes, ..LedGroup::default() });
         let learnt = [None, said(Some(40), 5), None, said(None, 6), said(Some(9), 6)].map(|said| {
-            let load = loads.learn(7, said);
+            let load = loads.learn(7, said.as_ref());
             (load.operations, load.bytes)
         });
         assert_eq!(learnt, [(0, 0), (40, 5), (40, 5), (40, 6), (9, 6)]);

@@ -4,15 +4,17 @@
 //! it begins, progresses and ends, so that any node can report its state. Every change can be requested
 //! again: steps that are already done are skipped.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raft_store::command::Condition;
 use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use super::doc::{ClusterDoc, META_GROUP};
 use super::meta::DocChange;
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::group::{ChangeError, Group};
+use crate::group::{ChangeError, Group, Proof};
 use crate::limits::{
     ASK_TIMEOUT, CATCH_UP_TIMEOUT, HAND_OVER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL,
     VOTER_ACKED_WITHIN,
@@ -32,7 +34,7 @@ impl GroupChange {
         }
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::AddVoter(_) => "add-voter",
             Self::RemoveVoter(_) => "remove-voter",
@@ -97,7 +99,7 @@ impl Cluster {
         if let GroupChange::RemoveLearner(node) = change {
             replica.may_remove_learner(node).map_err(|error| change_error(group, error))?;
         }
-        let Some(lock) = self.begin_change(group) else {
+        let Some(lock) = self.changing.take(group) else {
             return Err(change_error(group, ChangeError::InProgress));
         };
         let operation =
@@ -158,6 +160,28 @@ impl Cluster {
             Ok(if changed { DocChange::Write(()) } else { DocChange::Keep(()) })
         })
         .await
+    }
+
+    /// Corrects the document where a group that this node leads has other members. A leader that ends in the middle of a
+    /// change leaves it so.
+    pub(super) async fn correct_replicas(&self, doc: &ClusterDoc) {
+        let led = self.storage.data_groups().filter(|group| group.leads());
+        for group in led.filter(|group| corrected(doc, group).is_some()).collect::<Vec<_>>() {
+            let noted = tokio::time::timeout(ASK_TIMEOUT, self.note_replicas(&group)).await;
+            tracing::debug!(group = group.id(), ?noted, "replicas noted");
+        }
+    }
+
+    async fn note_replicas(&self, group: &Arc<Group>) -> Result<()> {
+        // The members must be newer than the document that is changed, or a later change would be undone.
+        let (mut doc, version) = self.read_doc().await?;
+        let confirmed = group.confirm(Proof::Quorum).await;
+        confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
+        if let Some(replicas) = corrected(&doc, group) {
+            doc.groups.insert(group.id(), replicas);
+            self.write_doc(&doc, Condition::Version(version)).await?;
+        }
+        Ok(())
     }
 
     /// Removes a node from every group, and then from the cluster. This node carries out the operation.
@@ -307,6 +331,16 @@ impl Cluster {
         let known = group == META_GROUP || self.requests.member_doc()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
+}
+
+/// Returns the nodes that the document should name for a group, if it names others. A learner that it does not name is still
+/// catching up.
+fn corrected(doc: &ClusterDoc, group: &Group) -> Option<BTreeSet<NodeId>> {
+    let (named, mut replicas) = (doc.groups.get(&group.id())?, group.voters());
+    if *named != replicas {
+        replicas.extend(group.summary().learners.into_iter().filter(|node| named.contains(node)));
+    }
+    (*named != replicas).then_some(replicas)
 }
 
 /// Fails if a group cannot do without a node, as its leader sees it. This is checked again when the node is

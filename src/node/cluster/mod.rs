@@ -74,7 +74,9 @@ pub(in crate::node) struct Cluster {
     /// The addresses of members that moved.
     moved: Mutex<MovedNodes>,
     /// The groups whose members this node is changing now.
-    changing: Arc<Mutex<BTreeSet<GroupId>>>,
+    changing: TakenGroups,
+    /// The groups whose slots this node is giving away now.
+    giving: TakenGroups,
     /// Since when replicas here have had no leader.
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
     /// The node with which this fresh node has promised to found a cluster, and until when.
@@ -108,15 +110,26 @@ pub(in crate::node) struct ClusterDeps {
     pub(in crate::node) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
 }
 
-/// Held while a group's members change.
-struct Changing {
-    group: GroupId,
-    all: Arc<Mutex<BTreeSet<GroupId>>>,
+/// The groups for which some task does what only one at a time may.
+#[derive(Debug, Clone, Default)]
+struct TakenGroups(Arc<Mutex<BTreeSet<GroupId>>>);
+
+impl TakenGroups {
+    /// Takes a group until the result is dropped; `None` if another task has it.
+    fn take(&self, group: GroupId) -> Option<TakenGroup> {
+        let first = self.0.lock().insert(group);
+        first.then(|| TakenGroup { group, all: self.clone() })
+    }
 }
 
-impl Drop for Changing {
+struct TakenGroup {
+    group: GroupId,
+    all: TakenGroups,
+}
+
+impl Drop for TakenGroup {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.group);
+        self.all.0.lock().remove(&self.group);
     }
 }
 
@@ -138,7 +151,8 @@ impl Cluster {
             requests,
             doc,
             moved: Mutex::default(),
-            changing: Arc::default(),
+            changing: TakenGroups::default(),
+            giving: TakenGroups::default(),
             leaderless: Mutex::default(),
             promise: Mutex::default(),
             founding: tokio::sync::Mutex::default(),
@@ -157,12 +171,6 @@ impl Cluster {
     /// Returns the cluster's document as this node has it. It may be a moment old.
     pub(in crate::node) fn doc(&self) -> Option<Arc<ClusterDoc>> {
         self.doc.borrow().clone()
-    }
-
-    /// Takes the right to change a group's members; `None` if another task has it.
-    fn begin_change(&self, group: GroupId) -> Option<Changing> {
-        let first = self.changing.lock().insert(group);
-        first.then(|| Changing { group, all: self.changing.clone() })
     }
 
     /// Notes whether a replica has no leader, and returns since when.

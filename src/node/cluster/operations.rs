@@ -93,7 +93,9 @@ impl Cluster {
             }
             operation.state = OperationState::Failed;
             "cancelled".clone_into(&mut operation.detail);
-            Ok(DocChange::Write(operation.clone()))
+            let cancelled = operation.clone();
+            doc.slots_stay = true;
+            Ok(DocChange::Write(cancelled))
         })
         .await
     }
@@ -101,14 +103,14 @@ impl Cluster {
     /// Ends the operations that nobody carries out any more. This node knows that of its own, and in charge of the
     /// cluster also judges those of others.
     pub(in crate::node) async fn fail_abandoned(&self, doc: &ClusterDoc, in_charge: bool) -> Result<()> {
-        let running = doc.operations.iter().filter(|operation| operation.state == OperationState::Running);
         let is_silent =
             |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
             Some(node) if node == self.id => !operation.id.starts_with(&self.run),
             node => in_charge && node.is_some_and(is_silent),
         };
-        let mut abandoned: Vec<String> = running.filter(is_over).map(|known| known.id.clone()).collect();
+        let mut abandoned: Vec<String> =
+            doc.running().filter(is_over).map(|known| known.id.clone()).collect();
         if in_charge {
             abandoned.extend(self.not_refreshed(doc));
         }
@@ -125,10 +127,9 @@ impl Cluster {
     /// watched them. The time is measured by this node's own clock, because the wall clocks of others may
     /// differ.
     fn not_refreshed(&self, doc: &ClusterDoc) -> Vec<String> {
-        let running = doc.operations.iter().filter(|operation| operation.state == OperationState::Running);
         let mut seen = self.operations_seen.lock();
         let mut now_running = BTreeMap::new();
-        for Operation { id, updated_ms, .. } in running {
+        for Operation { id, updated_ms, .. } in doc.running() {
             let known = seen.remove(id).filter(|(at, _)| at == updated_ms);
             now_running.insert(id.clone(), known.unwrap_or((*updated_ms, Instant::now())));
         }
@@ -146,6 +147,7 @@ impl Cluster {
             operation = operation.kind,
             group = operation.group,
             node = operation.node,
+            reason = operation.reason,
             detail,
             "ended"
         );

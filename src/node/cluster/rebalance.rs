@@ -1,8 +1,8 @@
 //! Moves replicas and leaderships by itself, as [`crate::placement`] decides, while this node leads the meta group.
 //!
-//! What people start comes first: while an operation is under way, no replica moves.
+//! What people start comes first: while an operation is under way, replicas move only to repair a group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use futures_util::future::join_all;
 use raft_store::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::doc::{ClusterDoc, META_GROUP};
+use super::doc::{ClusterDoc, META_GROUP, MOVE_SLOTS};
 use super::leaders::leader_of;
 use super::meta::DocChange;
-use crate::clock::boot_ms;
+use crate::clock::{boot_ms, wall_ms};
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::{
     ASK_TIMEOUT, CAUGHT_UP_LAG, HAND_OVER_TIMEOUT, LEADERS_PAUSE, REBALANCE_INTERVAL, REBALANCE_PAUSE,
@@ -26,6 +26,8 @@ use crate::views::{MoveView, Operation, OperationState, RebalanceView};
 
 /// Why slots move by themselves.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
+/// Why they do not.
+const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
 impl Cluster {
     /// Moves what has to move, for ever.
@@ -59,26 +61,14 @@ impl Cluster {
         }
     }
 
-    /// Returns the nodes that others replace: they have been down for long, or are being emptied.
-    pub(super) fn lost_nodes(&self, doc: &ClusterDoc) -> BTreeSet<NodeId> {
-        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
-        let down = uptimes.iter().filter(|(_, uptime)| uptime.is_lost(now_ms, self.config.replace_after));
-        down.map(|(&node, _)| node).chain(doc.drained.iter().copied()).collect()
-    }
-
-    /// Moves a replica, or else some leaderships. Returns how long to wait before the next look.
+    /// Moves a replica, slots, or else some leaderships. Returns how long to wait before the next look.
     async fn rebalance_once(self: &Arc<Self>, doc: &ClusterDoc) -> Result<Duration> {
-        let placement = self.placement(doc).await;
-        let is_busy = doc.operations.iter().any(|operation| operation.state == OperationState::Running);
-        if let Some(next) = placement.replica_move().filter(|_| !is_busy) {
-            // The document may be a moment old, and a second replica must not go in place of the first one.
-            let voters = self.leaders_word(next.group).await?.summary.voters;
-            let is_new =
-                placement.groups.get(&next.group).is_some_and(|group| group.voters.iter().eq(&voters));
-            let has_moved = is_new && self.move_replica(next).await?;
+        let mut placement = self.placement(doc).await;
+        if let Some(next) = next_replica(doc, &mut placement, wall_ms()) {
+            let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
         }
-        if next_slots(doc).is_some() && !is_busy {
+        if doc.running().next().is_none() && !doc.slots_stay && !slot_moves(doc).is_empty() {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
         let moved = self.move_leaders(placement.leader_moves()).await;
@@ -93,11 +83,13 @@ impl Cluster {
 
     /// Starts to give each group its share of the slots.
     async fn spread_slots(self: &Arc<Self>) -> Result<Operation> {
+        tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
         let operation = Operation { reason, ..self.new_operation("move-slots", None, None) };
         // Whoever pauses the cluster stops this too.
         self.begin_moving(operation, |doc| {
-            if doc.rebalances { doc.table().shared_among(&doc.groups_with_slots()) } else { doc.table() }
+            let may_move = doc.rebalances && !doc.slots_stay;
+            if may_move { doc.table().shared_among(&doc.groups_with_slots()) } else { doc.table() }
         })
         .await
     }
@@ -109,43 +101,71 @@ impl Cluster {
         if !self.is_draining() && self.storage.disk.state().full.is_none() {
             with_room.insert(self.id);
         }
-        let (lost, uptimes, now_ms) = (self.lost_nodes(doc), self.uptimes.lock().clone(), boot_ms());
-        let trust = |node: &NodeId| {
-            let is_settled = uptimes.get(node).is_some_and(|uptime| uptime.is_settled(now_ms));
-            match is_settled && with_room.contains(node) && doc.may_join_groups(*node) {
-                _ if lost.contains(node) => NodeTrust::Lost,
-                true => NodeTrust::Steady,
-                false => NodeTrust::Unsure,
+        let groups = doc.groups.iter().map(|(&id, named)| {
+            let (leader, said) = leader_of(id, &led).unzip();
+            // The document names learners too, and may be a moment old.
+            let voters = said.map(|said| &said.voters).filter(|voters| !voters.is_empty()).unwrap_or(named);
+            let load = self.loads.learn(id, said);
+            (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
+        });
+        let nodes = self.placed_nodes(doc, |node| with_room.contains(&node));
+        Placement { replication: doc.replication, nodes, groups: groups.collect() }
+    }
+
+    /// Returns the nodes, and how far each can be relied on.
+    pub(super) fn placed_nodes(
+        &self,
+        doc: &ClusterDoc,
+        has_room: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<NodeId, PlacedNode> {
+        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let trust = |node: NodeId| match uptimes.get(&node) {
+            _ if doc.drained.contains(&node) => NodeTrust::Lost,
+            Some(uptime) if uptime.is_lost(now_ms, self.config.replace_after) => NodeTrust::Lost,
+            Some(uptime) if uptime.is_settled(now_ms) && has_room(node) && doc.may_join_groups(node) => {
+                NodeTrust::Steady
             }
+            _ => NodeTrust::Unsure,
         };
         let nodes = doc.nodes.iter();
-        let nodes = nodes.map(|(id, node)| (*id, PlacedNode { zone: node.zone.clone(), trust: trust(id) }));
-        let groups = doc.groups.iter().map(|(&id, voters)| {
-            let (leader, said) = leader_of(id, &led).unzip();
-            (id, PlacedGroup { voters: voters.clone(), leader, load: self.loads.learn(id, said) })
-        });
-        Placement { replication: doc.replication, nodes: nodes.collect(), groups: groups.collect() }
+        nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) })).collect()
     }
 
     /// Starts to move a replica, and waits for a moment. Returns whether the move has ended by then. A long one goes on
     /// meanwhile.
-    async fn move_replica(self: &Arc<Self>, next: Move) -> Result<bool> {
-        let change = match next.kind {
-            MoveKind::AddReplica => GroupChange::AddVoter(next.node),
-            MoveKind::RemoveReplica => GroupChange::RemoveVoter(next.node),
-            MoveKind::Lead => return self.move_leaders(vec![next]).await.map(|()| false),
-        };
+    async fn move_replica(self: &Arc<Self>, next: Move, placement: &Placement) -> bool {
         let Move { kind, group, node, reason } = next;
-        tracing::info!(group, node, reason, "{}", kind.name());
-        let begun = self.change_group(group, change, Some(reason)).await?;
-        let known = self.await_operation(&begun.id, Instant::now() + REBALANCE_INTERVAL).await?;
-        known.error.map_or(Ok(known.state == OperationState::Done), Err)
+        let is_added = kind == MoveKind::AddReplica;
+        let change = if is_added { GroupChange::AddVoter(node) } else { GroupChange::RemoveVoter(node) };
+        let begun = async {
+            // A leader that was deposed may have answered, and a second replica must not go in place of the first one.
+            let voters = self.leaders_word(group).await?.summary.voters;
+            if !placement.groups[&group].voters.iter().eq(&voters) {
+                return Ok(None);
+            }
+            tracing::info!(group, node, reason, "{}", kind.name());
+            self.change_group(group, change, Some(reason.clone())).await.map(Some)
+        };
+        match begun.await {
+            Ok(Some(begun)) => {
+                let known = self.await_operation(&begun.id, Instant::now() + REBALANCE_INTERVAL).await;
+                return known.is_ok_and(|known| known.state == OperationState::Done);
+            }
+            Ok(None) => {}
+            // The group is changing its leader or its members just now.
+            Err(error) if matches!(error.kind, ErrorKind::NoLeader | ErrorKind::OperationRunning) => {}
+            Err(error) => {
+                let refused = self.new_operation(change.name(), Some(group), Some(node));
+                self.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
+            }
+        }
+        false
     }
 
     async fn move_leaders(self: &Arc<Self>, moves: Vec<Move>) -> Result<()> {
         let Some(first) = moves.first() else { return Ok(()) };
         let reason = format!("{} of group {} and {} others", first.reason, first.group, moves.len() - 1);
-        let moved = join_all(moves.iter().map(|next| self.move_leader(next.group, next.node))).await;
+        let moved = join_all(moves.iter().map(|next| self.move_leader(next))).await;
         if moved.contains(&Ok(true)) {
             let mut operation = self.new_operation("spread-leaders", None, None);
             operation.reason = Some(reason);
@@ -155,13 +175,15 @@ impl Cluster {
     }
 
     /// Hands a group to a voter that has nearly all of the log. Returns whether it did. Others would keep the group waiting.
-    async fn move_leader(self: &Arc<Self>, group: GroupId, to: NodeId) -> Result<bool> {
+    async fn move_leader(self: &Arc<Self>, next: &Move) -> Result<bool> {
+        let (group, to) = (next.group, next.node);
         let view = self.leaders_word(group).await?;
         let is_close = view
             .replicas
             .iter()
             .any(|replica| replica.node == to && replica.healthy && replica.lag <= CAUGHT_UP_LAG);
         if is_close {
+            tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
             let ask = Ask::Transfer { group, to, timeout_ms: HAND_OVER_TIMEOUT.as_millis() as u64 };
             self.ask_leader::<()>(group, &ask, Instant::now() + ASK_TIMEOUT).await?;
         }
@@ -171,15 +193,13 @@ impl Cluster {
     /// Returns whether the cluster moves things by itself, and what would move next.
     pub(in crate::node) async fn rebalance_view(self: &Arc<Self>) -> Result<RebalanceView> {
         let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
-        let placement = self.placement(&doc).await;
-        let moves = placement.replica_move().into_iter().chain(placement.leader_moves());
-        let views = moves.map(|next| MoveView {
+        let views = self.placement(&doc).await.plan().into_iter().map(|next| MoveView {
             kind: next.kind.name().to_owned(),
             group: next.group,
             node: Some(next.node),
             reason: next.reason,
         });
-        let next = views.chain(next_slots(&doc)).collect();
+        let next = views.chain(slot_moves(&doc)).collect();
         Ok(RebalanceView { paused: !doc.rebalances, replication: doc.replication, next })
     }
 
@@ -212,18 +232,96 @@ impl Cluster {
     /// Lets things move by themselves, or stops that.
     pub(in crate::node) async fn pause_rebalancing(&self, paused: bool) -> Result<()> {
         self.change_doc(|doc| {
-            let is_new = doc.rebalances == paused;
-            doc.rebalances = !paused;
+            let is_new = doc.rebalances == paused || doc.slots_stay;
+            (doc.rebalances, doc.slots_stay) = (!paused, false);
             Ok(if is_new { DocChange::Write(()) } else { DocChange::Keep(()) })
         })
         .await
     }
 }
 
-/// Returns the first group that gets slots, if some groups have far too few.
-fn next_slots(doc: &ClusterDoc) -> Option<MoveView> {
+/// Returns the replica that moves next. Beside a backup or a move of slots, which may take hours, groups are only repaired.
+fn next_replica(doc: &ClusterDoc, placement: &mut Placement, now_ms: u64) -> Option<Move> {
+    let moves_slots = |operation: &Operation| MOVE_SLOTS.contains(&operation.kind.as_str());
+    // Changes of members name their node.
+    if doc.running().any(|operation| operation.node.is_some()) {
+        return None;
+    }
+    let has_failed = |operation: &&Operation| {
+        let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
+        operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
+    };
+    let mut stuck: BTreeSet<GroupId> =
+        doc.operations.iter().filter(has_failed).filter_map(|failed| failed.group).collect();
+    if doc.running().any(moves_slots) {
+        // Groups without slots are being founded or removed.
+        let table = doc.table();
+        stuck.extend(doc.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
+    }
+    placement.groups.iter_mut().for_each(|(id, group)| group.is_stuck |= stuck.contains(id));
+    if doc.running().next().is_some() { placement.repair() } else { placement.replica_move() }
+}
+
+/// Returns the groups that get slots, if some have far too few or a move for that reason is under way.
+fn slot_moves(doc: &ClusterDoc) -> Vec<MoveView> {
     let (table, groups) = (doc.table(), doc.groups_with_slots());
-    let next = || table.next_move(&table.shared_among(&groups));
-    let (_, group, _) = table.is_uneven(&groups).then(next)??;
-    Some(MoveView { kind: "move-slots".to_owned(), group, node: None, reason: UNEVEN_SLOTS.to_owned() })
+    let has_begun = doc.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
+    if !has_begun && !table.is_uneven(&groups) {
+        return Vec::new();
+    }
+    let why = if doc.slots_stay { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
+    let wanted = table.shared_among(&groups);
+    let gets = |group| {
+        let count = wanted.slots_of(group).without(&table.slots_of(group)).len();
+        let reason = format!("{count} slots: {why}");
+        (count > 0).then(|| MoveView { kind: "move-slots".to_owned(), group, node: None, reason })
+    };
+    groups.into_iter().filter_map(gets).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::doc::tests::founding;
+    use super::super::operations::new_operation;
+    use super::*;
+
+    /// Returns the group of the next move, in a cluster of these operations where node 4 is empty. Node 1 may be lost.
+    fn next_group(operations: &[Operation], first_node: NodeTrust) -> Option<GroupId> {
+        let doc = ClusterDoc { operations: operations.to_vec(), ..founding(3, 3).document() };
+        let node = |id| PlacedNode {
+            zone: String::new(),
+            trust: if id == 1 { first_node } else { NodeTrust::Steady },
+        };
+        let group =
+            |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
+        let mut placement = Placement {
+            replication: 3,
+            nodes: (1..=4).map(|id| (id, node(id))).collect(),
+            groups: doc.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+        };
+        next_replica(&doc, &mut placement, 100_000).map(|next| next.group)
+    }
+
+    #[test]
+    fn only_a_change_of_members_holds_up_a_repair() {
+        assert_eq!(next_group(&[], NodeTrust::Steady), Some(1));
+        for long in ["backup", "move-slots", "add-groups", "remove-group"] {
+            let running = [new_operation(1, long, None, None)];
+            assert_eq!(next_group(&running, NodeTrust::Steady), None, "{long}");
+            assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");
+        }
+        assert_eq!(next_group(&[new_operation(1, "add-voter", Some(2), Some(4))], NodeTrust::Lost), None);
+    }
+
+    #[test]
+    fn a_group_whose_move_has_failed_waits_and_the_others_do_not() {
+        let failed = |updated_ms| Operation {
+            state: OperationState::Failed,
+            reason: Some(String::new()),
+            updated_ms,
+            ..new_operation(1, "add-voter", Some(1), Some(4))
+        };
+        assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
+        assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
+    }
 }

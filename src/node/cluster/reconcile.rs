@@ -19,6 +19,7 @@ use crate::node::Cluster;
 use crate::node::peer::Ask;
 use crate::node::startup::{StartPhase, StartProgress};
 use crate::node::storage::NodeIdentity;
+use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 
 impl Cluster {
     /// Reconciles for ever, at every change of the document and at least every [`RECONCILE_INTERVAL`].
@@ -62,8 +63,12 @@ impl Cluster {
             self.learn_addresses(doc);
             self.forget_removed(doc);
             self.found_groups(doc).await;
-            self.assign_slots(doc).await;
-            self.correct_table(doc).await;
+            // After a majority was lost, `alone.rs` does this.
+            if !doc.has_lost_quorum && self.storage.cluster_id().as_ref() == Some(&doc.cluster_id) {
+                self.assign_slots(doc).await;
+                self.correct_table(doc).await;
+                self.correct_replicas(doc).await;
+            }
             self.retire_removed(doc).await;
             self.set_lifetimes(doc).await;
         }
@@ -206,10 +211,10 @@ impl Cluster {
     }
 
     /// Updates the members of the meta group, of which every node holds a replica. New nodes become learners,
-    /// and learners become voters while there are too few. A node that is down for long gives up its vote to another.
+    /// and votes move as [`MetaGroup`] decides.
     async fn member_the_meta_group(self: &Arc<Self>, meta: &Arc<Group>, doc: &ClusterDoc) {
         // This keeps others from changing the members meanwhile, for example by an operation on group 0.
-        let Some(_changing) = self.begin_change(META_GROUP) else { return };
+        let Some(_changing) = self.changing.take(META_GROUP) else { return };
         let summary = meta.summary();
         let voters: BTreeSet<NodeId> = summary.voters.into_iter().collect();
         let learners: BTreeSet<NodeId> = summary.learners.into_iter().collect();
@@ -227,19 +232,23 @@ impl Cluster {
             }
             return;
         }
-        let (wanted, lost) = (doc.nodes.len().min(META_VOTERS_WANTED), self.lost_nodes(doc));
-        let lost = if doc.rebalances { lost } else { BTreeSet::new() };
-        let close = |node: &&NodeId| meta.lag_of(**node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
-        let mut heirs = learners.iter().filter(|node| doc.nodes.contains_key(node) && !lost.contains(node));
-        if voters.difference(&lost).count() < wanted {
-            if let Some(&heir) = heirs.find(close) {
-                let promoted = tokio::time::timeout(ASK_TIMEOUT, meta.promote(heir)).await;
-                tracing::info!(node = heir, ?promoted, "meta group got another voter");
-            }
-        } else if let Some(&node) = voters.intersection(&lost).next() {
-            let demoted = tokio::time::timeout(ASK_TIMEOUT, meta.demote(node)).await;
-            tracing::info!(node, ?demoted, "a lost node has no vote in the meta group any more");
+        let close = |node: &NodeId| meta.lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
+        let caught_up = learners.into_iter().filter(close).collect();
+        let nodes = self.placed_nodes(doc, |_| true);
+        self.move_vote(meta, doc, MetaGroup { nodes, leader: self.id, voters, caught_up }).await;
+    }
+
+    /// Makes the next change of the meta group's voters. While nothing moves by itself, it only gets those that it lacks.
+    async fn move_vote(&self, meta: &Group, doc: &ClusterDoc, mut placed: MetaGroup) {
+        if !doc.rebalances {
+            placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Unsure);
         }
+        let Some((change, reason)) = placed.next_change() else { return };
+        let changed = match change {
+            VoteChange::Promote(node) => tokio::time::timeout(ASK_TIMEOUT, meta.promote(node)).await,
+            VoteChange::Demote(node) => tokio::time::timeout(ASK_TIMEOUT, meta.demote(node)).await,
+        };
+        tracing::info!(?change, reason, ?changed, "voters of the meta group");
     }
 
     /// Removes a node that is no longer in the document from the meta group, and tells the node.

@@ -116,8 +116,8 @@ impl Cluster {
         let no_leader = || Error::not_applied(ErrorKind::NoLeader, format!("node {} does not lead", self.id));
         let replica =
             self.storage.replicas.get(from).filter(|replica| replica.leads()).ok_or_else(no_leader)?;
-        let Some(_changing) = self.begin_change(from) else {
-            return Err(Error::not_applied(ErrorKind::OperationRunning, "the group is being changed"));
+        let Some(_giving) = self.giving.take(from) else {
+            return Err(Error::not_applied(ErrorKind::OperationRunning, "the group is giving slots away"));
         };
         let wanted: SlotSet = spans.iter().flat_map(|&(first, last)| first..=last.min(SLOTS - 1)).collect();
         // Some may have gone already, which the table does not show yet.
@@ -138,9 +138,6 @@ impl Cluster {
 
     /// Corrects the slot table if a group that this node leads owns other slots than the table says.
     pub(super) async fn correct_table(&self, doc: &ClusterDoc) {
-        if doc.has_lost_quorum || self.storage.cluster_id().as_ref() != Some(&doc.cluster_id) {
-            return;
-        }
         let table = doc.table();
         let differs = |group: &Arc<Group>| {
             let map = group.map().read();

@@ -6,6 +6,7 @@ mod disk;
 mod encodings;
 mod fakes;
 mod fill;
+mod healing;
 mod joining;
 mod keyspace;
 mod leaving;

@@ -118,6 +118,18 @@ impl Three {
         self.nodes[node as usize - 1] = Some(started);
     }
 
+    /// Starts another node in this zone, with the settings of the first one. Returns its id once it is ready.
+    pub(super) async fn join(&mut self, zone: &str) -> NodeId {
+        let id = self.nodes.len() as NodeId + 1;
+        let mut config = Config { id, peer: anywhere(), bootstrap_expect: 0, ..self.configs[0].clone() };
+        config.data_dir.set_file_name(id.to_string());
+        zone.clone_into(&mut config.zone);
+        self.nodes.push(Some(Node::start(config.clone(), anywhere()).await.unwrap()));
+        self.configs.push(config);
+        self.ready(id).await;
+        id
+    }
+
     /// The running node that leads a group.
     pub(super) async fn leader(&self, group: GroupId) -> NodeId {
         let leading = || {

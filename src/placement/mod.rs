@@ -14,13 +14,19 @@
 //! size, or for the leader of one that is asked as much as the average. So nodes have about as many replicas and
 //! leaderships as each other, unless some groups are much larger or busier.
 
+mod meta;
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_store::{GroupId, NodeId};
 
+pub(crate) use self::meta::{MetaGroup, VoteChange};
 use crate::limits::{
-    BUSY_OPERATIONS, FALLS_REMEMBERED, LARGE_BYTES, LEADERS_MOVED_MAX, SETTLED_AFTER, SETTLED_AFTER_MAX,
+    BUSY_OPERATIONS, FALLS_REMEMBERED, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER,
+    SETTLED_AFTER_MAX,
 };
 
 /// What an empty group costs a node, which keeps a log of it and hears heartbeats. Moves that gain less are not made: sizes and
@@ -52,6 +58,8 @@ pub(crate) struct PlacedGroup {
     /// The leader, or `None` if it is not known.
     pub(crate) leader: Option<NodeId>,
     pub(crate) load: GroupLoad,
+    /// Whether its replicas cannot change now. The rules pass it over, so that it holds up no other group.
+    pub(crate) is_stuck: bool,
 }
 
 /// How much a group takes, as far as it is known.
@@ -109,14 +117,38 @@ impl MoveKind {
 impl Placement {
     /// Returns the next change of replicas, or `None` if all is well or nothing can be done.
     pub(crate) fn replica_move(&self) -> Option<Move> {
-        let first = |rule: fn(&Self, &PlacedGroup) -> Option<Advice>| {
-            self.groups.iter().find_map(|(&id, group)| {
-                let (kind, node, reason) = rule(self, group)?;
-                Some(Move { kind, group: id, node, reason })
-            })
-        };
-        let one = first(Self::refill).or_else(|| first(Self::shrink));
-        one.or_else(|| first(Self::use_another_zone)).or_else(|| self.even_out())
+        self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
+    }
+
+    /// Returns the next change that gives a group the right number of replicas: rules 1 and 2.
+    pub(crate) fn repair(&self) -> Option<Move> {
+        self.first(Self::refill).or_else(|| self.first(Self::shrink))
+    }
+
+    /// Returns the moves that come if nothing else happens: of at most [`PLANNED_MOVES_MAX`] replicas, and then of leaderships.
+    pub(crate) fn plan(mut self) -> Vec<Move> {
+        let next = || self.replica_move().inspect(|next| self.make(next));
+        let mut moves: Vec<Move> = std::iter::from_fn(next).take(PLANNED_MOVES_MAX).collect();
+        moves.extend(self.leader_moves());
+        moves
+    }
+
+    /// Takes a move as made. Who follows a leader that goes is not known.
+    fn make(&mut self, next: &Move) {
+        let Some(group) = self.groups.get_mut(&next.group) else { return };
+        match next.kind {
+            MoveKind::AddReplica => group.voters.extend([next.node]),
+            MoveKind::RemoveReplica => group.voters.retain(|&voter| voter != next.node),
+            MoveKind::Lead => group.leader = Some(next.node),
+        }
+        group.leader = group.leader.filter(|leader| group.voters.contains(leader));
+    }
+
+    fn first(&self, rule: fn(&Self, &PlacedGroup) -> Option<Advice>) -> Option<Move> {
+        self.groups.iter().filter(|(_, group)| !group.is_stuck).find_map(|(&id, group)| {
+            let (kind, node, reason) = rule(self, group)?;
+            Some(Move { kind, group: id, node, reason })
+        })
     }
 
     /// Returns the node on which a new group begins: the one that holds least.
@@ -208,18 +240,18 @@ impl Placement {
 
     /// Returns whether a group is as it should be, so that a replica can move.
     fn is_whole(&self, group: &PlacedGroup) -> bool {
-        group.voters.len() == self.replication && group.voters.iter().all(|&node| self.is_steady(node))
+        let are_steady = || group.voters.iter().all(|&node| self.is_steady(node));
+        !group.is_stuck && group.voters.len() == self.replication && are_steady()
     }
 
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
         let zones = self.zones(group.voters.iter().copied());
-        if !self.is_whole(group) || zones == group.voters.len() {
+        let steady = self.nodes.keys().copied().filter(|&node| self.is_steady(node));
+        if !self.is_whole(group) || zones == group.voters.len() || zones == self.zones(steady) {
             return None;
         }
-        let node = self.best_new(&group.voters, &group.voters)?;
-        let is_new = self.zones(group.voters.iter().copied().chain([node])) > zones;
         let reason = "replicas of the group share a zone".to_owned();
-        is_new.then_some((MoveKind::AddReplica, node, reason))
+        Some((MoveKind::AddReplica, self.best_new(&group.voters, &group.voters)?, reason))
     }
 
     fn even_out(&self) -> Option<Move> {
@@ -354,195 +386,5 @@ impl Uptime {
     /// Returns whether the node has been down for at least `replace_after_ms`.
     pub(crate) fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {
         !self.is_up && now_ms.saturating_sub(self.since_ms) >= replace_after_ms
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Returns a cluster whose nodes are in these zones, and whose groups have these voters. The first one leads.
-    fn placement(zones: &[&str], groups: &[&[NodeId]]) -> Placement {
-        let node = |zone: &&str| PlacedNode { zone: (*zone).to_owned(), trust: NodeTrust::Steady };
-        let group = |voters: &&[NodeId]| PlacedGroup {
-            voters: voters.iter().copied().collect(),
-            leader: voters.first().copied(),
-            load: GroupLoad::default(),
-        };
-        Placement {
-            replication: 3,
-            nodes: (1..).zip(zones.iter().map(node)).collect(),
-            groups: (1..).zip(groups.iter().map(group)).collect(),
-        }
-    }
-
-    fn replicas(placement: &Placement, node: NodeId) -> usize {
-        placement.groups.values().filter(|group| group.voters.contains(&node)).count()
-    }
-
-    /// Makes all moves and returns how many there were.
-    fn settle(placement: &mut Placement) -> usize {
-        let mut count = 0;
-        while let Some(next) = placement.replica_move() {
-            let working = |placement: &Placement| {
-                let voters = &placement.groups[&next.group].voters;
-                voters.iter().filter(|&&node| placement.trust(node) != NodeTrust::Lost).count()
-            };
-            let before = working(placement);
-            let group = placement.groups.get_mut(&next.group).unwrap();
-            match next.kind {
-                MoveKind::AddReplica => assert!(group.voters.insert(next.node)),
-                _ => assert!(group.voters.remove(&next.node)),
-            }
-            assert!(working(placement) >= before.min(placement.replication), "a working replica is missed");
-            count += 1;
-            assert!(count < 10_000, "the moves come to no end: {next:?}");
-        }
-        count
-    }
-
-    #[test]
-    fn a_lost_node_is_replaced_and_then_gives_up_its_replica() {
-        let mut cluster = placement(&["", "", "", ""], &[&[1, 2, 3]]);
-        cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Unsure;
-        assert_eq!(cluster.replica_move(), None, "it may come back");
-        cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
-        let added = cluster.replica_move().unwrap();
-        assert_eq!((added.kind, added.node), (MoveKind::AddReplica, 4));
-        assert_eq!(added.reason, "2 of the 3 replicas are on nodes that stay");
-        assert_eq!(settle(&mut cluster), 2);
-        assert_eq!(cluster.groups[&1].voters, BTreeSet::from([1, 3, 4]));
-    }
-
-    #[test]
-    fn without_a_free_node_everything_stays() {
-        let mut cluster = placement(&["", "", ""], &[&[1, 2, 3], &[2, 3, 1]]);
-        assert_eq!(cluster.replica_move(), None);
-        cluster.nodes.get_mut(&1).unwrap().trust = NodeTrust::Lost;
-        assert_eq!(cluster.replica_move(), None);
-    }
-
-    #[test]
-    fn replicas_spread_over_zones_and_nodes() {
-        let groups: Vec<&[NodeId]> = vec![&[1, 2, 3]; 6];
-        let mut cluster = placement(&["a", "a", "b", "b", "c", "c"], &groups);
-        settle(&mut cluster);
-        for group in cluster.groups.values() {
-            assert_eq!(cluster.zones(group.voters.iter().copied()), 3, "{group:?}");
-        }
-        assert!((1..=6).all(|node| replicas(&cluster, node) == 3), "{cluster:?}");
-    }
-
-    #[test]
-    fn a_node_with_large_groups_has_fewer_of_them() {
-        let groups: Vec<&[NodeId]> = vec![&[1, 2, 3]; 8];
-        let mut cluster = placement(&["", "", "", "", "", ""], &groups);
-        cluster.groups.get_mut(&1).unwrap().load.bytes = 64 << 30;
-        settle(&mut cluster);
-        let with_large = cluster.groups[&1].voters.clone();
-        let counts = |large| {
-            let nodes = cluster.nodes.keys().filter(|node| with_large.contains(node) == large);
-            nodes.map(|&node| replicas(&cluster, node)).collect::<Vec<_>>()
-        };
-        // The large group weighs as much as nine, and seven others are shared among those who do not have it.
-        assert_eq!((counts(true), counts(false)), (vec![1; 3], vec![7; 3]));
-    }
-
-    #[test]
-    fn who_leads_a_busy_group_leads_fewer() {
-        let mut cluster = placement(&["", "", ""], &[&[1, 2, 3][..]; 7]);
-        cluster.groups.get_mut(&3).unwrap().load.operations = 10 * BUSY_OPERATIONS;
-        for next in cluster.leader_moves() {
-            cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node);
-        }
-        let led = [1, 2, 3].map(|node| {
-            let groups = cluster.groups.iter().filter(|(_, group)| group.leader == Some(node));
-            groups.map(|(&id, _)| id).collect::<Vec<_>>()
-        });
-        let alone = led.iter().find(|led| led.contains(&3)).unwrap();
-        assert_eq!(alone.len(), 1, "{led:?}");
-        assert_eq!(cluster.leader_moves(), Vec::new());
-        // A load that changes a little moves nothing.
-        cluster.groups.get_mut(&3).unwrap().load.operations = 8 * BUSY_OPERATIONS;
-        assert_eq!(cluster.leader_moves(), Vec::new());
-    }
-
-    #[test]
-    fn leaders_spread_over_steady_nodes_and_stay_there() {
-        let mut cluster = placement(&["", "", ""], &[&[1, 2, 3][..]; 7]);
-        cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Unsure;
-        let to =
-            |cluster: &Placement| cluster.leader_moves().iter().map(|next| next.node).collect::<Vec<_>>();
-        assert_eq!(to(&cluster), [2, 2, 2]);
-        cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Steady;
-        let moves = cluster.leader_moves();
-        moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
-        assert_eq!((moves.len(), cluster.leader_moves()), (4, Vec::new()));
-    }
-
-    #[test]
-    fn leaders_spread_between_nodes_that_share_no_group() {
-        let voters: [&[NodeId]; 6] = [&[4, 5, 6], &[1, 5, 6], &[2, 4, 5], &[3, 4, 6], &[1, 2, 3], &[1, 2, 3]];
-        let mut cluster = placement(&[""; 6], &voters);
-        cluster
-            .groups
-            .values_mut()
-            .zip([5, 1, 2, 4, 2, 3])
-            .for_each(|(group, node)| group.leader = Some(node));
-        let moves = cluster.leader_moves();
-        moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
-        let leaders: BTreeSet<_> = cluster.groups.values().map(|group| group.leader).collect();
-        assert_eq!((moves.len(), leaders.len(), cluster.leader_moves()), (2, 6, Vec::new()));
-    }
-
-    #[test]
-    fn a_node_that_comes_and_goes_is_trusted_ever_less() {
-        let minute = 60_000;
-        let mut node = Uptime::new(true, 0);
-        let (mut steady, mut was_steady) = (Vec::new(), false);
-        for now_ms in (0..10 * minute).step_by(1000) {
-            node.note(now_ms / 8000 % 2 == 0, now_ms);
-            let is_steady = node.is_settled(now_ms);
-            steady.extend((is_steady && !was_steady).then_some(now_ms));
-            was_steady = is_steady;
-        }
-        assert_eq!(steady.len(), 2, "at the start, and once after its first fall: {steady:?}");
-        node.note(false, 10 * minute);
-        assert!(!node.is_lost(14 * minute, 5 * minute) && node.is_lost(15 * minute, 5 * minute));
-    }
-
-    proptest! {
-        #[test]
-        fn moves_end_with_every_group_whole_and_nodes_about_equal(
-            zones in prop::collection::vec(0..3_u8, 4..9),
-            lost in 1..9_u64,
-            groups in prop::collection::vec(prop::collection::btree_set(1..5_u64, 2..5), 1..12),
-            sizes in prop_oneof![Just(vec![0; 12]), prop::collection::vec(0..8_u64 << 30, 12)],
-        ) {
-            let zones: Vec<String> = zones.iter().map(|zone| format!("zone {zone}")).collect();
-            let groups: Vec<Vec<NodeId>> = groups.into_iter().map(|group| group.into_iter().collect()).collect();
-            let mut cluster = placement(
-                &zones.iter().map(String::as_str).collect::<Vec<_>>(),
-                &groups.iter().map(Vec::as_slice).collect::<Vec<_>>(),
-            );
-            let (loads, are_empty) = (cluster.groups.values_mut().zip(&sizes), sizes.iter().all(|&bytes| bytes == 0));
-            loads.for_each(|(group, &bytes)| group.load.bytes = bytes);
-            if let Some(node) = cluster.nodes.get_mut(&lost) {
-                node.trust = NodeTrust::Lost;
-            }
-            settle(&mut cluster);
-            let working: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&node| cluster.is_steady(node)).collect();
-            let all_zones = cluster.zones(working.iter().copied()).min(3);
-            for group in cluster.groups.values() {
-                prop_assert!(group.voters.len() == 3 && group.voters.iter().all(|&node| cluster.is_steady(node)));
-                prop_assert_eq!(cluster.zones(group.voters.iter().copied()), all_zones);
-            }
-            if all_zones == 1 && are_empty {
-                let counts = || working.iter().map(|&node| replicas(&cluster, node));
-                prop_assert!(counts().max().unwrap() - counts().min().unwrap() <= 1);
-            }
-        }
     }
 }
