@@ -52,6 +52,20 @@ def check_groups_come_and_go(world):
     person.sees("Paused: this would move next.")
 
 
+def check_slots_move(world):
+    page, person = world.open(view="groups/2")
+    owner = lambda: world.nodes[0].ask("GET", "/v1/cluster")[1]["slots"][0]["group"]
+    for group in (owner() % 3 + 1, owner()):
+        person.goes_to(f"groups/{group}")
+        person.clicks("Move slots here…")
+        person.fills("Slots, first-last", "0-9")
+        person.sees(f"The slots go to group {group} with their keys.")
+        person.clicks("Move the slots")
+        person.sees("✓ move-slots")
+        person.clicks("Close")
+        assert owner() == group
+
+
 def check_moves_are_paused(world):
     page, person = world.open(view="operations")
     for button, done, then in [("Let things move…", "Let things move", "This moves next:"), ("Pause…", "Pause", "Paused:")]:

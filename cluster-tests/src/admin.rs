@@ -136,6 +136,12 @@ pub async fn try_remove_voter(node: SocketAddr, group: u64, voter: u64) -> anyho
     call(node, Method::DELETE, &path, Value::Null).await
 }
 
+/// Moves the slots from the first to the last one to a group, and waits until they are there.
+pub async fn move_slots(node: SocketAddr, (first, last): (u16, u16), to: u64) -> anyhow::Result<()> {
+    let path = format!("/v1/cluster/slots?wait={CHANGE_WAIT}");
+    done(call(node, Method::POST, &path, json!({"first": first, "last": last, "to": to})).await?)
+}
+
 /// Takes a node out of the cluster and waits until it is out.
 pub async fn remove_member(node: SocketAddr, member: u64) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");

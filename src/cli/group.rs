@@ -1,4 +1,4 @@
-//! `quorate group`: the Raft groups of the cluster.
+//! `quorate group` and `quorate slots`: the Raft groups of the cluster, and which keys each has.
 
 use hyper::Method;
 use raft_store::{GroupId, NodeId};
@@ -7,7 +7,7 @@ use serde_json::json;
 use super::client::CliRequest;
 use super::confirm::{ask, must_ask};
 use super::fail::{About, Failure};
-use super::operation;
+use super::operation::{self, OperationStart};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status::{or_unknown, summary};
@@ -41,16 +41,6 @@ pub(super) enum GroupCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Move slots with their keys to a group
-    MoveSlots {
-        /// The first slot
-        first: u16,
-        /// The last slot, which moves too
-        last: u16,
-        /// The group that gets them
-        #[arg(long)]
-        to: GroupId,
-    },
     /// Add a node to a group's voters: it learns, catches up and then votes
     AddVoter {
         /// The group
@@ -82,23 +72,40 @@ pub(super) enum GroupCommand {
     },
 }
 
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum SlotsCommand {
+    /// Move slots with their keys to a group
+    Move {
+        /// The first slot
+        first: u16,
+        /// The last slot, which moves too
+        last: u16,
+        /// The group that gets them
+        #[arg(long)]
+        to: GroupId,
+    },
+}
+
+/// Runs a `quorate slots` command.
+pub(super) async fn slots(mut session: ApiSession, command: SlotsCommand) -> Result<(), Failure> {
+    let SlotsCommand::Move { first, last, to } = command;
+    let body = json!({ "first": first, "last": last, "to": to });
+    operation::run_with_progress(&mut session, OperationStart::post(SLOTS, body, About::Group(to))).await
+}
+
 /// Runs a `quorate group` command.
-pub(super) async fn run(session: ApiSession, command: GroupCommand) -> Result<(), Failure> {
+pub(super) async fn run(mut session: ApiSession, command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List => list(session).await,
         GroupCommand::Show { group } => show(session, group).await,
         GroupCommand::Add { count } => {
-            operation::run(session, Method::POST, GROUPS, Some(json!({ "count": count })), About::Cluster)
-                .await
+            let start = OperationStart::post(GROUPS, json!({ "count": count }), About::Cluster);
+            operation::run_with_progress(&mut session, start).await
         }
         GroupCommand::Remove { group, yes } => remove(session, group, yes).await,
-        GroupCommand::MoveSlots { first, last, to } => {
-            let body = json!({ "first": first, "last": last, "to": to });
-            operation::run(session, Method::POST, SLOTS, Some(body), About::Group(to)).await
-        }
         GroupCommand::AddVoter { group, node } => {
             let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
-            operation::run(session, Method::POST, &path, Some(body), About::Group(group)).await
+            operation::run(&mut session, OperationStart::post(path, body, About::Group(group))).await
         }
         GroupCommand::RemoveVoter { group, node, yes } => remove_voter(session, group, node, yes).await,
         GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
@@ -128,7 +135,12 @@ fn view_request(group: GroupId) -> CliRequest {
     CliRequest::new(Method::GET, format!("{GROUPS}/{group}"), About::Group(group))
 }
 
-async fn remove_voter(session: ApiSession, group: GroupId, node: NodeId, yes: bool) -> Result<(), Failure> {
+async fn remove_voter(
+    mut session: ApiSession,
+    group: GroupId,
+    node: NodeId,
+    yes: bool,
+) -> Result<(), Failure> {
     if must_ask(yes)? {
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let voters = &view.summary.voters;
@@ -141,10 +153,10 @@ async fn remove_voter(session: ApiSession, group: GroupId, node: NodeId, yes: bo
         ask(&plan)?;
     }
     let path = format!("{GROUPS}/{group}/voters/{node}");
-    operation::run(session, Method::DELETE, &path, None, About::Group(group)).await
+    operation::run(&mut session, OperationStart::delete(path, About::Group(group))).await
 }
 
-async fn remove(session: ApiSession, group: GroupId, yes: bool) -> Result<(), Failure> {
+async fn remove(mut session: ApiSession, group: GroupId, yes: bool) -> Result<(), Failure> {
     if must_ask(yes)? {
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let slots = view.summary.slots;
@@ -152,7 +164,8 @@ async fn remove(session: ApiSession, group: GroupId, yes: bool) -> Result<(), Fa
             "The {slots} slots of group {group} go to the other groups, and its number never comes back."
         ))?;
     }
-    operation::run(session, Method::DELETE, &format!("{GROUPS}/{group}"), None, About::Group(group)).await
+    let start = OperationStart::delete(format!("{GROUPS}/{group}"), About::Group(group));
+    operation::run_with_progress(&mut session, start).await
 }
 
 async fn transfer(session: ApiSession, group: GroupId, node: NodeId) -> Result<(), Failure> {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use hyper::Method;
 use raft_store::NodeId;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::client::{CliAnswer, CliRequest};
 use super::confirm::{ask, must_ask};
 use super::fail::{About, Exit, Failure};
-use super::operation;
-use super::output::{Format, note};
+use super::operation::{self, OperationStart};
+use super::output::Format;
 use super::session::ApiSession;
 use super::status;
 use crate::views::{ClusterView, MemberSpec, NodeView};
@@ -38,18 +38,23 @@ pub(super) enum MemberCommand {
         #[arg(long, value_name = "NAME", default_value = "")]
         zone: String,
     },
-    /// Move all replicas away from a node, so that it can be missed
+    /// Move all replicas away from nodes, so that they can be missed
     Drain {
-        /// Its id
-        id: NodeId,
-        /// Let the node have replicas again
+        /// Their ids
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<NodeId>,
+        /// Let the nodes have replicas again
         #[arg(long)]
         undo: bool,
     },
-    /// Take a node out of every group, then out of the cluster
+    /// Take nodes out of every group, then out of the cluster
     Remove {
-        /// Its id
-        id: NodeId,
+        /// Their ids
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<NodeId>,
+        /// Empty them first, so that no group is a replica short meanwhile
+        #[arg(long)]
+        drain: bool,
         /// Do not ask
         #[arg(long)]
         yes: bool,
@@ -57,48 +62,51 @@ pub(super) enum MemberCommand {
 }
 
 /// Runs a `quorate member` command.
-pub(super) async fn run(session: ApiSession, command: MemberCommand) -> Result<(), Failure> {
+pub(super) async fn run(mut session: ApiSession, command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::List => list(session).await,
         MemberCommand::Add { id, http, peer, zone } => {
             add(session, MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }).await
         }
-        MemberCommand::Drain { id, undo } => drain(session, id, !undo).await,
-        MemberCommand::Remove { id, yes } => remove(session, id, yes).await,
+        MemberCommand::Drain { ids, undo } => drain(&mut session, &ids, !undo).await,
+        MemberCommand::Remove { ids, drain, yes } => remove(session, &ids, drain, yes).await,
     }
 }
 
-/// Marks a node, and waits until it is empty.
-async fn drain(mut session: ApiSession, id: NodeId, drained: bool) -> Result<(), Failure> {
-    let path = format!("{MEMBERS}/{id}");
-    let request = CliRequest::new(Method::PUT, path, About::Cluster).json(&json!({ "drained": drained }));
-    let answer = session.client.call(request).await?;
+/// Marks nodes, and waits until they are empty.
+async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Result<(), Failure> {
+    let mut answers = Vec::new();
+    for id in ids {
+        let request = CliRequest::new(Method::PUT, format!("{MEMBERS}/{id}"), About::Cluster);
+        answers.push(session.client.call(request.json(&json!({ "drained": drained }))).await?);
+    }
     if drained {
-        await_empty(&session, id).await?;
+        await_empty(session, ids).await?;
     }
     let done = if drained { "is empty" } else { "may have replicas again" };
-    match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&format!("node {id} {done}"))?,
+    for (id, answer) in ids.iter().zip(answers) {
+        match session.output.format {
+            Format::Json => session.output.json(&answer.body)?,
+            Format::Table | Format::Raw => session.output.line(&format!("node {id} {done}"))?,
+        }
     }
     Ok(())
 }
 
-/// Waits until no group of data has a node as a voter.
-async fn await_empty(session: &ApiSession, id: NodeId) -> Result<(), Failure> {
-    let until = Instant::now() + session.change_timeout;
+/// Waits until no group of data has one of these nodes as a voter.
+async fn await_empty(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failure> {
+    let mut wait = session.change_wait();
     loop {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
-        let held = cluster.groups.iter().filter(|group| group.id != 0 && group.voters.contains(&id)).count();
+        let voters = cluster.groups.iter().filter(|group| group.id != 0).flat_map(|group| &group.voters);
+        let held = voters.filter(|voter| ids.contains(voter)).count();
         if held == 0 {
             return Ok(());
         }
-        if Instant::now() >= until {
-            let detail = format!("it still has {held} replicas, which go on moving where there is room");
-            let failure = Failure::new(Exit::Unknown, format!("Node {id} is not empty in time"), detail);
-            return Err(failure.ask("rebalance status"));
+        if !wait.goes_on(&format!("{held} replicas left")) {
+            let detail = format!("{held} replicas are left, which go on moving where there is room");
+            return Err(Failure::new(Exit::Unknown, "Not empty in time", detail).ask("rebalance status"));
         }
-        note(&format!("{held} replicas left"));
         sleep(POLL).await;
     }
 }
@@ -127,12 +135,20 @@ fn print(
     Ok(())
 }
 
-async fn remove(session: ApiSession, id: NodeId, yes: bool) -> Result<(), Failure> {
+async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
     if must_ask(yes)? {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
-        ask(&plan(&cluster, id)?)?;
+        let plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
+        ask(&plans.join("\n"))?;
     }
-    operation::run(session, Method::DELETE, &format!("{MEMBERS}/{id}"), None, About::Cluster).await
+    if drains {
+        drain(&mut session, ids, true).await?;
+    }
+    for id in ids {
+        operation::run(&mut session, OperationStart::delete(format!("{MEMBERS}/{id}"), About::Cluster))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Describes what happens when a node is removed.

@@ -101,12 +101,14 @@ enum Subcommands {
     /// List and change Raft groups
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// Move slots between groups
+    #[command(subcommand)]
+    Slots(group::SlotsCommand),
     /// List what is under way in the cluster, and cancel it
     #[command(subcommand)]
     Operation(operation::OperationCommand),
-    /// Show what moves by itself in the cluster, and stop it
-    #[command(subcommand)]
-    Rebalance(rebalance::RebalanceCommand),
+    /// Let replicas, slots and leaderships spread, and wait for that; or show the plan, or pause it
+    Rebalance(rebalance::RebalanceArgs),
     /// List namespaces, and set what each may hold
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
@@ -182,7 +184,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Member(command) => ask("member", cli.global, |s| member::run(s, command)),
         Subcommands::Group(command) => ask("group", cli.global, |s| group::run(s, command)),
         Subcommands::Operation(command) => ask("operation", cli.global, |s| operation::command(s, command)),
-        Subcommands::Rebalance(command) => ask("rebalance", cli.global, |s| rebalance::run(s, command)),
+        Subcommands::Slots(command) => ask("slots", cli.global, |s| group::slots(s, command)),
+        Subcommands::Rebalance(args) => ask("rebalance", cli.global, |s| rebalance::run(s, args)),
         Subcommands::Namespace(command) => ask("namespace", cli.global, |s| namespace::run(s, command)),
         Subcommands::Token(command) => ask("token", cli.global, |s| token::run(s, command)),
         Subcommands::Log(command) => ask("log", cli.global, |s| log::run(s, command)),

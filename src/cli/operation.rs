@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::client::{CliAnswer, CliRequest};
 use super::fail::{About, Exit, Failure};
-use super::output::{Format, note};
+use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, maybe};
 use crate::clock::wall_ms;
@@ -18,16 +18,38 @@ use crate::views::{Operation, OperationState};
 const OPERATIONS: &str = "/v1/operations";
 /// The longest time that one request waits at the server.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long an operation that tells its progress may take before that is shown.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 /// How much longer than the server the client waits, so that the server answers first.
 const GRACE: Duration = Duration::from_secs(2);
 /// The pause between two queries about an operation that outlasted its first request.
 const POLL: Duration = Duration::from_millis(100);
 
+/// A request that starts an operation.
+#[derive(Debug)]
+pub(super) struct OperationStart {
+    method: Method,
+    /// It has no query.
+    path: String,
+    body: Option<serde_json::Value>,
+    about: About,
+}
+
+impl OperationStart {
+    pub(super) fn post(path: impl Into<String>, body: serde_json::Value, about: About) -> Self {
+        Self { method: Method::POST, path: path.into(), body: Some(body), about }
+    }
+
+    pub(super) fn delete(path: String, about: About) -> Self {
+        Self { method: Method::DELETE, path, body: None, about }
+    }
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum OperationCommand {
     /// List the latest ones
     List,
-    /// Stop one that moves slots. Those that have moved stay where they are
+    /// Stop one that moves slots. All slots then stay where they are, until `quorate rebalance`
     Cancel {
         /// Its id
         id: String,
@@ -53,7 +75,7 @@ pub(super) async fn command(mut session: ApiSession, command: OperationCommand) 
 }
 
 fn listed(operations: &[Operation], now_ms: u64) -> String {
-    let mut table = Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "BEGAN", "DETAIL"]);
+    let mut table = Table::new(&["ID", "KIND", "GROUP", "NODE", "BY", "STATE", "BEGAN", "DETAIL", "REASON"]);
     for known in operations {
         let began = format!("{} s ago", now_ms.saturating_sub(known.started_ms) / 1000);
         let state = match known.state {
@@ -63,32 +85,44 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
         };
         let (kind, detail) = (known.kind.clone(), known.detail.clone());
         let (group, node, by) = (maybe(known.group.map(u64::from)), maybe(known.node), maybe(known.by));
-        table.row(vec![known.id.clone(), kind, group, node, by, state.to_owned(), began, detail]);
+        let reason = known.reason.clone().unwrap_or_else(|| "asked for".to_owned());
+        table.row(vec![known.id.clone(), kind, group, node, by, state.to_owned(), began, detail, reason]);
     }
     table.render()
 }
 
-/// Sends a request that starts an operation, and prints how the operation ended. `path` has no query.
-pub(super) async fn run(
-    mut session: ApiSession,
-    method: Method,
-    path: &str,
-    body: Option<serde_json::Value>,
-    about: About,
+/// Sends a request that changes members, and prints how the operation ended. The server waits for that: it may be the node that
+/// leaves, which could not be asked again.
+pub(super) async fn run(session: &mut ApiSession, start: OperationStart) -> Result<(), Failure> {
+    follow(session, start, SERVER_WAIT_MAX).await
+}
+
+/// Sends a request that moves slots, shows its progress, and prints how the operation ended.
+pub(super) async fn run_with_progress(
+    session: &mut ApiSession,
+    start: OperationStart,
 ) -> Result<(), Failure> {
-    let deadline = Instant::now() + session.change_timeout;
-    let wait = session.change_timeout.min(SERVER_WAIT_MAX);
-    let path = format!("{path}?wait={}ms", wait.as_millis());
-    let mut request = CliRequest::new(method, path, about.clone()).timeout(wait + GRACE);
+    follow(session, start, PROGRESS_AFTER).await
+}
+
+async fn follow(
+    session: &mut ApiSession,
+    start: OperationStart,
+    server_wait: Duration,
+) -> Result<(), Failure> {
+    let OperationStart { method, path, body, about } = start;
+    let mut wait = session.change_wait();
+    let path = format!("{path}?wait={}ms", session.change_timeout.min(server_wait).as_millis());
+    let timeout = session.change_timeout.min(SERVER_WAIT_MAX) + GRACE;
+    let mut request = CliRequest::new(method, path, about.clone()).timeout(timeout);
     if let Some(body) = body {
         request = request.json(&body);
     }
     let mut answer = session.client.call(request).await?;
     let mut operation: Operation = answer.read()?;
-    while operation.state == OperationState::Running && Instant::now() < deadline {
-        note(&operation.detail);
+    while operation.state == OperationState::Running && wait.goes_on(&operation.detail) {
         sleep(POLL).await;
-        answer = look(&session, &operation.id, &about).await?;
+        answer = look(session, &operation.id, &about).await?;
         operation = answer.read()?;
     }
     if session.output.format == Format::Json {
@@ -107,7 +141,7 @@ async fn look(session: &ApiSession, id: &str, about: &About) -> Result<CliAnswer
     })
 }
 
-fn finish(mut session: ApiSession, operation: &Operation) -> Result<(), Failure> {
+fn finish(session: &mut ApiSession, operation: &Operation) -> Result<(), Failure> {
     let Operation { id, kind, detail, .. } = operation;
     match operation.state {
         OperationState::Done if session.output.format == Format::Json => Ok(()),

@@ -1,20 +1,34 @@
 //! `quorate rebalance`: what moves by itself in a cluster.
 
+use std::time::Duration;
+
 use hyper::Method;
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::client::CliRequest;
-use super::fail::{About, Failure};
+use super::fail::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, maybe};
 use crate::views::RebalanceView;
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
+/// The pause between two looks at the plan.
+const POLL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RebalanceArgs {
+    /// Only show the plan, as `status` does
+    #[arg(long)]
+    dry_run: bool,
+    #[command(subcommand)]
+    command: Option<RebalanceCommand>,
+}
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum RebalanceCommand {
-    /// Show which replicas, slots and leaderships move next, and why
+enum RebalanceCommand {
+    /// Show the plan: which replicas, slots and leaderships move, and why
     Status,
     /// Keep everything where it is, until `resume`
     Pause,
@@ -23,9 +37,17 @@ pub(super) enum RebalanceCommand {
 }
 
 /// Runs a `quorate rebalance` command.
-pub(super) async fn run(mut session: ApiSession, command: RebalanceCommand) -> Result<(), Failure> {
+pub(super) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<(), Failure> {
+    let command = match args.command {
+        _ if args.dry_run => RebalanceCommand::Status,
+        Some(command) => command,
+        None => {
+            await_balance(&session).await?;
+            RebalanceCommand::Status
+        }
+    };
     let request = match command {
-        RebalanceCommand::Status => CliRequest::new(Method::GET, REBALANCE, About::Cluster),
+        RebalanceCommand::Status => plan(),
         RebalanceCommand::Pause => pause(true),
         RebalanceCommand::Resume => pause(false),
     };
@@ -37,6 +59,27 @@ pub(super) async fn run(mut session: ApiSession, command: RebalanceCommand) -> R
         RebalanceCommand::Resume => "replicas, slots and leaderships move by themselves".to_owned(),
     };
     Ok(session.output.line(&text)?)
+}
+
+/// Lets things move, and waits until the plan is empty.
+async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
+    session.client.call(pause(false)).await?;
+    let mut wait = session.change_wait();
+    loop {
+        let RebalanceView { next, .. } = session.client.call(plan()).await?.read()?;
+        let Some(first) = next.first() else { return Ok(()) };
+        let progress =
+            format!("{} moves left; {} of group {}: {}", next.len(), first.kind, first.group, first.reason);
+        if !wait.goes_on(&progress) {
+            let failure = Failure::new(Exit::Unknown, "The cluster is not balanced in time", progress);
+            return Err(failure.ask("operation list"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn plan() -> CliRequest {
+    CliRequest::new(Method::GET, REBALANCE, About::Cluster)
 }
 
 fn pause(paused: bool) -> CliRequest {

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use tokio::time::Instant;
 
 use super::client::{ApiClient, TlsFlags};
 use super::fail::Failure;
-use super::output::{Format, Output};
+use super::output::{Format, Output, note};
 use super::token;
 use crate::client::{ENDPOINT_DEFAULT, parse_endpoint};
 use crate::config::units;
@@ -34,7 +35,7 @@ pub(super) struct Global {
     /// File with the access token; QUORATE_TOKEN may hold the token itself
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// How long to wait, such as 500ms or 30s [default: 5s; 30s for changes of the cluster]
+    /// How long to wait, such as 500ms or 30s [default: 5s; for changes of the cluster 30s without progress]
     #[arg(long, value_name = "TIME", global = true, value_parser = positive_duration)]
     timeout: Option<Duration>,
     /// How fresh a read must be
@@ -73,7 +74,29 @@ pub(super) struct ApiSession {
     pub(super) output: Output,
     /// How long to wait for a change of the cluster.
     pub(super) change_timeout: Duration,
+    /// Whether the user has said how long to wait.
+    has_timeout: bool,
     consistency: ConsistencyArg,
+}
+
+/// The wait for a long change. It shows progress, and ends at the user's timeout or else after a while without any.
+#[derive(Debug)]
+pub(super) struct ChangeWait {
+    until: Instant,
+    after_progress: Option<Duration>,
+    shown: String,
+}
+
+impl ChangeWait {
+    /// Takes how far the change is. Returns whether to wait on.
+    pub(super) fn goes_on(&mut self, progress: &str) -> bool {
+        if progress != self.shown {
+            note(progress);
+            progress.clone_into(&mut self.shown);
+            self.until = self.after_progress.map_or(self.until, |more| Instant::now() + more);
+        }
+        Instant::now() < self.until
+    }
 }
 
 impl ApiSession {
@@ -93,8 +116,15 @@ impl ApiSession {
             client: client.with_token(token),
             output: Output::new(global.output),
             change_timeout: global.timeout.unwrap_or(CHANGE_TIMEOUT_DEFAULT),
+            has_timeout: global.timeout.is_some(),
             consistency: global.consistency,
         })
+    }
+
+    /// Begins to wait for a change of the cluster.
+    pub(super) fn change_wait(&self) -> ChangeWait {
+        let after_progress = (!self.has_timeout).then_some(self.change_timeout);
+        ChangeWait { until: Instant::now() + self.change_timeout, after_progress, shown: String::new() }
     }
 
     /// Returns the query that asks for the user's consistency.
@@ -103,6 +133,26 @@ impl ApiSession {
             ConsistencyArg::Linearizable => "consistency=linearizable",
             ConsistencyArg::Lease => "consistency=lease",
             ConsistencyArg::Local => "consistency=local",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_prolongs_a_wait_unless_the_user_has_bounded_it() {
+        let second = Duration::from_secs(1);
+        for (after_progress, expected) in
+            [(Some(3 * second), [true, true, true, false]), (None, [true, false, false, false])]
+        {
+            let mut wait =
+                ChangeWait { until: Instant::now() + 3 * second, after_progress, shown: String::new() };
+            for (progress, expected) in ["one", "two", "two", "two"].into_iter().zip(expected) {
+                tokio::time::advance(2 * second).await;
+                assert_eq!(wait.goes_on(progress), expected, "{after_progress:?}");
+            }
         }
     }
 }

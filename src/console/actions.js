@@ -89,11 +89,32 @@ function ask(action, group) {
   });
 }
 
+/** Asks which slots a group gets, and moves them. */
+function moveSlots(group) {
+  const title = `Move slots to ${groupName(group.id)}`;
+  if (group.id === 0) return confirm({ title, plan: () => ['The meta group has no slots.'] });
+  const node = el('input', { type: 'text', required: true, pattern: '\\d+(-\\d+)?', placeholder: `0-${SLOTS - 1}` });
+  const span = () => {
+    const [first, last = first] = node.value.split('-').map(Number);
+    return { first, last };
+  };
+  return confirm({
+    title, node, label: 'Slots, first-last',
+    plan: () => [
+      `The slots go to ${groupName(group.id)} with their keys. Clients go on meanwhile.`,
+      'Unless what moves by itself is paused, slots move again if groups then have very different numbers of them.',
+    ],
+    button: () => 'Move the slots',
+    send: () => sendJson('POST', '/v1/cluster/slots', { ...span(), to: group.id }),
+  });
+}
+
 /** The buttons of a group; `group()` gives it as it is when one is pressed. */
 export function groupActions(group) {
-  const button = (action) => el('button', { type: 'button', onclick: () => group() && ask(action, group()) }, action.label);
+  const open = (action) => (action.open ? action.open(group()) : ask(action, group()));
+  const button = (action) => el('button', { type: 'button', onclick: () => group() && open(action) }, action.label);
   return el('div', { class: 'buttons', role: 'group', 'aria-label': 'Change this group' },
-    ...[ADD_VOTER, REMOVE_VOTER, TRANSFER, SNAPSHOT, REMOVE_GROUP].map(button));
+    ...[ADD_VOTER, REMOVE_VOTER, TRANSFER, SNAPSHOT, { label: 'Move slots here…', open: moveSlots }, REMOVE_GROUP].map(button));
 }
 
 /** Asks how many groups to add, and does. */
@@ -116,7 +137,7 @@ export function addGroups() {
 export function cancelOperation({ id, kind }) {
   return confirm({
     title: `Cancel ${kind}`, danger: true,
-    plan: () => ['It ends after its present step. Slots that have moved stay where they are, and the cluster is whole.'],
+    plan: () => ['It ends after its present step, and the cluster is whole. Slots then stay where they are until things are let move again.'],
     button: () => `Cancel ${kind}`,
     send: async () => { await sendJson('DELETE', `/v1/operations/${encodeURIComponent(id)}`); return {}; },
   });

@@ -19,7 +19,7 @@ function planList(plan) {
 
 /**
  * Opens the dialog. `plan()` gives its lines and `button()` what the button says, both for what is chosen in `node`, a
- * select under its `label`, or nothing; `send()` does it. Without `send` it only says why there is nothing to do.
+ * control under its `label`, or nothing; `send()` does it. Without `send` it only says why there is nothing to do.
  */
 export function confirm({ title, plan, node = null, label = 'Node', button = null, send = null, danger = false }) {
   const { items, update } = planList(plan);

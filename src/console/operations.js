@@ -46,7 +46,8 @@ const MOVE_COLUMNS = [
 /** What moves by itself next, and a button that stops or allows that. */
 function movesPart() {
   const moves = table({
-    caption: 'What moves next', columns: MOVE_COLUMNS, keyOf: ({ kind, group, node }) => `${kind} ${group} ${node}`,
+    caption: 'What moves next', columns: MOVE_COLUMNS,
+    keyOf: ({ kind, group, node, reason }) => `${kind} ${group} ${node} ${reason}`,
     empty: 'Everything is where it should be.',
   });
   const said = el('p', { class: 'hint' });

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::ensure;
 use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::{admin, wait};
-use hyper::Method;
-use serde_json::json;
+use cluster_tests::process::run;
+use cluster_tests::{admin, binary, wait};
 
-use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
+use super::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, everything};
 
 /// Longer than any test.
 const NEVER_MS: u64 = 3_600_000;
 /// Within this, leaders are spread after a node came back: ten seconds, and what the machine shares with other tests.
 const SPREAD_WITHIN: Duration = Duration::from_secs(30);
-/// Within this, a lost node is replaced everywhere.
-const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_spread_again_when_a_node_comes_back() -> anyhow::Result<()> {
@@ -52,7 +50,7 @@ async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
         running.acknowledges(100, FAILOVER_MAX).await?;
         cluster.kill(2)?;
         let at = cluster.http(1)?;
-        wait::until("every group has three replicas without node 2", REPLACED_WITHIN, async || {
+        wait::until("every group has three replicas without node 2", HEALED_WITHIN, async || {
             let groups = admin::cluster(at).await.ok()?.groups;
             groups.iter().all(|group| group.voters.len() == 3 && !group.voters.contains(&2)).then_some(())
         })
@@ -65,15 +63,35 @@ async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_emptied_before_it_leaves() -> anyhow::Result<()> {
-    with_cluster(4, Options { replace_after: Some(NEVER_MS), ..Options::default() }, async |cluster| {
+async fn one_command_spreads_a_cluster_and_one_makes_it_smaller() -> anyhow::Result<()> {
+    with_cluster(3, Options::default(), async |cluster| {
         let at = cluster.http(1)?;
-        let (path, body) = ("/v1/cluster/members/3", json!({ "drained": true }));
-        let answer = admin::call(at, Method::PUT, path, body).await?;
-        anyhow::ensure!(answer.status.is_success(), "{answer:?}");
-        wait::until("every group has three replicas without node 3", REPLACED_WITHIN, async || {
+        let quorate = async |words: &str| {
+            let words = format!("--endpoint {at} {words}");
+            let (code, stdout, stderr) =
+                run(binary::quorate()?, &words.split(' ').collect::<Vec<_>>()).await?;
+            ensure!(code == 0, "{words}: {code} {stderr}");
+            Ok(stdout)
+        };
+        let new = [cluster.add_node().await?, cluster.add_node().await?];
+        wait::until("the plan has replicas for both", SPREAD_WITHIN, async || {
+            let plan = quorate("rebalance --dry-run").await.ok()?;
+            let gets = |node| {
+                plan.lines().any(|row| row.split_whitespace().step_by(2).take(2).eq(["add-replica", node]))
+            };
+            (plan.starts_with("paused") && gets("4") && gets("5")).then_some(())
+        })
+        .await?;
+        assert_eq!(quorate("rebalance").await?, "on: nothing has to move\n");
+        let groups = admin::cluster(at).await?.groups;
+        assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
+        assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");
+
+        let said = quorate("member remove 3 5 --drain --yes").await?;
+        assert!(said.starts_with("node 3 is empty\nnode 5 is empty\n"), "{said}");
+        wait::until("every group is on the nodes that stay", HEALED_WITHIN, async || {
             let groups = admin::cluster(at).await.ok()?.groups;
-            groups.iter().all(|group| group.voters.len() == 3 && !group.voters.contains(&3)).then_some(())
+            groups.iter().all(|group| group.voters == [1, 2, 4]).then_some(())
         })
         .await
     })

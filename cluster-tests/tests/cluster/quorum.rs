@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use cluster_tests::cluster::{Options, with_cluster};
+use cluster_tests::cluster::{Cluster, Options, with_cluster};
 use cluster_tests::history::Consistency;
 use cluster_tests::process::run;
 use cluster_tests::{admin, binary, wait};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::support::{FAILOVER_MAX, get, set, set_eventually};
+use super::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};
 
 /// Within this a node notices that it is alone.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
@@ -99,25 +99,22 @@ async fn one_node_that_is_left_becomes_a_cluster_of_its_own() -> anyhow::Result<
             })
             .await?;
         }
-        cluster.kill_all()?;
-        let folder = cluster.data(3).display().to_string();
-        let repair = ["repair", "--data-dir", &folder, "--force-new-quorum", "--yes"];
-        let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
-        assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
-
-        cluster.restart(3).await?;
+        cluster.kill(3)?;
+        let lost_version = set_eventually(cluster.http(1)?, "key:0", "lost").await?;
+        force_new_quorum(cluster, 3).await?;
         for key in &keys {
             let seen = get(last, key, Consistency::Linearizable).await?;
             assert_eq!(seen.map(|seen| seen.value).as_deref(), Some("kept"), "{key}");
         }
-        set(last, "key:0", "changed").await?;
+        let version = set(last, "key:0", "changed").await?;
+        assert!(version > lost_version, "version {version} was given to a write that is lost");
         // The others are a majority of the old cluster, and know nothing of the new one.
         cluster.start(1)?;
         cluster.start(2)?;
         let old = cluster.http(1)?;
         wait::until("the old cluster works", FAILOVER_MAX, async || {
             let seen = get(old, "key:0", Consistency::Linearizable).await.ok()??;
-            (seen.value == "kept").then_some(())
+            (seen.value == "lost").then_some(())
         })
         .await?;
         let members = admin::call(last, Method::GET, "/v1/cluster/members", Value::Null).await?;
@@ -125,4 +122,40 @@ async fn one_node_that_is_left_becomes_a_cluster_of_its_own() -> anyhow::Result<
         Ok(())
     })
     .await
+}
+
+/// The runbook's drill to its end. Of four nodes each lacks one group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_group_starts_empty_and_new_nodes_make_the_cluster_whole() -> anyhow::Result<()> {
+    with_cluster(4, Options { replace_after: Some(60_000), ..Options::default() }, async |cluster| {
+        let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();
+        let mut newest = 0;
+        for key in &keys {
+            newest = newest.max(set_eventually(cluster.http(1)?, key, "before").await?);
+        }
+        force_new_quorum(cluster, 3).await?;
+        let last = cluster.http(3)?;
+        for key in &keys {
+            assert!(set_eventually(last, key, "after").await? > newest, "{key} got a version from before");
+        }
+        let whole = [3, cluster.add_node().await?, cluster.add_node().await?];
+        wait::until("every group has three voters", HEALED_WITHIN, async || {
+            let groups = admin::cluster(last).await.ok()?.groups;
+            let ids = groups.iter().map(|group| group.id);
+            (ids.eq([0, 1, 2, 3, 5]) && groups.iter().all(|group| group.voters == whole)).then_some(())
+        })
+        .await?;
+        admin::all_converged(cluster, &whole).await
+    })
+    .await
+}
+
+/// Kills all nodes, and starts one as a cluster of its own.
+async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<()> {
+    cluster.kill_all()?;
+    let folder = cluster.data(node).display().to_string();
+    let repair = ["repair", "--data-dir", &folder, "--force-new-quorum", "--yes"];
+    let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
+    assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
+    cluster.restart(node).await
 }

@@ -4,8 +4,9 @@ use cluster_tests::client::Resp;
 use cluster_tests::cluster::{Cluster, Options, with_cluster};
 use cluster_tests::history::{Input, Outcome, Output};
 use cluster_tests::lists::ListClients;
-use cluster_tests::wait;
 use cluster_tests::workload::{Protocol, Workload};
+use cluster_tests::{admin, wait};
+use raft_store::slot::SLOTS;
 
 use super::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 
@@ -92,6 +93,9 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
             running.acknowledges(WRITES, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }
+        // Cluster clients have to follow `MOVED` to the one node that leads then.
+        admin::move_slots(cluster.http(1)?, (0, SLOTS - 1), 1).await?;
+        running.acknowledges(WRITES / 3, FAILOVER_MAX).await?;
         let history = running.judge(cluster, keys).await?;
         let read = history.iter().filter(|op| matches!(op.output, Some(Output::Read(Some(_)))));
         assert!(read.count() > 0, "reads see what was written");

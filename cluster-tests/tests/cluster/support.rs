@@ -14,6 +14,8 @@ use raft_store::slot::slot_of;
 
 /// Within this, writes must go on after a node died: election, and a machine shared with all the clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
+/// Within this, every group has its replicas again.
+pub(crate) const HEALED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Sets a key; its version. The write must be acknowledged.
 pub(crate) async fn set(node: SocketAddr, key: &str, value: &str) -> anyhow::Result<u64> {
