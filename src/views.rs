@@ -315,6 +315,9 @@ pub struct RebalanceView {
     pub replication: usize,
     /// The plan, also while it is paused: at most 64 moves of replicas in their order, then leaderships and slots.
     pub next: Vec<MoveView>,
+    /// The nodes that are not in the plan yet, because they have been up for too short a time.
+    #[serde(default)]
+    pub settling: Vec<NodeId>,
 }
 
 /// A move of a replica, a leadership or slots.

@@ -14,7 +14,7 @@ use super::operation::{self, OperationStart};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status;
-use crate::views::{ClusterView, MemberSpec, NodeView};
+use crate::views::{ClusterView, GroupView, MemberSpec, NodeView};
 
 const MEMBERS: &str = "/v1/cluster/members";
 /// The pause between two looks at a node that is being emptied.
@@ -138,11 +138,23 @@ fn print(
 async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
     if must_ask(yes)? {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
-        let plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
+        let mut plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
+        plans.extend(
+            (!drains).then(|| {
+                "Without --drain these groups have fewer replicas until other nodes get them.".into()
+            }),
+        );
         ask(&plans.join("\n"))?;
     }
     if drains {
         drain(&mut session, ids, true).await?;
+    }
+    // The node that answers stops once it is removed, so it comes last.
+    let mut ids = ids.to_vec();
+    if ids.len() > 1 {
+        let own = CliRequest::new(Method::GET, "/v1/cluster/groups/0?local=true", About::Cluster);
+        let answering = session.client.call(own).await?.read::<GroupView>()?.seen_by;
+        ids.sort_by_key(|&id| id == answering);
     }
     for id in ids {
         operation::run(&mut session, OperationStart::delete(format!("{MEMBERS}/{id}"), About::Cluster))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
+use raft_store::NodeId;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -10,7 +11,7 @@ use super::client::CliRequest;
 use super::fail::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
-use super::table::{Table, maybe};
+use super::table::{Table, ids, maybe};
 use crate::views::RebalanceView;
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
@@ -66,10 +67,12 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
     let mut wait = session.change_wait();
     loop {
-        let RebalanceView { next, .. } = session.client.call(plan()).await?.read()?;
-        let Some(first) = next.first() else { return Ok(()) };
-        let progress =
-            format!("{} moves left; {} of group {}: {}", next.len(), first.kind, first.group, first.reason);
+        let RebalanceView { next, settling, .. } = session.client.call(plan()).await?.read()?;
+        let progress = match next.first() {
+            Some(first) => format!("{} moves left; group {}: {}", next.len(), first.group, first.reason),
+            None if settling.is_empty() => return Ok(()),
+            None => not_planned(&settling),
+        };
         if !wait.goes_on(&progress) {
             let failure = Failure::new(Exit::Unknown, "The cluster is not balanced in time", progress);
             return Err(failure.ask("operation list"));
@@ -86,10 +89,19 @@ fn pause(paused: bool) -> CliRequest {
     CliRequest::new(Method::PUT, REBALANCE, About::Cluster).json(&json!({ "paused": paused }))
 }
 
+fn not_planned(settling: &[NodeId]) -> String {
+    format!("not up for long enough to be in the plan: node {}", ids(settling))
+}
+
 fn render(view: &RebalanceView) -> String {
-    let state = if view.paused { "paused" } else { "on" };
-    if view.next.is_empty() {
+    let mut state = if view.paused { "paused" } else { "on" }.to_owned();
+    if !view.settling.is_empty() {
+        state = format!("{state}; {}", not_planned(&view.settling));
+    } else if view.next.is_empty() {
         return format!("{state}: nothing has to move");
+    }
+    if view.next.is_empty() {
+        return state;
     }
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
@@ -105,7 +117,9 @@ mod tests {
 
     #[test]
     fn moves_are_shown_with_their_reasons() {
-        let mut view = RebalanceView { paused: true, replication: 3, next: Vec::new() };
+        let mut view = RebalanceView { paused: true, replication: 3, next: Vec::new(), settling: vec![4] };
+        assert_eq!(render(&view), "paused; not up for long enough to be in the plan: node 4");
+        view.settling.clear();
         assert_eq!(render(&view), "paused: nothing has to move");
         let reason = "node 1 leads 3.0 shares, node 2 0.0 shares".to_owned();
         view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });

@@ -57,6 +57,17 @@ impl Group {
         self.leadership.seen(|metrics| metrics.membership_config.voter_ids().collect())
     }
 
+    /// Returns whether the group is between the two steps of a change of voters, and needs a majority of both the old and the new.
+    pub(crate) fn is_joint(&self) -> bool {
+        self.leadership.seen(|metrics| metrics.membership_config.membership().get_joint_config().len() > 1)
+    }
+
+    /// Makes the second step of a change of voters. In openraft only the call that made the first one does, so the step is left
+    /// out if that call is dropped or its leader ends. With `retain`, voters that go stay as learners.
+    pub(crate) async fn end_joint(&self, retain: bool) -> Result<(), ChangeError> {
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await
+    }
+
     /// Adds a replica without a vote. Returns once its log lacks at most `CAUGHT_UP_LAG` entries.
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.leading()?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_store::NodeId;
 
 use super::{NodeTrust, PlacedNode};
-use crate::limits::META_VOTERS_WANTED;
+use crate::limits::{META_VOTERS_MAX, META_VOTERS_WANTED};
 
 /// With fewer zones, one of them has half of the votes whatever is done.
 const ZONES_MIN: usize = 3;
@@ -68,20 +68,29 @@ impl MetaGroup {
         heirs.min_by_key(|&node| (Reverse(self.is_steady(node)), self.votes_beside(node, voters)))
     }
 
+    /// Returns whether a majority of these voters is left when any one zone is lost.
+    fn survives_a_zone(&self, voters: &[NodeId]) -> bool {
+        voters.iter().all(|&node| 2 * self.votes_beside(node, voters) < voters.len())
+    }
+
     /// Returns a change after which the zone with most votes has a smaller share of them, if its loss would cost the quorum.
     fn spread(&self, voters: &[NodeId]) -> Option<VoteChange> {
         let steady = voters.iter().chain(&self.caught_up).filter(|&&node| self.is_steady(node));
         let zones: BTreeSet<_> = steady.map(|&node| self.zone(node)).collect();
-        let crowded =
-            *voters.iter().max_by_key(|&&node| (self.votes_beside(node, voters), node != self.leader))?;
-        let is_needed = zones.len() >= ZONES_MIN && 2 * self.votes_beside(crowded, voters) >= voters.len();
-        if !is_needed || !voters.iter().all(|&node| self.is_steady(node)) {
-            None
-        } else if voters.len() > META_VOTERS_WANTED {
-            Some(VoteChange::Demote(crowded))
-        } else {
-            self.best_heir(voters).map(VoteChange::Promote)
+        let are_steady = voters.iter().all(|&node| self.is_steady(node));
+        if zones.len() < ZONES_MIN || !are_steady || self.survives_a_zone(voters) {
+            return None;
         }
+        let is_enough = |heir: NodeId| {
+            voters.len() < META_VOTERS_MAX
+                && self.is_steady(heir)
+                && self.survives_a_zone(&[voters, &[heir]].concat())
+        };
+        let heir =
+            self.best_heir(voters).filter(|&heir| voters.len() <= META_VOTERS_WANTED || is_enough(heir));
+        let crowded =
+            voters.iter().max_by_key(|&&node| (self.votes_beside(node, voters), node != self.leader));
+        heir.map(VoteChange::Promote).or(crowded.copied().map(VoteChange::Demote))
     }
 }
 
@@ -113,7 +122,8 @@ mod tests {
 
     #[test]
     fn votes_move_only_where_that_lets_the_group_survive_a_zone() {
-        assert_eq!(settle(group("aabbc", 3)), [1, 3, 5]);
+        assert_eq!(settle(group("aabc", 3)), [1, 3, 4]);
+        assert_eq!(settle(group("abcab", 4)), [1, 2, 3, 4, 5], "somebody wants five");
         assert_eq!(settle(group("aabbc", 5)), [1, 2, 3, 4, 5]);
         assert_eq!(settle(group("aaab", 3)), [1, 2, 3]);
         assert_eq!(settle(group("aaaaa", 4)), [1, 2, 3, 4]);

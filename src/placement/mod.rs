@@ -376,6 +376,10 @@ impl Uptime {
         }
     }
 
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up
+    }
+
     /// Returns whether the node has been up for long enough. A node that went down often has to stay up for longer.
     pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
         let often = self.falls_ms.len().saturating_sub(1).min(8) as u32;

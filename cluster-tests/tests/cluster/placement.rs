@@ -87,11 +87,12 @@ async fn one_command_spreads_a_cluster_and_one_makes_it_smaller() -> anyhow::Res
         assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
         assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");
 
-        let said = quorate("member remove 3 5 --drain --yes").await?;
-        assert!(said.starts_with("node 3 is empty\nnode 5 is empty\n"), "{said}");
+        // Node 1 is the one that is asked.
+        let said = quorate("member remove 1 5 --drain --yes").await?;
+        assert!(said.starts_with("node 1 is empty\nnode 5 is empty\n"), "{said}");
         wait::until("every group is on the nodes that stay", HEALED_WITHIN, async || {
-            let groups = admin::cluster(at).await.ok()?.groups;
-            groups.iter().all(|group| group.voters == [1, 2, 4]).then_some(())
+            let groups = admin::cluster(cluster.http(2).ok()?).await.ok()?.groups;
+            groups.iter().all(|group| group.voters == [2, 3, 4]).then_some(())
         })
         .await
     })

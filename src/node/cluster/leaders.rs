@@ -26,6 +26,9 @@ pub(super) struct LedGroup {
     /// The voters. A node of the program before names none.
     #[serde(default)]
     pub(super) voters: BTreeSet<NodeId>,
+    /// Whether no majority has answered lately. A leader does not step down for that.
+    #[serde(default)]
+    pub(super) lacks_quorum: bool,
 }
 
 impl Cluster {
@@ -35,8 +38,9 @@ impl Cluster {
         let led = leading.filter_map(|replica| {
             let (term, _) = replica.leadership_seen()?;
             let (group, bytes) = (replica.id(), replica.memory_bytes());
-            let operations = self.loads.in_last_period(group);
-            Some(LedGroup { group, term, operations, bytes, voters: replica.voters() })
+            let (operations, summary) = (self.loads.in_last_period(group), replica.summary());
+            let (voters, lacks_quorum) = (summary.voters.into_iter().collect(), summary.leader.is_none());
+            Some(LedGroup { group, term, operations, bytes, voters, lacks_quorum })
         });
         led.collect()
     }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use raft_store::command::Condition;
 use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
@@ -114,8 +115,9 @@ impl Cluster {
         .await?;
         let (inner, begun) = (self.clone(), operation.clone());
         tokio::spawn(async move {
-            let _held = lock;
             let result = inner.beat_while(&begun, inner.carry_out(&replica, change)).await;
+            // Whoever hears of the end may ask for the next change at once.
+            drop(lock);
             inner.finish(begun, result.map_err(|error| change_error(group, error))).await;
         });
         Ok(operation)
@@ -162,14 +164,29 @@ impl Cluster {
         .await
     }
 
+    /// Completes the changes of voters that were cut off halfway, in the groups that this node leads.
+    pub(super) async fn end_joint_changes(&self) {
+        let halfway =
+            self.storage.replicas.all().into_iter().filter(|group| group.leads() && group.is_joint());
+        join_all(halfway.map(async |group| {
+            let Some(_changing) = self.changing.take(group.id()) else { return };
+            // Every node keeps a replica of the meta group.
+            let ended = tokio::time::timeout(ASK_TIMEOUT, group.end_joint(group.id() == META_GROUP)).await;
+            tracing::info!(group = group.id(), ?ended, "second step of an interrupted change of voters");
+        }))
+        .await;
+    }
+
     /// Corrects the document where a group that this node leads has other members. A leader that ends in the middle of a
     /// change leaves it so.
     pub(super) async fn correct_replicas(&self, doc: &ClusterDoc) {
-        let led = self.storage.data_groups().filter(|group| group.leads());
-        for group in led.filter(|group| corrected(doc, group).is_some()).collect::<Vec<_>>() {
+        let wrong =
+            self.storage.data_groups().filter(|group| group.leads() && corrected(doc, group).is_some());
+        join_all(wrong.map(async |group| {
             let noted = tokio::time::timeout(ASK_TIMEOUT, self.note_replicas(&group)).await;
             tracing::debug!(group = group.id(), ?noted, "replicas noted");
-        }
+        }))
+        .await;
     }
 
     async fn note_replicas(&self, group: &Arc<Group>) -> Result<()> {

@@ -88,8 +88,7 @@ impl Cluster {
         let operation = Operation { reason, ..self.new_operation("move-slots", None, None) };
         // Whoever pauses the cluster stops this too.
         self.begin_moving(operation, |doc| {
-            let may_move = doc.rebalances && !doc.slots_stay;
-            if may_move { doc.table().shared_among(&doc.groups_with_slots()) } else { doc.table() }
+            if doc.rebalances { doc.table().shared_among(&doc.groups_with_slots()) } else { doc.table() }
         })
         .await
     }
@@ -102,7 +101,7 @@ impl Cluster {
             with_room.insert(self.id);
         }
         let groups = doc.groups.iter().map(|(&id, named)| {
-            let (leader, said) = leader_of(id, &led).unzip();
+            let (leader, said) = leader_of(id, &led).filter(|(_, said)| !said.lacks_quorum).unzip();
             // The document names learners too, and may be a moment old.
             let voters = said.map(|said| &said.voters).filter(|voters| !voters.is_empty()).unwrap_or(named);
             let load = self.loads.learn(id, said);
@@ -200,7 +199,12 @@ impl Cluster {
             reason: next.reason,
         });
         let next = views.chain(slot_moves(&doc)).collect();
-        Ok(RebalanceView { paused: !doc.rebalances, replication: doc.replication, next })
+        let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
+        let is_new = |node: &NodeId| {
+            uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
+        };
+        let settling = doc.nodes.keys().copied().filter(is_new).collect();
+        Ok(RebalanceView { paused: !doc.rebalances, replication: doc.replication, next, settling })
     }
 
     /// Empties a node, or lets it have replicas again.
@@ -240,11 +244,9 @@ impl Cluster {
     }
 }
 
-/// Returns the replica that moves next. Beside a backup or a move of slots, which may take hours, groups are only repaired.
+/// Returns the replica that moves next. Beside a move of slots, which may take hours, groups are only repaired.
 fn next_replica(doc: &ClusterDoc, placement: &mut Placement, now_ms: u64) -> Option<Move> {
-    let moves_slots = |operation: &Operation| MOVE_SLOTS.contains(&operation.kind.as_str());
-    // Changes of members name their node.
-    if doc.running().any(|operation| operation.node.is_some()) {
+    if doc.running().any(|operation| !MOVE_SLOTS.contains(&operation.kind.as_str())) {
         return None;
     }
     let has_failed = |operation: &&Operation| {
@@ -253,13 +255,14 @@ fn next_replica(doc: &ClusterDoc, placement: &mut Placement, now_ms: u64) -> Opt
     };
     let mut stuck: BTreeSet<GroupId> =
         doc.operations.iter().filter(has_failed).filter_map(|failed| failed.group).collect();
-    if doc.running().any(moves_slots) {
+    let moves_slots = doc.running().next().is_some();
+    if moves_slots {
         // Groups without slots are being founded or removed.
         let table = doc.table();
         stuck.extend(doc.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
     }
     placement.groups.iter_mut().for_each(|(id, group)| group.is_stuck |= stuck.contains(id));
-    if doc.running().next().is_some() { placement.repair() } else { placement.replica_move() }
+    if moves_slots { placement.repair() } else { placement.replica_move() }
 }
 
 /// Returns the groups that get slots, if some have far too few or a move for that reason is under way.
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn only_a_change_of_members_holds_up_a_repair() {
         assert_eq!(next_group(&[], NodeTrust::Steady), Some(1));
-        for long in ["backup", "move-slots", "add-groups", "remove-group"] {
+        for long in MOVE_SLOTS {
             let running = [new_operation(1, long, None, None)];
             assert_eq!(next_group(&running, NodeTrust::Steady), None, "{long}");
             assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");

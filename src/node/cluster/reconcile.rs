@@ -58,6 +58,7 @@ impl Cluster {
 
     async fn reconcile_once(self: &Arc<Self>) {
         self.clear_diverged().await;
+        self.end_joint_changes().await;
         let doc = self.doc();
         if let Some(doc) = &doc {
             self.learn_addresses(doc);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use raft_store::slot::SLOTS;
 use raft_store::{GroupId, NodeId};
@@ -26,7 +27,7 @@ fn voters(node: &Node, group: GroupId) -> Vec<NodeId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_dead_node_is_replaced_beside_a_learner_and_a_backup() {
+async fn a_dead_node_is_replaced_beside_a_learner_and_a_long_move() {
     let mut cluster = Three::of(4, |config| {
         heals(config);
         config.groups = 2;
@@ -37,13 +38,13 @@ async fn a_dead_node_is_replaced_beside_a_learner_and_a_backup() {
     let begun = node.change_group(1, GroupChange::AddLearner(4)).await.unwrap();
     let ended = node.await_operation(&begun.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(ended.state, OperationState::Done);
-    let backup = node.parts.cluster.new_operation("backup", None, None);
-    node.parts.cluster.record(backup.clone()).await.unwrap();
+    let moving = node.parts.cluster.new_operation("move-slots", None, None);
+    node.parts.cluster.record(moving.clone()).await.unwrap();
     cluster.stop(2).await;
     let replaced =
         until("node 2 is replaced", || [1, 2].iter().all(|&group| voters(&node, group) == [1, 3, 4]));
-    node.parts.cluster.beat_while(&backup, replaced).await;
-    assert!(doc(&node).is_running(&backup.id));
+    node.parts.cluster.beat_while(&moving, replaced).await;
+    assert!(doc(&node).is_running(&moving.id));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -58,6 +59,24 @@ async fn a_group_without_a_quorum_keeps_no_other_from_healing() {
     cluster.stop(2).await;
     until("group 2 is whole", || voters(&node, 2) == [3, 4, 5]).await;
     assert_eq!(voters(&node, 1), [1, 2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_change_of_voters_that_was_cut_off_halfway_is_completed() {
+    let cluster = Three::start().await;
+    let node = cluster.at(cluster.leader(1).await);
+    let (replica, gone) = (node.parts.storage.replicas.get(1).unwrap(), node.id() % 3 + 1);
+    until("every voter has answered", || replica.view(false).replicas.iter().all(|voter| voter.healthy))
+        .await;
+    // The call is dropped when its first step has woken it.
+    let mut removal = Box::pin(replica.remove_voter(gone));
+    let halfway = |context: &mut Context<'_>| match replica.is_joint() {
+        true => Poll::Ready(()),
+        false => removal.as_mut().poll(context).map(|ended| panic!("it was not cut off: {ended:?}")),
+    };
+    std::future::poll_fn(halfway).await;
+    drop(removal);
+    until("the voter is gone", || !replica.is_joint() && !doc(node).groups[&1].contains(&gone)).await;
 }
 
 /// It is so after a leader has died between a change and its note.

@@ -12,7 +12,7 @@ use raft_store::slot::SLOTS;
 use tokio::time::Instant;
 
 use super::super::cluster::new_operation;
-use super::super::{Consistency, Node, Read, ReadOk, Scope};
+use super::super::{Consistency, GroupChange, Node, Read, ReadOk, Scope};
 use super::fakes::{key, within};
 use super::three::{self, LONG, Three, until};
 use crate::error::Result;
@@ -81,7 +81,16 @@ async fn slots_change_hands_while_clients_write_their_keys() {
     for turn in 0..6u16 {
         let (first, to) = (turn % 3 * third, GroupId::from((turn + 1) % 3 + 1));
         let node = cluster.at(u64::from(turn % 3) + 1);
-        done(node, node.move_slots((first, first + third - 1), to).await).await;
+        // The group that gives the slots loses a replica meanwhile, and gets it again.
+        let from = GroupId::from(turn % 3 + 1);
+        let other = cluster.leader(from).await % 3 + 1;
+        let moving = node.move_slots((first, first + third - 1), to).await;
+        for change in
+            [GroupChange::RemoveVoter(other), GroupChange::AddVoter(other)].into_iter().filter(|_| turn < 3)
+        {
+            done(node, node.change_group(from, change).await).await;
+        }
+        done(node, moving).await;
     }
     ends.store(true, Ordering::Relaxed);
     let mut counts = vec![0; COUNTERS];
