@@ -130,10 +130,11 @@ impl Cluster {
                 json_answer(&moved.map_err(|error| super::members::change_error(group, error))?)
             }
             Ask::Snapshot { group, timeout_ms } => {
-                let began = Instant::now();
-                let taken = self.storage.replica(group)?.snapshot(deadline(timeout_ms)).await;
+                let replica = self.storage.replica(group)?;
+                let (began, map_bytes) = (Instant::now(), replica.map().read().bytes());
+                let taken = replica.snapshot(deadline(timeout_ms)).await;
                 let last = taken.map_err(|error| super::members::change_error(group, error))?;
-                self.storage.snapshots.succeeded(group, began.elapsed());
+                self.storage.snapshots.succeeded(group, began.elapsed(), map_bytes);
                 json_answer(&last)
             }
             Ask::RemoveMember { node } => json_answer(&self.remove_member(node).await?),

@@ -163,7 +163,11 @@ impl Cluster {
 
     async fn move_leaders(self: &Arc<Self>, moves: Vec<Move>) -> Result<()> {
         let Some(first) = moves.first() else { return Ok(()) };
-        let reason = format!("{} of group {} and {} others", first.reason, first.group, moves.len() - 1);
+        let reason = format!(
+            "{}; groups: {:?}",
+            first.reason,
+            moves.iter().map(|next| next.group).collect::<Vec<_>>()
+        );
         let moved = join_all(moves.iter().map(|next| self.move_leader(next))).await;
         if moved.contains(&Ok(true)) {
             let mut operation = self.new_operation("spread-leaders", None, None);

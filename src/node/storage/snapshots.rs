@@ -72,10 +72,20 @@ impl Snapshots {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
 
-    /// Notes that a group's snapshot was taken, and how long that took.
-    pub(in crate::node) fn succeeded(&self, group: GroupId, took: Duration) {
+    /// Notes the bytes of a group's map, and returns its last snapshot. One that has taken none counts from `opened`.
+    fn last(&self, group: GroupId, map_bytes: u64, opened: Instant) -> LastSnapshot {
+        let none = LastSnapshot { at: opened, failures: 0, took: Duration::ZERO, map_bytes_min: map_bytes };
+        let mut all = self.taken.lock();
+        let taken = all.entry(group).or_insert(none);
+        taken.map_bytes_min = taken.map_bytes_min.min(map_bytes);
+        *taken
+    }
+
+    /// Notes that a group's snapshot was taken, how long that took, and the bytes that its map had when it began. What came
+    /// meanwhile is in the log, so it has to count as growth.
+    pub(in crate::node) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
-            *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: u64::MAX };
+            *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
         }
     }
 
@@ -141,19 +151,8 @@ impl Storage {
             / SNAPSHOT_SPREAD_PARTS;
         let now = Instant::now();
         // The snapshots of groups that were opened together must not be due together.
-        let fresh = || LastSnapshot {
-            at: now.checked_sub(spread).unwrap_or(now),
-            failures: 0,
-            took: Duration::ZERO,
-            map_bytes_min: u64::MAX,
-        };
-        let map_bytes = group.map().read().bytes();
-        let taken = {
-            let mut all = self.snapshots.taken.lock();
-            let taken = all.entry(group.id()).or_insert_with(fresh);
-            taken.map_bytes_min = taken.map_bytes_min.min(map_bytes);
-            *taken
-        };
+        let (opened, map_bytes) = (now.checked_sub(spread).unwrap_or(now), group.map().read().bytes());
+        let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [log_bytes, new_bytes] = group.log_bytes_and_new();
         let seen = Seen {
             log_bytes,
@@ -180,12 +179,12 @@ impl Storage {
     }
 
     async fn take_snapshot(&self, group: &Group) {
-        let began = Instant::now();
+        let (began, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
         let taking = group.snapshot(began + SNAPSHOT_INSTALL_TIMEOUT);
         let result = while_room(taking, || store.full()).await;
         match result {
-            Ok(_) => self.snapshots.succeeded(group.id(), began.elapsed()),
+            Ok(_) => self.snapshots.succeeded(group.id(), began.elapsed(), map_bytes),
             Err(error) => {
                 let failures = self.snapshots.failed(group.id());
                 tracing::warn!(group = group.id(), error, failures, "no snapshot taken");
@@ -286,6 +285,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    /// Otherwise a group that is filled fast seems to have grown by less than its log, and takes the next snapshot soon.
+    #[test]
+    fn what_comes_while_a_snapshot_is_taken_counts_as_growth() {
+        let snapshots = Snapshots::default();
+        let least = |map_bytes| snapshots.last(1, map_bytes, Instant::now()).map_bytes_min;
+        assert_eq!([least(5), least(0), least(10)], [5, 0, 0]);
+        snapshots.succeeded(1, Duration::ZERO, 10);
+        assert_eq!(least(90), 10);
+    }
 
     #[tokio::test]
     async fn a_snapshot_without_room_is_asked_for_and_not_waited_for() {
