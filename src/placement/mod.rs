@@ -201,7 +201,7 @@ impl Placement {
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
         let working: BTreeSet<_> =
             group.voters.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost).collect();
-        if working.is_empty() || working.len() >= self.replication {
+        if working.len() >= self.replication {
             return None;
         }
         let reason = format!("{} of the {} replicas are on nodes that stay", working.len(), self.replication);

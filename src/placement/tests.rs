@@ -56,6 +56,14 @@ fn a_lost_node_is_replaced_and_then_gives_up_its_replica() {
 }
 
 #[test]
+fn a_group_moves_although_all_its_nodes_are_being_emptied() {
+    let mut cluster = placement(&[""; 6], &[&[4, 5, 6]]);
+    cluster.nodes.values_mut().skip(3).for_each(|node| node.trust = NodeTrust::Lost);
+    settle(&mut cluster);
+    assert_eq!(cluster.groups[&1].voters, BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
 fn a_group_that_is_stuck_holds_up_no_other() {
     let mut cluster = placement(&[""; 5], &[&[1, 2, 3], &[2, 3, 4]]);
     cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
