@@ -14,6 +14,7 @@ use super::operation::{self, OperationStart};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status;
+use crate::error::Outcome;
 use crate::views::{ClusterView, GroupView, MemberSpec, NodeView};
 
 const MEMBERS: &str = "/v1/cluster/members";
@@ -78,7 +79,8 @@ async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Resul
     let mut answers = Vec::new();
     for id in ids {
         let request = CliRequest::new(Method::PUT, format!("{MEMBERS}/{id}"), About::Cluster);
-        answers.push(session.client.call(request.json(&json!({ "drained": drained }))).await?);
+        let answer = session.client.call(request.json(&json!({ "drained": drained }))).await;
+        answers.push(answer.map_err(|failure| after_others(failure, &ids[..answers.len()]))?);
     }
     if drained {
         await_empty(session, ids).await?;
@@ -156,11 +158,22 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
         let answering = session.client.call(own).await?.read::<GroupView>()?.seen_by;
         ids.sort_by_key(|&id| id == answering);
     }
-    for id in ids {
-        operation::run(&mut session, OperationStart::delete(format!("{MEMBERS}/{id}"), About::Cluster))
-            .await?;
+    for (done, id) in ids.iter().enumerate() {
+        let start = OperationStart::delete(format!("{MEMBERS}/{id}"), About::Cluster);
+        let changed = if drains { &ids } else { &ids[..done] };
+        operation::run(&mut session, start).await.map_err(|failure| after_others(failure, changed))?;
     }
     Ok(())
+}
+
+/// Returns a failure that does not say that nothing was changed, if these nodes were changed before it.
+fn after_others(failure: Failure, changed: &[NodeId]) -> Failure {
+    if changed.is_empty() {
+        return failure;
+    }
+    let detail =
+        format!("{}; nodes {changed:?} were changed before, see `quorate member list`", failure.detail);
+    Failure { detail, outcome: failure.outcome.filter(|outcome| *outcome != Outcome::NotApplied), ..failure }
 }
 
 /// Describes what happens when a node is removed.
