@@ -64,7 +64,8 @@ pub(super) struct Driven(pub(super) Arc<LogShared>);
 enum Next {
     Flush,
     Sync,
-    Seal,
+    /// Nobody has written for a while.
+    Rest,
     Stop,
 }
 
@@ -75,12 +76,18 @@ impl Driven {
             let flushed = match self.next(&writer) {
                 Next::Flush => writer.flush(&self.0.memory),
                 Next::Sync => writer.sync(&self.0.memory),
-                Next::Seal => writer.seal(&self.0.memory),
+                Next::Rest => self.rest(&mut writer),
                 Next::Stop => break,
             };
             self.complete(flushed);
         }
         self.end(&mut writer);
+    }
+
+    /// Does one step of what an idle log does: it frees its old segments, and then seals itself.
+    pub(super) fn rest(&self, writer: &mut Writer) -> Flushed {
+        self.complete(writer.compact(&self.0.memory));
+        if writer.compacts() { Flushed::default() } else { writer.seal(&self.0.memory) }
     }
 
     /// Seals the log, and fails the operations that still wait for room. Called once everything that has room
@@ -109,10 +116,12 @@ impl Driven {
                 if self.0.work.wait_for(&mut memory, left).timed_out() {
                     return Next::Sync;
                 }
+            } else if writer.compacts() {
+                return Next::Rest;
             } else if writer.is_sealed() || memory.failure.is_some() || !memory.waiting.is_empty() {
                 self.0.work.wait(&mut memory);
             } else if self.0.work.wait_for(&mut memory, IDLE_BEFORE_SEAL).timed_out() {
-                return Next::Seal;
+                return Next::Rest;
             }
         }
     }

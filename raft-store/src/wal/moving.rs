@@ -16,6 +16,13 @@ pub(super) struct Cursor {
     index: u64,
 }
 
+impl Cursor {
+    /// Returns whether the next search begins with the segment's first entry.
+    pub(super) fn is_at_start(self) -> bool {
+        (self.group, self.index) == (0, 0)
+    }
+}
+
 /// The entries to move, and the cursor after they are moved.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Movable {

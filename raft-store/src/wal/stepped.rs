@@ -75,11 +75,13 @@ impl LogSteps {
         memory.queue.back().map(|operation| (operation.number, operation.done.is_awaited()))
     }
 
-    /// Marks the last batch as synced, unless it is marked already or operations wait. A log with threads
+    /// Frees old segments and marks the last batch as synced, unless operations wait. A log with threads
     /// does this by itself when it has been idle for a second.
     pub fn seal(&mut self) {
-        if self.is_idle() && self.driven.0.memory.lock().waiting.is_empty() {
-            self.driven.complete(self.writer.seal(&self.driven.0.memory));
+        let mut goes_on = self.is_idle() && self.driven.0.memory.lock().waiting.is_empty();
+        while goes_on {
+            self.driven.complete(self.driven.rest(&mut self.writer));
+            goes_on = self.writer.compacts();
         }
     }
 

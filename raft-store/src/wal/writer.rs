@@ -50,6 +50,8 @@ pub(super) struct Writer {
     stalled: bool,
     /// The place up to which the oldest segment was emptied.
     moved: Cursor,
+    /// Whether [`Self::compact`] has begun and has more to do, and nothing else was written since.
+    compacts: bool,
     buffer: Vec<u8>,
 }
 
@@ -76,6 +78,7 @@ impl Writer {
             unsynced_since_ns: None,
             stalled: false,
             moved,
+            compacts: false,
             buffer,
         };
         Ok((writer, Memory::new(index, files, boot)))
@@ -91,6 +94,7 @@ impl Writer {
         }
         let mut operations = std::mem::take(&mut locked.queue);
         drop(locked);
+        self.compacts = false;
         match self.write(memory, &mut operations) {
             Ok(()) => Flushed::new(operations, None),
             Err(error) => self.fail(memory, operations, &error),
@@ -209,6 +213,40 @@ impl Writer {
         drop(evicted);
         retired.into_iter().for_each(|retired| self.source.retire(retired));
         Ok(())
+    }
+
+    /// Writes a batch of moved entries only, if the log is long and nearly all dead. Otherwise a node that has become quiet would keep
+    /// all those segments, and remove them when it is busy again. A failure ends the log.
+    pub(super) fn compact(&mut self, memory: &Mutex<Memory>) -> Flushed {
+        let written = self.write_moved(memory);
+        self.compacts = matches!(written, Ok(true));
+        written.map_or_else(|error| self.fail(memory, VecDeque::new(), &error), |_| Flushed::default())
+    }
+
+    /// Returns whether [`Self::compact`] should go on.
+    pub(super) fn compacts(&self) -> bool {
+        self.compacts
+    }
+
+    /// Returns whether it got any further.
+    fn write_moved(&mut self, memory: &Mutex<Memory>) -> io::Result<bool> {
+        let locked = memory.lock();
+        // Large entries may fill new segments less than half. Those must not be moved again and again.
+        let sparse_below = self.options.segment_bytes * locked.files.len() as u64 / SPARSE_PARTS;
+        if locked.failure.is_some() || locked.index.live().total() >= sparse_below {
+            return Ok(false);
+        }
+        drop(locked);
+        let (moved, cursor) = self.movable(memory)?;
+        if moved.is_empty() {
+            return Ok(std::mem::replace(&mut self.moved, cursor) != cursor && !cursor.is_at_start());
+        }
+        if !self.make_room(moved.iter().map(|(_, entry)| entry.stored_bytes()).sum(), memory)? {
+            return Ok(false);
+        }
+        self.write_batch(memory, &moved, &VecDeque::new(), None)?;
+        self.moved = cursor;
+        Ok(true)
     }
 
     /// Writes a batch without operations. It proves that the batch before it was whole on disk, so that later damage to

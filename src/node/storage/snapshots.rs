@@ -15,7 +15,8 @@
 //!   as they share L (`snapshot_policy.rs`).
 //! - The files of the log take at most max(8 S, 2 x the sum over all groups) and three segments: the current
 //!   one, the next one and the one that is being removed. (If there are more than 8 segments and they are
-//!   half empty, `raft_store::wal` moves what is left of the old ones.)
+//!   half empty, `raft_store::wal` moves what is left of the old ones.) A node without writes does that
+//!   only until a quarter of its log is live.
 //! - The snapshots take C(g) for each group. They take C(g) once more for each group that sends a snapshot to
 //!   a follower while a newer one was taken, for each group that receives one, and for the one that is being
 //!   written. A snapshot that was given up is removed within

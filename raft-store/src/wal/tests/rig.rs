@@ -193,6 +193,12 @@ impl Rig {
         self.told.load(Ordering::SeqCst) == waiting && self.memory.lock().failure.is_none()
     }
 
+    /// Does one step of compaction; whether there is more to do.
+    pub(super) fn compact(&mut self) -> bool {
+        self.writer.compact(&self.memory).complete();
+        self.writer.compacts()
+    }
+
     /// All entries a group holds.
     pub(super) fn read(&self, group: GroupId) -> io::Result<Vec<LogEntry>> {
         let found = self.memory.lock().find(group, 0, u64::MAX, u64::MAX)?;
@@ -256,11 +262,14 @@ impl Life {
 
     /// False once the log has failed. A flush on a full disk need not be whole.
     fn flush(&mut self, chance: &mut Chance) -> bool {
+        // Operations may come while an idle log compacts.
+        self.rig.compact();
         if self.rig.flush() {
             self.durable = self.wanted.clone();
             self.pending.clear();
             assert_eq!(self.rig.state(), self.durable);
             if chance.below(4) == 0 {
+                while self.rig.compact() {}
                 self.rig.writer.seal(&self.rig.memory).complete();
             }
         }

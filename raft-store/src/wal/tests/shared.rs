@@ -177,15 +177,30 @@ fn is_damage(disk: &FaultyDisk) -> bool {
     matches!(SharedLog::open_on(Arc::new(disk), OPTIONS), Err(WalError::Corrupt { .. }))
 }
 
+/// Returns whether something comes true while the log is left alone.
+fn comes_at_rest(is_true: impl Fn() -> bool) -> bool {
+    // Nothing comes here: a pause between two looks.
+    let (_open, pause) = std::sync::mpsc::channel::<()>();
+    (0..200).take_while(|_| pause.recv_timeout(IDLE_BEFORE_SEAL / 10).is_err()).any(|_| is_true())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_log_compacts_itself() {
+    let log = SharedLog::open_on(Arc::new(FaultyDisk::default()), OPTIONS).unwrap();
+    for index in 0..40 {
+        append(&log, 1, index, 25_000).await;
+        append(&log, 2, index, 10).await;
+    }
+    log.purge(1, id(39, 1)).await.unwrap();
+    assert!(comes_at_rest(|| log.stats().segments <= OPTIONS.segments_max as u64), "{:?}", log.stats());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_log_proves_its_last_batch() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
     append(&log, 1, 0, 10).await;
-    // Nothing comes here: a pause between two looks.
-    let (_open, pause) = std::sync::mpsc::channel::<()>();
-    let looks = (0..200).take_while(|_| pause.recv_timeout(IDLE_BEFORE_SEAL / 10).is_err());
-    assert!({ looks }.any(|_| is_damage(&disk)), "no empty batch was written");
+    assert!(comes_at_rest(|| is_damage(&disk)), "no empty batch was written");
 }
 
 #[tokio::test]

@@ -45,6 +45,54 @@ fn a_lagging_group_does_not_hold_the_disk() {
     assert_eq!(Rig::open(&disk).unwrap().read(2).unwrap(), lagging);
 }
 
+/// Returns a long log that is dead but for a few entries of group 2 in several of its segments.
+fn nearly_dead(disk: &FaultyDisk) -> Rig {
+    let mut rig = Rig::open(disk).unwrap();
+    for round in 0..4 {
+        write(&mut rig, 1, round * 50..round * 50 + 5);
+        write(&mut rig, 2, round..round + 1);
+        write(&mut rig, 1, round * 50 + 5..round * 50 + 50);
+    }
+    purge(&mut rig, 1, 199);
+    assert!(rig.segments() > 4 * OPTIONS.segments_max, "{}", rig.segments());
+    rig
+}
+
+#[test]
+fn an_idle_log_gives_its_dead_segments_back_and_is_whole_after_each_step() {
+    let disk = FaultyDisk::default();
+    let mut rig = nearly_dead(&disk);
+    let state = rig.state();
+    while rig.compact() {
+        assert_eq!(Rig::open(&disk.after_kill()).unwrap().state(), state);
+    }
+    assert!(rig.segments() <= OPTIONS.segments_max, "{}", rig.segments());
+    assert_eq!(rig.state(), state);
+}
+
+#[test]
+fn entries_that_are_truncated_while_it_does_so_stay_away() {
+    let disk = FaultyDisk::default();
+    let mut rig = nearly_dead(&disk);
+    rig.change(LogChange::Truncate { group: 2, from: 1 }).unwrap();
+    rig.append(2, vec![entry(1, 7)]);
+    while rig.compact() {}
+    assert!(rig.flush());
+    assert_eq!(Rig::open(&disk).unwrap().read(2).unwrap(), [entry(0, 100), entry(1, 7)]);
+}
+
+/// No two of these entries fit into a segment, so the log is half empty however often they are moved.
+#[test]
+fn an_idle_log_does_not_move_what_cannot_be_packed_closer() {
+    let mut rig = Rig::open(&FaultyDisk::default()).unwrap();
+    for index in 0..10 {
+        rig.append(1, vec![entry(index, 880)]);
+        assert!(rig.flush());
+    }
+    assert!(rig.segments() > OPTIONS.segments_max);
+    assert!(!rig.compact());
+}
+
 /// More than a quarter of the oldest segment is the lagging group's, but most of the log is dead.
 #[test]
 fn not_even_one_with_a_whole_segment() {
