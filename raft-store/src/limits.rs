@@ -132,7 +132,7 @@ pub const REPLAYED_BYTES: u64 = 8 << 20;
 /// other allocations for some milliseconds.
 pub const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 /// So many bytes of slots that have moved are freed, but not given back. On most nodes the next slots that come need them.
-pub const FREED_FOR_REUSE_BYTES: u64 = 40 << 20;
+pub const FREED_FOR_REUSE_BYTES: u64 = 72 << 20;
 /// The most groups in one cluster, including the meta group.
 pub const GROUPS_MAX: u32 = 1025;
 

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use raft_store::command::{KeepInvalidated, TxnId};
-use raft_store::map::{CopiedKey, Position, SlotSet};
+use raft_store::map::{CopiedKey, SlotSet, TtlMap};
 use raft_store::mutant;
 use raft_store::slot::Slot;
 
 use super::Group;
-use crate::limits::SLOTS_PART_BYTES;
 
 /// Slots that are being copied. While this exists, the replica notes which of their keys change.
 pub(crate) struct FollowedSlots {
@@ -49,9 +48,9 @@ impl FollowedSlots {
         &self.replica
     }
 
-    /// Returns the next part of the keys, and the position from which to continue.
-    pub(crate) fn part(&self, from: Position) -> (Vec<CopiedKey>, Option<Position>) {
-        self.replica.map.read().copy_part(&self.slots, from, SLOTS_PART_BYTES)
+    /// Returns the map as it is now. Any thread can read the copy without holding up the replica.
+    pub(crate) fn still(&self) -> TtlMap {
+        self.replica.map.read().still()
     }
 
     /// Returns the keys that have changed since the last call, as they are now. Returns `None` if it is not known which

@@ -29,16 +29,23 @@ pub const GROUPS_ADDED_MAX: u32 = 64;
 /// The bytes of entries that change hands together, or one slot if that has more. The new owner holds them before it may
 /// evict them.
 pub const SLOTS_AT_ONCE_BYTES: u64 = 8 << 20;
-/// The same while nobody else writes. Each step costs some ten entries, one after the other.
-pub const SLOTS_AT_ONCE_IDLE_BYTES: u64 = 32 << 20;
+/// Returns the same for a node with this `memory-max` while nobody else writes. Each step costs some ten entries, one after the other.
+pub fn slots_at_once_idle_bytes(memory_max: u64) -> u64 {
+    (memory_max / 16)
+        .clamp(SLOTS_AT_ONCE_BYTES, raft_store::limits::FREED_FOR_REUSE_BYTES - SLOTS_AT_ONCE_BYTES)
+}
 /// About how many bytes of keys one log entry copies to their new owner.
 pub const SLOTS_PART_BYTES: usize = 512 << 10;
+/// The same while nobody else writes. Such a part fills an entry, so it is not copied once more to share one.
+pub const SLOTS_PART_IDLE_BYTES: usize = raft_store::limits::PACKED_BYTES_TARGET / 4 * 5;
+/// How many of these parts are under way at once.
+pub const SLOTS_PARTS_AT_ONCE: usize = 5;
 /// How often the clocks of two groups are compared at most before slots go from one to the other.
 pub const CLOCKS_COMPARED_MAX: usize = 5;
 /// A comparison that took no longer is good enough.
 pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
-/// How many of these parts are under way at once while nobody else writes.
-pub const SLOTS_PARTS_AT_ONCE: usize = 8;
+/// How long it counts that a copy saw nobody else write. A later one begins slowly.
+pub const SLOTS_IDLE_TRUSTED: Duration = Duration::from_secs(1);
 /// While others write, the copy pauses for so many times as long as a part took.
 pub const SLOTS_YIELDED_SHARE: u32 = 6;
 /// The most keys that may still have changed since they were copied when the old owner of slots stops.

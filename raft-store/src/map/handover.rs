@@ -64,10 +64,10 @@ pub(super) struct ComingSlots {
 }
 
 impl CopiedKey {
-    /// Returns a copy of what was found. A small value goes into `room`.
+    /// Returns a copy of what was found. The key and a small value go into `room`.
     pub(crate) fn of(found: &FoundRecord<'_>, room: &mut BytesMut) -> Self {
-        let record = found.record;
-        Self { key: record.key.to_key(), entry: Some(found.to_entry_in(room)), is_lock: record.stamp.is_lock }
+        let (key, is_lock) = (found.record.key.to_key_in(room), found.record.stamp.is_lock);
+        Self { key, entry: Some(found.to_entry_in(room)), is_lock }
     }
 
     /// Returns the key by a clock that is ahead by `by_ms`.
@@ -148,7 +148,7 @@ impl TtlMap {
         bytes: usize,
     ) -> (Vec<CopiedKey>, Option<Position>) {
         let (mut part, mut size, mut last) = (Vec::new(), 0, None);
-        let mut room = BytesMut::with_capacity(bytes.min(PACKED_BYTES_TARGET));
+        let mut room = BytesMut::with_capacity(bytes.min(2 * PACKED_BYTES_TARGET));
         let tables = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
         for (slot, table) in tables.filter_map(|slot| Some((slot, self.state.slots.table(slot)?))) {
             let hash = if slot == from.slot { from.hash } else { 0 };
@@ -244,7 +244,7 @@ impl TtlMap {
             Some(slots) => slots.clone(),
             None => self.coming_with(*id)?,
         };
-        check_copied(&slots, keys)?;
+        let places = places_in(&slots, keys)?;
         if begins.is_some() {
             let given = self.state.txns.iter().flat_map(|txns| txns.given_slots());
             let own = given.fold(self.state.head.owned.clone(), |own, slots| own.with(slots));
@@ -257,7 +257,7 @@ impl TtlMap {
         }
         let since_ms = self.time_ms();
         self.txns_mut().coming = Some(ComingSlots { id: *id, since_ms, slots });
-        self.keep_all(keys);
+        self.keep_all(keys, places);
         Ok(())
     }
 
@@ -268,8 +268,7 @@ impl TtlMap {
         Ok(coming.slots.clone())
     }
 
-    fn keep_all(&mut self, keys: &[CopiedKey]) {
-        let places: Vec<At<'_>> = keys.iter().map(|copied| At::of(&copied.key)).collect();
+    fn keep_all(&mut self, keys: &[CopiedKey], places: Vec<At<'_>>) {
         let mut load = BulkLoad::of(&places);
         keys.iter().zip(places).for_each(|(copied, at)| self.keep_copied(&mut load, at, copied));
         load.finish(self);
@@ -297,11 +296,11 @@ impl TtlMap {
         let TakeSlots { id, begun_ms, from, slots, version, removed, keys } = taken;
         self.may_decide(*id, *begun_ms)?;
         let copied = self.coming_with(*id)?;
-        check_copied(slots, keys)?;
+        let places = places_in(slots, keys)?;
         if !slots.without(&copied).is_empty() {
             return Err(Rejection::Aborted);
         }
-        self.keep_all(keys);
+        self.keep_all(keys, places);
         if !mutant!(VersionsGoBack) {
             self.state.head.version = self.state.head.version.max(*version);
         }
@@ -389,10 +388,11 @@ impl super::GroupTxns {
     }
 }
 
-/// Checks that a map can hold these keys in these slots.
-fn check_copied(slots: &SlotSet, keys: &[CopiedKey]) -> Result<(), Rejection> {
-    let fits = keys.iter().all(|copied| slots.contains(copied.key.slot()) && copied.fits());
-    if fits { Ok(()) } else { Err(Rejection::WrongContent) }
+/// Returns the places of keys, if a map can hold them all in these slots.
+fn places_in<'a>(slots: &SlotSet, keys: &'a [CopiedKey]) -> Result<Vec<At<'a>>, Rejection> {
+    let places: Vec<At<'_>> = keys.iter().map(|copied| At::of(&copied.key)).collect();
+    let fits = places.iter().all(|at| slots.contains(at.slot)) && keys.iter().all(CopiedKey::fits);
+    if fits { Ok(places) } else { Err(Rejection::WrongContent) }
 }
 
 #[cfg(test)]

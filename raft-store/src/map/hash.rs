@@ -7,6 +7,8 @@
 //! the same CRC can be written down in a moment. Here, each further key with the same 32-bit hash costs some
 //! 2³² tries.
 
+use bytes::BytesMut;
+
 use crate::key::{Key, KeyError, NamespaceId, check_user_key};
 use crate::slot::{Slot, slot_of};
 
@@ -57,6 +59,13 @@ impl<'a> KeyRef<'a> {
     /// Returns the key in an allocation of its own.
     pub(crate) fn to_key(self) -> Key {
         Key::new(self.namespace, self.user_key).expect("a stored key is within its bounds")
+    }
+
+    /// Returns the key in `room`, which many keys share. The room must hold nothing yet.
+    pub(crate) fn to_key_in(self, room: &mut BytesMut) -> Key {
+        room.extend_from_slice(&self.namespace.to_be_bytes());
+        room.extend_from_slice(self.user_key);
+        Key::from_stored(room.split().freeze()).expect("a stored key is within its bounds")
     }
 }
 

@@ -3,16 +3,16 @@
 //! `raft-store/src/map/handover.rs` explains the steps. Clients wait only for the last two: from when the old owner
 //! stops until the new one has what changed last.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
-use futures_util::stream::FuturesUnordered;
-use raft_store::GroupId;
+use futures_util::stream::{self, FuturesUnordered};
 use raft_store::command::{Command, CopySlots, GiveSlots, Rejection, Reply, TakeSlots, TxnId};
 use raft_store::map::{CopiedKey, Position, SlotSet};
+use raft_store::{GroupId, blocking};
 use tokio::time::{Instant, sleep};
 
 use super::Requests;
@@ -21,8 +21,8 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::group::{Batch, FollowedSlots, GivenSlots, Group, Proof, ProposeError};
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, SLOTS_AT_ONCE_BYTES,
-    SLOTS_AT_ONCE_IDLE_BYTES, SLOTS_CHANGED_FEW, SLOTS_PART_BYTES, SLOTS_PARTS_AT_ONCE, SLOTS_ROUNDS_MAX,
-    SLOTS_YIELDED_SHARE,
+    SLOTS_CHANGED_FEW, SLOTS_IDLE_TRUSTED, SLOTS_PART_BYTES, SLOTS_PART_IDLE_BYTES, SLOTS_PARTS_AT_ONCE,
+    SLOTS_ROUNDS_MAX, SLOTS_YIELDED_SHARE, slots_at_once_idle_bytes,
 };
 use crate::random;
 
@@ -33,6 +33,9 @@ pub(in crate::node) struct HandedOver {
     /// The epochs of the old and of the new owner since then.
     pub(in crate::node) epochs: [u64; 2],
 }
+
+/// Where the keys begin that are not read yet, if there are any.
+type Rest = Option<Position>;
 
 /// The group that gets slots, while they are copied to it.
 struct Receiver<'a> {
@@ -54,13 +57,18 @@ struct CopyPace<'a> {
     began: Instant,
     entries: u64,
     parts: usize,
+    /// Whether the copy has been at full speed without seeing others.
+    was_undisturbed: bool,
 }
 
 impl<'a> CopyPace<'a> {
+    /// Begins a round, as fast as the last one allows.
     fn begin(requests: &'a Requests) -> Self {
+        let is_idle = requests.is_disk_idle();
         Self {
             requests,
-            parts_at_once: 1,
+            was_undisturbed: is_idle,
+            parts_at_once: if is_idle { SLOTS_PARTS_AT_ONCE } else { 1 },
             began: Instant::now(),
             entries: requests.entries_written(),
             parts: 0,
@@ -76,22 +84,28 @@ impl<'a> CopyPace<'a> {
         // The log may have the copy's own entries before they are applied, or later than the majority that has answered.
         self.entries += self.parts as u64;
         let are_others = self.requests.entries_written() > self.entries + self.parts_at_once as u64;
-        self.requests.others_write.store(are_others, Relaxed);
+        *self.requests.disk_seen_idle.lock() = (!are_others).then(Instant::now);
         if !are_others {
-            self.begin_round(SLOTS_PARTS_AT_ONCE);
+            self.begin_round(self.parts_at_once > 1);
         }
         are_others
     }
 
     /// Leaves the disk to others for a while. No part may be under way, or the next round would end at once and see nobody.
+    ///
+    /// A copy that was undisturbed only slows down at first. What it saw may have been the cluster's own few entries.
     async fn pause(&mut self) {
-        sleep(self.began.elapsed() * SLOTS_YIELDED_SHARE).await;
-        self.begin_round(1);
+        if !self.was_undisturbed {
+            let pause = self.began.elapsed() * SLOTS_YIELDED_SHARE;
+            tracing::debug!(?pause, "others write, so the copy of slots pauses");
+            sleep(pause).await;
+        }
+        self.begin_round(false);
     }
 
-    fn begin_round(&mut self, parts_at_once: usize) {
+    fn begin_round(&mut self, was_undisturbed: bool) {
         let next = Self::begin(self.requests);
-        *self = Self { parts_at_once, entries: next.entries.max(self.entries), ..next };
+        *self = Self { was_undisturbed, entries: next.entries.max(self.entries), ..next };
     }
 }
 
@@ -105,8 +119,11 @@ impl Requests {
         slots: &SlotSet,
     ) -> Result<HandedOver> {
         let (from, id) = (replica.id(), TxnId(random::bits128()));
-        let bytes =
-            if self.others_write.load(Relaxed) { SLOTS_AT_ONCE_BYTES } else { SLOTS_AT_ONCE_IDLE_BYTES };
+        let bytes = if self.is_disk_idle() {
+            slots_at_once_idle_bytes(self.config.memory_max)
+        } else {
+            SLOTS_AT_ONCE_BYTES
+        };
         let followed = FollowedSlots::begin(replica, slots, bytes);
         let done = self.copy_and_give(&followed, to, id).await;
         let is_unknown = done.as_ref().is_err_and(|error| error.outcome == Some(Outcome::Unknown));
@@ -118,6 +135,11 @@ impl Requests {
         done
     }
 
+    /// Returns whether a copy of slots has just seen that nobody else writes to this node's log.
+    fn is_disk_idle(&self) -> bool {
+        self.disk_seen_idle.lock().is_some_and(|seen| seen.elapsed() < SLOTS_IDLE_TRUSTED)
+    }
+
     /// Returns the number of operations that this node's log has written. Most are entries of groups.
     pub(in crate::node) fn entries_written(&self) -> u64 {
         self.storage.replicas.deps().log.stats().operations
@@ -125,7 +147,7 @@ impl Requests {
 
     async fn copy_and_give(&self, followed: &FollowedSlots, to: GroupId, id: TxnId) -> Result<HandedOver> {
         let mut receiver = Receiver::begin(self, followed, to, id).await?;
-        receiver.copy_all(followed).await?;
+        receiver.time_ms = receiver.copy_all(followed).await?;
         for _ in 0..SLOTS_ROUNDS_MAX {
             let changed = followed.changed().ok_or_else(emptied)?;
             let is_little = changed.len() <= SLOTS_CHANGED_FEW;
@@ -182,14 +204,14 @@ impl<'a> Receiver<'a> {
     }
 
     async fn apply(&mut self, command: Command) -> Result<Reply> {
-        let (reply, time_ms) = self.ask(command).await?;
+        let (reply, time_ms) = self.ask(Batch::new(&[command])).await?;
         self.time_ms = time_ms;
         Ok(reply)
     }
 
-    /// Lets the group apply a command. Returns its reply and its time.
-    async fn ask(&self, command: Command) -> Result<(Reply, u64)> {
-        let (batch, deadline) = (Batch::new(&[command]), Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+    /// Lets the group apply a batch of one command. Returns its reply and its time.
+    async fn ask(&self, batch: Batch) -> Result<(Reply, u64)> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let mut answer = self.requests.write_group(self.group, batch, deadline).await?;
         match answer.replies.pop() {
             Some(Reply::Rejected(rejection)) => Err(refused(self.group, &rejection)),
@@ -200,66 +222,65 @@ impl<'a> Receiver<'a> {
 
     /// Sends keys, in parts that fit into one entry each.
     async fn copy(&mut self, keys: Vec<CopiedKey>) -> Result<()> {
-        self.copy_parts(self.parts(keys)).await
+        self.copy_parts(parts(keys, SLOTS_PART_BYTES, self.ahead_ms)).await
     }
 
     async fn copy_parts(&mut self, parts: Vec<Vec<CopiedKey>>) -> Result<()> {
-        let times = try_join_all(parts.into_iter().map(|keys| self.copy_part(keys))).await?;
+        let times = try_join_all(parts.into_iter().map(|keys| self.send(encoded(self.id, keys)))).await?;
         self.time_ms = times.into_iter().fold(self.time_ms, u64::max);
         Ok(())
     }
 
     /// Sends one part. Returns the group's time.
-    async fn copy_part(&self, keys: Vec<CopiedKey>) -> Result<u64> {
-        let copy = Command::CopySlots(CopySlots { id: self.id, begins: None, keys });
-        Ok(self.ask(copy).await.map_err(not_applied)?.1)
+    async fn send(&self, part: Batch) -> Result<u64> {
+        Ok(self.ask(part).await.map_err(not_applied)?.1)
     }
 
-    /// Sends all keys of the slots. The next parts leave while others are under way, so that processors and disk work side by side.
-    async fn copy_all(&mut self, followed: &FollowedSlots) -> Result<()> {
-        let (mut pace, mut rest) = (CopyPace::begin(self.requests), Some(Position::default()));
-        let (mut under_way, mut time_ms) = (FuturesUnordered::new(), self.time_ms);
+    /// Sends all keys of the slots, and returns the group's time. The next parts are read and leave while others are under way, so
+    /// that processors and disk work side by side.
+    async fn copy_all(&self, followed: &FollowedSlots) -> Result<u64> {
+        let read = |rest| self.read(followed, rest);
+        let mut unsent = pin!(stream::try_unfold(Some(Position::default()), read).fuse());
+        let (mut pace, mut under_way) = (CopyPace::begin(self.requests), FuturesUnordered::new());
+        let mut time_ms = self.time_ms;
         loop {
-            while let Some(from) = rest.filter(|_| under_way.len() < pace.parts_at_once) {
-                let (keys, next) = followed.part(from);
-                under_way.extend(self.parts(keys).into_iter().map(|keys| self.copy_part(keys)));
-                rest = next;
-            }
-            let Some(applied_ms) = under_way.next().await else { break };
-            time_ms = time_ms.max(applied_ms?);
-            if pace.must_pause() {
-                while let Some(applied_ms) = under_way.next().await {
+            tokio::select! {
+                biased;
+                Some(applied_ms) = under_way.next() => {
                     time_ms = time_ms.max(applied_ms?);
+                    if pace.must_pause() {
+                        while let Some(applied_ms) = under_way.next().await {
+                            time_ms = time_ms.max(applied_ms?);
+                        }
+                        pace.pause().await;
+                    }
                 }
-                pace.pause().await;
+                Some(parts) = unsent.next(), if under_way.len() < pace.parts_at_once => {
+                    under_way.extend(parts?.into_iter().map(|part| self.send(part)));
+                }
+                else => return Ok(time_ms),
             }
         }
-        drop(under_way);
-        self.time_ms = time_ms;
-        Ok(())
     }
 
-    /// Divides keys into parts, by the clock of this group.
-    fn parts(&self, keys: Vec<CopiedKey>) -> Vec<Vec<CopiedKey>> {
-        let (mut parts, mut size) = (Vec::new(), SLOTS_PART_BYTES);
-        for copied in keys {
-            // The largest value leaves no room for others in a proposal.
-            if size.max(copied.bytes()) >= SLOTS_PART_BYTES {
-                parts.push(Vec::new());
-                size = 0;
-            }
-            size += copied.bytes();
-            if let Some(part) = parts.last_mut() {
-                part.push(copied.shifted(self.ahead_ms));
-            }
-        }
-        parts
+    /// Returns the parts with the next keys and where the rest begins, or `None` if there is no rest. Another thread reads and encodes
+    /// them: this one serves the clients, and it would bound the copy's speed.
+    async fn read(&self, followed: &FollowedSlots, rest: Rest) -> Result<Option<(Vec<Batch>, Rest)>> {
+        let Some(from) = rest else { return Ok(None) };
+        let bytes = if self.requests.is_disk_idle() { SLOTS_PART_IDLE_BYTES } else { SLOTS_PART_BYTES };
+        let (map, slots, id, ahead_ms) = (followed.still(), followed.slots().clone(), self.id, self.ahead_ms);
+        let read = blocking::run(move || {
+            let (keys, rest) = map.copy_part(&slots, from, bytes);
+            Some((parts(keys, bytes, ahead_ms).into_iter().map(|keys| encoded(id, keys)).collect(), rest))
+        });
+        read.await
+            .map_err(|error| Error::not_applied(ErrorKind::Internal, format!("slots were not read: {error}")))
     }
 
     /// Lets the group take over what was given, with the keys that changed last.
     async fn take(mut self, from: GroupId, given: GivenSlots, changed: Vec<CopiedKey>) -> Result<HandedOver> {
         let begun_ms = self.time_ms;
-        let mut parts = self.parts(changed);
+        let mut parts = parts(changed, SLOTS_PART_BYTES, self.ahead_ms);
         let keys = parts.pop().unwrap_or_default();
         self.copy_parts(parts).await?;
         let GivenSlots { slots, epoch, version, removed, invalidated } = given;
@@ -274,6 +295,28 @@ impl<'a> Receiver<'a> {
                 .group(self.group)),
         }
     }
+}
+
+/// Divides keys into parts of about `bytes`, by a clock that is ahead by `ahead_ms`.
+fn parts(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
+    let (mut parts, mut size) = (Vec::new(), bytes);
+    for copied in keys {
+        // The largest value leaves no room for others in a proposal.
+        if size.max(copied.bytes()) >= bytes {
+            parts.push(Vec::new());
+            size = 0;
+        }
+        size += copied.bytes();
+        if let Some(part) = parts.last_mut() {
+            part.push(copied.shifted(ahead_ms));
+        }
+    }
+    parts
+}
+
+/// Returns the command that adds a part to the copy with this number.
+fn encoded(id: TxnId, keys: Vec<CopiedKey>) -> Batch {
+    Batch::new(&[Command::CopySlots(CopySlots { id, begins: None, keys })])
 }
 
 /// Lets the old owner stop. Waits a moment if transactions hold keys of all slots.

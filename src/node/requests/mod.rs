@@ -65,8 +65,8 @@ pub(in crate::node) struct Requests {
     /// The newest states that local reads through this node have returned.
     monotonic: MonotonicReads,
     ended: EndedTxns,
-    /// Whether others wrote to the log while this node last copied slots. It is assumed until then.
-    others_write: AtomicBool,
+    /// When a copy of slots last saw that nobody else wrote to the log, unless it has seen others since.
+    disk_seen_idle: Mutex<Option<Instant>>,
     /// New transactions over several groups wait until then.
     txns_pause: Mutex<Option<Instant>>,
     versions: KnownVersions,
@@ -96,7 +96,7 @@ impl Requests {
             leaders: KnownLeaders::default(),
             monotonic: MonotonicReads::default(),
             ended: EndedTxns::default(),
-            others_write: AtomicBool::new(true),
+            disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
             tail: ChangeTail::default(),
