@@ -191,3 +191,20 @@ fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
         groups.join(", ")
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_after_other_nodes_names_them_and_is_not_called_unapplied() {
+        let refused = || Failure {
+            outcome: Some(Outcome::NotApplied),
+            ..Failure::new(Exit::NotFound, "Refused", "no node 9")
+        };
+        let (first, later) = (after_others(refused(), &[]), after_others(refused(), &[4, 5]));
+        assert_eq!((first.outcome, first.detail.as_str()), (Some(Outcome::NotApplied), "no node 9"));
+        assert_eq!(later.outcome, None);
+        assert_eq!(later.detail, "no node 9; nodes [4, 5] were changed before, see `quorate member list`");
+    }
+}
