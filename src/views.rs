@@ -318,6 +318,9 @@ pub struct RebalanceView {
     /// The nodes that are not in the plan yet, because they have been up for too short a time.
     #[serde(default)]
     pub settling: Vec<NodeId>,
+    /// The groups that are not in the plan, because they have no leader with a quorum.
+    #[serde(default)]
+    pub leaderless: Vec<GroupId>,
 }
 
 /// A move of a replica, a leadership or slots.

@@ -97,11 +97,13 @@ fn render(view: &RebalanceView) -> String {
     let mut state = if view.paused { "paused" } else { "on" }.to_owned();
     if !view.settling.is_empty() {
         state = format!("{state}; {}", not_planned(&view.settling));
-    } else if view.next.is_empty() {
-        return format!("{state}: nothing has to move");
+    }
+    if !view.leaderless.is_empty() {
+        state = format!("{state}; without a leader, and so not in the plan: group {}", ids(&view.leaderless));
     }
     if view.next.is_empty() {
-        return state;
+        let is_whole = view.settling.is_empty() && view.leaderless.is_empty();
+        return if is_whole { format!("{state}: nothing has to move") } else { state };
     }
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
@@ -117,9 +119,17 @@ mod tests {
 
     #[test]
     fn moves_are_shown_with_their_reasons() {
-        let mut view = RebalanceView { paused: true, replication: 3, next: Vec::new(), settling: vec![4] };
+        let mut view = RebalanceView {
+            paused: true,
+            replication: 3,
+            next: Vec::new(),
+            settling: vec![4],
+            leaderless: Vec::new(),
+        };
         assert_eq!(render(&view), "paused; not up for long enough to be in the plan: node 4");
         view.settling.clear();
+        let stuck = RebalanceView { leaderless: vec![2], ..view.clone() };
+        assert_eq!(render(&stuck), "paused; without a leader, and so not in the plan: group 2");
         assert_eq!(render(&view), "paused: nothing has to move");
         let reason = "node 1 leads 3.0 shares, node 2 0.0 shares".to_owned();
         view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });

@@ -76,7 +76,7 @@ fn scaled(bytes: u64) -> (String, &'static str) {
 }
 
 /// Formats a list of ids: `1,2,3`.
-pub(super) fn ids(ids: &[u64]) -> String {
+pub(super) fn ids(ids: &[impl ToString]) -> String {
     let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     ids.join(",")
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// How often the leader of the meta group looks for replicas and leaderships that should move.
 pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it looks while nothing had to move, and neither the cluster's document nor any node's health has changed.
+pub const REBALANCE_CALM_INTERVAL: Duration = Duration::from_secs(5);
 /// How long no leadership moves after one stayed where it was. On a busy machine a voter may not take over in time, and while
 /// it tries, its group waits.
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);

@@ -16,7 +16,8 @@ use super::meta::DocChange;
 use crate::clock::{boot_ms, wall_ms};
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::{
-    ASK_TIMEOUT, CAUGHT_UP_LAG, HAND_OVER_TIMEOUT, LEADERS_PAUSE, REBALANCE_INTERVAL, REBALANCE_PAUSE,
+    ASK_TIMEOUT, CAUGHT_UP_LAG, HAND_OVER_TIMEOUT, LEADERS_PAUSE, REBALANCE_CALM_INTERVAL,
+    REBALANCE_INTERVAL, REBALANCE_PAUSE,
 };
 use crate::node::peer::Ask;
 use crate::node::{Cluster, GroupChange};
@@ -29,10 +30,33 @@ const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
 /// Why they do not.
 const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
+/// A cluster in which nothing had to move. Its nodes are asked less often, so that it pays nearly nothing for placement.
+struct Calm {
+    since: Instant,
+    doc: Arc<ClusterDoc>,
+    nodes: BTreeMap<NodeId, PlacedNode>,
+}
+
+impl Calm {
+    /// Returns the calm that begins now, if every group has a leader and nothing has to move.
+    fn of(doc: &Arc<ClusterDoc>, placement: &Placement) -> Option<Self> {
+        let is_calm = placement.groups.values().all(|group| !group.is_stuck)
+            && placement.replica_move().is_none()
+            && placement.leader_moves().is_empty();
+        is_calm.then(|| Self { since: Instant::now(), doc: doc.clone(), nodes: placement.nodes.clone() })
+    }
+
+    /// Returns whether nothing has happened that this node knows of without asking, and it is too early to ask. `nodes` are as
+    /// if all had room. So there is no calm while one has none, and it gets its share as soon as it has.
+    fn lasts(&self, doc: &ClusterDoc, nodes: &BTreeMap<NodeId, PlacedNode>) -> bool {
+        self.since.elapsed() < REBALANCE_CALM_INTERVAL && *self.doc == *doc && self.nodes == *nodes
+    }
+}
+
 impl Cluster {
     /// Moves what has to move, for ever.
     pub(in crate::node) async fn rebalance(self: Arc<Self>) {
-        let mut pause = REBALANCE_INTERVAL;
+        let (mut pause, mut calm) = (REBALANCE_INTERVAL, None);
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
             let is_in_charge = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.leads());
@@ -41,10 +65,13 @@ impl Cluster {
                 continue;
             };
             self.note_uptimes(&doc);
-            if !doc.rebalances {
+            let nodes = self.placed_nodes(&doc, |_| true);
+            if !doc.rebalances || calm.as_ref().is_some_and(|calm: &Calm| calm.lasts(&doc, &nodes)) {
                 continue;
             }
-            pause = self.rebalance_once(&doc).await.unwrap_or_else(|error| {
+            let placement = self.placement(&doc).await;
+            calm = Calm::of(&doc, &placement);
+            pause = self.rebalance_once(&doc, placement).await.unwrap_or_else(|error| {
                 tracing::info!(%error, "nothing moves for a while");
                 REBALANCE_PAUSE
             });
@@ -62,8 +89,11 @@ impl Cluster {
     }
 
     /// Moves a replica, slots, or else some leaderships. Returns how long to wait before the next look.
-    async fn rebalance_once(self: &Arc<Self>, doc: &ClusterDoc) -> Result<Duration> {
-        let mut placement = self.placement(doc).await;
+    async fn rebalance_once(
+        self: &Arc<Self>,
+        doc: &ClusterDoc,
+        mut placement: Placement,
+    ) -> Result<Duration> {
         if let Some(next) = next_replica(doc, &mut placement, wall_ms()) {
             let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
@@ -196,7 +226,10 @@ impl Cluster {
     /// Returns whether the cluster moves things by itself, and what would move next.
     pub(in crate::node) async fn rebalance_view(self: &Arc<Self>) -> Result<RebalanceView> {
         let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
-        let views = self.placement(&doc).await.plan().into_iter().map(|next| MoveView {
+        let placement = self.placement(&doc).await;
+        let leaderless =
+            placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
+        let views = placement.plan().into_iter().map(|next| MoveView {
             kind: next.kind.name().to_owned(),
             group: next.group,
             node: Some(next.node),
@@ -208,7 +241,13 @@ impl Cluster {
             uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
         };
         let settling = doc.nodes.keys().copied().filter(is_new).collect();
-        Ok(RebalanceView { paused: !doc.rebalances, replication: doc.replication, next, settling })
+        Ok(RebalanceView {
+            paused: !doc.rebalances,
+            replication: doc.replication,
+            next,
+            settling,
+            leaderless,
+        })
     }
 
     /// Empties a node, or lets it have replicas again.
@@ -307,6 +346,32 @@ mod tests {
             groups: doc.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
         };
         next_replica(&doc, &mut placement, 100_000).map(|next| next.group)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calm_ends_with_any_news_and_after_a_while() {
+        let doc = Arc::new(founding(3, 3).document());
+        let node = PlacedNode { zone: String::new(), trust: NodeTrust::Steady };
+        let group =
+            |leader| PlacedGroup { voters: [1, 2, 3].into(), leader: Some(leader), ..PlacedGroup::default() };
+        let placement = |groups: [PlacedGroup; 3]| Placement {
+            replication: 3,
+            nodes: (1..=3).map(|id| (id, node.clone())).collect(),
+            groups: (1..).zip(groups).collect(),
+        };
+        let leaderless = PlacedGroup { leader: None, is_stuck: true, ..group(3) };
+        assert!(Calm::of(&doc, &placement([group(1), group(2), leaderless])).is_none());
+        assert!(Calm::of(&doc, &placement([1, 1, 1].map(group))).is_none());
+
+        let even = placement([1, 2, 3].map(group));
+        let calm = Calm::of(&doc, &even).unwrap();
+        assert!(calm.lasts(&doc, &even.nodes));
+        assert!(!calm.lasts(&ClusterDoc { drained: [3].into(), ..ClusterDoc::clone(&doc) }, &even.nodes));
+        let mut nodes = even.nodes.clone();
+        nodes.insert(2, PlacedNode { trust: NodeTrust::Unsure, ..node.clone() });
+        assert!(!calm.lasts(&doc, &nodes));
+        tokio::time::advance(REBALANCE_CALM_INTERVAL).await;
+        assert!(!calm.lasts(&doc, &even.nodes));
     }
 
     #[test]
