@@ -35,7 +35,7 @@ pub(in crate::node) struct HandedOver {
 }
 
 /// Where the keys begin that are not read yet, if there are any.
-type Rest = Option<Position>;
+type UnreadKeys = Option<Position>;
 
 /// The group that gets slots, while they are copied to it.
 struct Receiver<'a> {
@@ -265,7 +265,11 @@ impl<'a> Receiver<'a> {
 
     /// Returns the parts with the next keys and where the rest begins, or `None` if there is no rest. Another thread reads and encodes
     /// them: this one serves the clients, and it would bound the copy's speed.
-    async fn read(&self, followed: &FollowedSlots, rest: Rest) -> Result<Option<(Vec<Batch>, Rest)>> {
+    async fn read(
+        &self,
+        followed: &FollowedSlots,
+        rest: UnreadKeys,
+    ) -> Result<Option<(Vec<Batch>, UnreadKeys)>> {
         let Some(from) = rest else { return Ok(None) };
         let bytes = if self.requests.is_disk_idle() { SLOTS_PART_IDLE_BYTES } else { SLOTS_PART_BYTES };
         let (map, slots, id, ahead_ms) = (followed.still(), followed.slots().clone(), self.id, self.ahead_ms);
