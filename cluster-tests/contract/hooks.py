@@ -15,10 +15,20 @@ REMOVALS = {
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
+    violating(case)
     together(case)
     spare(case)
     textual(case)
     case.body = whole(case.body)
+
+
+def violating(case):
+    """Groups may be added without a body, which Schemathesis at times counts as a violation. Such a request gets a real one."""
+    if (case.method, case.operation.path) != ("POST", "/v1/cluster/groups") or case.meta is None:
+        return
+    names_no_violation = (case.meta.phase.data.description or "").lower() == "positive test case"
+    if case.meta.generation.mode.is_negative and names_no_violation and not isinstance(case.body, dict):
+        case.body, case.media_type = {"count": "some"}, "application/json"
 
 
 def together(case):
