@@ -17,6 +17,7 @@ pub mod mutants;
 pub mod allocator;
 pub mod backup;
 pub mod blocking;
+pub mod budget;
 pub mod codec;
 pub mod collection;
 pub mod command;

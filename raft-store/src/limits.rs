@@ -6,6 +6,11 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const VALUE_BYTES_MAX_DEFAULT: usize = 1 << 20;
 /// Longest value the store itself accepts, in bytes, whatever the configuration says.
 pub const VALUE_BYTES_CEILING: usize = 64 << 20;
+/// The largest reply to one command or transaction, in bytes. It fits one value of the largest size.
+pub const REPLY_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
+/// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty strings
+/// would be free.
+pub const REPLY_ELEMENT_OVERHEAD_BYTES: usize = 16;
 /// Longest content type kept with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The most bytes that the tags of a value take together, with one more for each.
