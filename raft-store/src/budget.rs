@@ -3,6 +3,9 @@
 //! A short request can ask for a huge reply, such as `SRANDMEMBER key -1000000`. Code that builds a reply therefore
 //! charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the first error.
 //!
+//! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`, the pending
+//! entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work up to the limit.
+//!
 //! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every replica
 //! therefore rejects the same commands.
 
@@ -39,6 +42,25 @@ impl ReplyBudget {
             return Err(ReplyTooLarge { limit_bytes: self.limit_bytes });
         }
         self.used_bytes = used_bytes;
+        Ok(())
+    }
+
+    /// Charges `bytes` that a command stores although its request did not contain them, such as zero padding.
+    ///
+    /// # Errors
+    /// If they do not fit. Zero bytes always fit.
+    pub fn charge_growth(&mut self, bytes: usize) -> Result<(), ReplyTooLarge> {
+        if bytes == 0 { Ok(()) } else { self.charge(bytes) }
+    }
+
+    /// Checks that `count` empty elements would fit, without charging them. This avoids work for a reply that must fail.
+    ///
+    /// # Errors
+    /// If they would not fit.
+    pub fn check_elements(&self, count: usize) -> Result<(), ReplyTooLarge> {
+        if count > (self.limit_bytes - self.used_bytes) / REPLY_ELEMENT_OVERHEAD_BYTES {
+            return Err(ReplyTooLarge { limit_bytes: self.limit_bytes });
+        }
         Ok(())
     }
 

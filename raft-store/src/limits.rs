@@ -25,12 +25,14 @@ pub const ANSWERS_SHARE_PARTS: u64 = 8;
 pub const INVALIDATIONS_MAX: usize = 100_000;
 /// The most commands in one transaction, and the most keys that it watches.
 pub const TXN_COMMANDS_MAX: usize = 65_536;
-/// The most bytes of values that the reads of one transaction return. One message between nodes must carry
-/// them.
-pub const TXN_FOUND_BYTES_MAX: usize = VALUE_BYTES_CEILING;
+/// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
+/// rejected and proposed again.
+pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
 /// The most bytes that all prepared transactions of a group take, keys and entries together. The header of a
 /// snapshot holds them.
 pub const TXN_PREPARED_BYTES_MAX: usize = 48 << 20;
+/// The bytes that a prepared transaction may take besides one collection that exceeds [`TXN_PREPARED_BYTES_MAX`].
+pub const TXN_PREPARED_SLACK_BYTES: usize = 256 << 10;
 /// The most decisions about transactions over several groups that a group remembers.
 pub const TXNS_DECIDED_MAX: usize = 65_536;
 /// The time after which a transaction over several groups can no longer be decided, in ms of group time. It is

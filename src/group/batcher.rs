@@ -382,23 +382,38 @@ impl BatchWorker {
         evictor.is_over().then(|| evictor.make_room(&self.leadership.map.read())).flatten()
     }
 
+    /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are applied.
+    fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
+        let (mut commands, mut bytes) = (0, 0);
+        let (mut taken, mut next) = (Vec::new(), Some(first));
+        while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
+            self.note_taken(&proposal);
+            commands += proposal.batch.count as usize;
+            bytes += proposal.batch.commands.len();
+            taken.push(proposal);
+            if Packer::is_full_at(commands, bytes) {
+                break;
+            }
+        }
+        // A command that follows a large reply in its entry is rejected and retried by its caller. An acknowledged
+        // write has no caller any more, so it goes first. It overtakes only writes that are still concurrent with it.
+        taken.sort_by_key(|proposal| !proposal.ticket.is_acknowledged());
+        taken
+    }
+
     /// Packs `first` and the other waiting proposals into an entry, as far as they fit. If keys have to go, the entry
     /// removes them too, and nobody waits for that reply.
     fn pack(&mut self, first: Proposal) -> (PackedEntry, Waiters) {
         let mut packer = Packer::new();
         let mut waiters = Waiters::new();
-        let (now, mut next, mut needs_sync) = (Instant::now(), Some(first), false);
-        while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
-            self.note_taken(&proposal);
+        let (now, mut needs_sync) = (Instant::now(), false);
+        for proposal in self.take_for_entry(first) {
             let Proposal { batch, since, span, ticket, reply } = proposal;
             needs_sync |= batch.replication == Replication::Sync;
             let queued = now.saturating_duration_since(since);
             match batch.put(&mut packer) {
                 Ok(()) => waiters.push(Waiter { count: batch.count as usize, queued, span, ticket, reply }),
                 Err(error) => drop(reply.send((Err(ProposeError::Malformed(error)), queued))),
-            }
-            if packer.is_full() {
-                break;
             }
         }
         self.account(&waiters);

@@ -5,6 +5,7 @@
 //!
 //! - It sets keys without a condition, in slots that the group owns, while no transaction holds keys.
 //! - No `sync` command is on its way before it. Only those give slots away or hold keys.
+//! - It is packed at the front of its log entry, where no other command can have used up the budget of the entry.
 //! - The leader has applied a write that it took within [`ASYNC_LAG_MAX`], and none has failed since.
 //! - At most [`ASYNC_BYTES_MAX`] are answered and not applied.
 //!
@@ -154,6 +155,11 @@ impl Backlog {
 }
 
 impl BacklogTicket {
+    /// Returns whether the batch was acknowledged before it was applied.
+    pub(super) fn is_acknowledged(&self) -> bool {
+        matches!(self.kind, TicketKind::Early { .. })
+    }
+
     /// Ends the batch as applied.
     pub(super) fn applied(mut self) {
         self.is_applied = true;

@@ -146,6 +146,8 @@ pub(crate) struct Group {
     ending: AtomicBool,
     /// The number of keys and pages that this replica was asked for.
     looked_up: AtomicU64,
+    /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
+    growth_base: AtomicU64,
     tasks: Vec<AbortHandle>,
 }
 
@@ -392,6 +394,16 @@ impl Group {
     /// Returns the bytes of the map, and of what is remembered of the use of its keys.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.map.read().bytes() + self.leadership.applied.evictor.bytes()
+    }
+
+    /// Returns whether the map has grown by at least `bytes` since this last returned `true`.
+    pub(crate) fn take_growth(&self, bytes: u64) -> bool {
+        let now = self.map.read().bytes();
+        let has_grown = now >= self.growth_base.fetch_min(now, Ordering::Relaxed) + bytes;
+        if has_grown {
+            self.growth_base.store(now, Ordering::Relaxed);
+        }
+        has_grown
     }
 
     /// Returns the map, for reading only.

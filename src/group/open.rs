@@ -150,6 +150,7 @@ impl Group {
             fresh_at: Mutex::new(None),
             refreshing: AtomicBool::new(false),
             looked_up: AtomicU64::new(0),
+            growth_base: AtomicU64::new(0),
             ending: AtomicBool::new(false),
             tasks: vec![ticker],
             leadership,

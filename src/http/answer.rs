@@ -218,7 +218,7 @@ pub(super) fn rejected(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::Reused
         | Rejection::Refused(_)
         | Rejection::Unfit(_) => ErrorKind::InvalidValue,
-        Rejection::TooLarge => ErrorKind::TooLarge,
+        Rejection::TooLarge | Rejection::OverBudget => ErrorKind::TooLarge,
         Rejection::TooMany => ErrorKind::QueueFull,
         Rejection::NotOwner => ErrorKind::Moving,
         Rejection::Held | Rejection::Aborted => ErrorKind::Timeout,

@@ -76,7 +76,7 @@ mod tests {
         let command = CollectionCommand::find(command.as_bytes()).unwrap();
         let arguments = arguments.iter().map(|argument| (*argument).into()).collect();
         let mut collection = command.kind().empty();
-        CollectionCall { command, arguments }.edit(&mut collection).unwrap();
+        CollectionCall { command, arguments }.edit(&mut collection, &mut Default::default()).unwrap();
         let content = Content::Collection(collection);
         assert_eq!(serde_json::to_string(&ValueView::of(b"", &content)).unwrap(), expected);
     }

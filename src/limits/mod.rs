@@ -229,6 +229,9 @@ pub const RESP_LINGER_BYTES_MAX: usize = 16 << 20;
 pub const RESP_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long commands under way may take to finish when a listener of the Redis protocol stops.
 pub const RESP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most bytes of intermediate results of a composite command such as `SORT` or `ZRANGESTORE`, which may read a
+/// collection twice.
+pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * raft_store::limits::REPLY_BYTES_MAX;
 /// Most bytes of matching keys that `KEYS` returns. With more, it is refused.
 pub const RESP_KEYS_BYTES_MAX: usize = 64 << 20;
 /// Longest `DEBUG SLEEP`.
@@ -536,6 +539,14 @@ pub const SUCCESSION_TERMS_MAX: u64 = 3;
 pub const READ_ANSWER_BYTES_MAX: usize = 2 << 20;
 /// Most bytes of values that one batch of reads returns. Its further reads get `too-large`.
 pub const READ_BATCH_BYTES_MAX: usize = 64 << 20;
+/// When the replies to a batch of writes contain this many bytes, its remaining writes are not proposed. They get
+/// `too-large`; a Redis connection sends the replies so far and then resumes.
+pub const WRITE_BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
+/// A full node accepts commands that only add metadata, such as `XREADGROUP`, until it exceeds its memory limit by one
+/// part in this many.
+pub const MEMORY_RESERVE_PARTS: u64 = 16;
+/// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
+pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 /// Most bytes of commands in one proposal: a value of the largest size, and the data around it.
 pub const PROPOSAL_BYTES_MAX: usize = raft_store::limits::VALUE_BYTES_CEILING + (1 << 20);
 /// Longest time for which a local read waits for the first confirmation of its replica.
@@ -544,6 +555,9 @@ pub const FIRST_REFRESH_MAX: Duration = Duration::from_millis(200);
 // A proposal may share its entry with other proposals, and its message with other entries. All that must
 // still fit into one frame.
 const _: () = assert!(PROPOSAL_BYTES_MAX + 4 * raft_store::limits::PACKED_BYTES_TARGET <= FRAME_BYTES_MAX);
+// The replies to one entry must fit into one frame too.
+const _: () =
+    assert!(raft_store::limits::ENTRY_BUDGET_BYTES + raft_store::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(READ_ANSWER_BYTES_MAX <= FRAME_BYTES_MAX);
 /// How often the progress of a new learner is checked.
 pub const LEARNER_POLL: Duration = Duration::from_millis(20);

@@ -13,9 +13,9 @@ use crate::node::{ReadOk, WriteOk};
 /// The longest part of a client's input that an error repeats, in bytes.
 const QUOTED_BYTES_MAX: usize = 128;
 
-/// Returns whether a read was refused because the reads before it filled the answer.
-pub(super) fn was_full(read: &Result<ReadOk>) -> bool {
-    matches!(read, Err(error) if error.kind == ErrorKind::TooLarge)
+/// Returns whether a read or write was not executed because the replies of its batch reached their limit.
+pub(super) fn was_full<T>(result: &Result<T>) -> bool {
+    matches!(result, Err(error) if error.kind == ErrorKind::TooLarge)
 }
 
 /// Makes the answer of a read from all its parts. Takes every part from the iterator, even if one failed.

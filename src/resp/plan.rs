@@ -8,12 +8,14 @@
 use std::fmt;
 
 use bytes::Bytes;
+use raft_store::budget::ReplyBudget;
 use raft_store::command::{Command, Reply};
 use raft_store::key::{Key, NamespaceId};
 use raft_store::map::{Entry, ValuePart};
 
 use super::data::glob::Glob;
 use super::value::Value;
+use crate::limits::RESP_STEP_REPLIES_BYTES_MAX;
 pub use crate::node::Few;
 
 /// The context in which commands are planned and answered.
@@ -92,9 +94,21 @@ impl StepsPlan {
     /// Carries the steps out.
     ///
     /// # Errors
-    /// The error of the step that failed.
+    /// The error of the step that failed, or an error if the steps or the final reply exceed their budgets.
     pub fn run(self, call: &mut StepCall<'_>) -> Result<Value, Value> {
-        (self.0)(call)
+        let mut budget = ReplyBudget::new(RESP_STEP_REPLIES_BYTES_MAX);
+        let mut charged = Ok(());
+        let reply = (self.0)(&mut |name, arguments| {
+            charged.map_err(Value::err)?;
+            let reply = call(name, arguments)?;
+            charged = reply.charge(&mut budget);
+            charged.map(|()| reply).map_err(Value::err)
+        });
+        // A command may ignore the error of a step, but not this one: its result would be incomplete.
+        charged.map_err(Value::err)?;
+        let reply = reply?;
+        reply.charge(&mut ReplyBudget::default()).map_err(Value::err)?;
+        Ok(reply)
     }
 }
 

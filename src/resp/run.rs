@@ -102,6 +102,15 @@ pub(super) async fn advance(
         shared.metrics.took(1, None, began.elapsed());
         return at + 1;
     };
+    if let Some(reply) = session.executed_ahead.remove(&session.commands) {
+        session.answer(&reply, out);
+        session.commands += 1;
+        return at + 1;
+    }
+    let frames = match session.executed_ahead.first_key_value() {
+        Some((executed, _)) => &frames[..at + (executed - session.commands) as usize],
+        None => frames,
+    };
     let (first, client) = (session.commands + 1, session.client.id);
     let context = session.context();
     let caller = guard::caller(node.gate(), session, &context);
@@ -475,7 +484,7 @@ impl Runner<'_> {
     }
 
     /// Sends the requests of a run to the node and writes the answers. Returns how many commands were
-    /// answered. Reads that did not fit into one answer of the node are left for the next run.
+    /// answered. Commands whose replies did not fit into the batch are left for the next run.
     async fn finish(&mut self, run: CommandRun, out: &mut BytesMut) -> usize {
         let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
         let tracked = self.tracked(&reads);
@@ -493,7 +502,8 @@ impl Runner<'_> {
         let (mut found, mut written) = (found.into_iter(), written.into_iter());
         let (mut first_read, commands, mut turn) = (true, run.steps.len(), Turn::begin());
         let took = self.began.elapsed();
-        for (answered, (row, step)) in run.steps.into_iter().enumerate() {
+        let mut steps = run.steps.into_iter().enumerate();
+        while let Some((answered, (row, step))) = steps.next() {
             let answer = match step {
                 Step::Ready(value) => value,
                 Step::Refused(answer) => {
@@ -511,6 +521,11 @@ impl Runner<'_> {
                         return answered;
                     }
                     of_read(&self.context, found.by_ref().take(count), shape)
+                }
+                Step::Write(count, _) if answered > 0 && written.as_slice()[..count].iter().all(was_full) => {
+                    written.by_ref().take(count).for_each(drop);
+                    self.keep_executed(steps, written);
+                    return answered;
                 }
                 Step::Write(count, shape) => of_write(&self.context, written.by_ref().take(count), shape),
             };

@@ -1,6 +1,7 @@
 //! The state of one connection: its protocol, its consistency and its transaction. This module knows neither
 //! the socket nor the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -110,6 +111,9 @@ pub(super) struct Session {
     pub(super) grant: Option<Arc<Grant>>,
     /// The number of commands so far.
     pub(super) commands: u64,
+    /// Replies to pipelined writes that were executed before an earlier write to another group, by command number. This
+    /// happens when the replies of a batch reach their limit.
+    pub(super) executed_ahead: BTreeMap<u64, Value>,
     /// Whether the connection ends once its answers are sent.
     pub(super) closing: bool,
     /// The command that waits for something to take. No other one is carried out meanwhile.
@@ -141,6 +145,7 @@ impl Session {
             watched: Vec::new(),
             grant: None,
             commands: 0,
+            executed_ahead: BTreeMap::new(),
             closing: false,
             blocked: None,
             subscriptions: None,

@@ -4,6 +4,7 @@
 //! doubles or booleans. The encoder writes them as RESP2 servers do, so commands need not know the version.
 
 use bytes::Bytes;
+use raft_store::budget::{ReplyBudget, ReplyTooLarge};
 
 /// One answer, or one part of it.
 #[derive(Debug, Clone, PartialEq)]
@@ -120,6 +121,26 @@ impl Value {
             | Self::Bool(_) => 0,
         };
         size_of::<Self>() + within
+    }
+
+    /// Charges every scalar in the value to a budget. Shared bytes count each time, as they do on the wire.
+    ///
+    /// # Errors
+    /// If the budget is exceeded.
+    pub fn charge(&self, budget: &mut ReplyBudget) -> Result<(), ReplyTooLarge> {
+        match self {
+            Self::Status(text) | Self::Error(text) | Self::Verbatim(text) => budget.charge(text.len()),
+            Self::Bulk(bytes) | Self::Encoded(bytes) => budget.charge(bytes.len()),
+            Self::Array(values) | Self::Set(values) | Self::Push(values) | Self::Several(values) => {
+                values.iter().try_for_each(|value| value.charge(budget))
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => pairs
+                .iter()
+                .try_for_each(|(key, value)| key.charge(budget).and_then(|()| value.charge(budget))),
+            // The store does not charge a score, which always accompanies a member.
+            Self::Double(_) => Ok(()),
+            Self::Simple(_) | Self::Int(_) | Self::Null | Self::NullArray | Self::Bool(_) => budget.charge(0),
+        }
     }
 
     /// Returns a length or a count as an integer.

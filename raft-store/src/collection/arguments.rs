@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::call::CommandAnswer;
+use crate::budget::ReplyBudget;
 use crate::command::{Rejection, parse_integer};
 
 /// Refuses a command with Redis's words.
@@ -71,7 +71,7 @@ pub(super) fn index_of(argument: &[u8], len: usize) -> Result<Option<usize>, Rej
 /// Returns the indexes from the first to the last one that a client names, or an empty range.
 pub(super) fn range_of(first: &[u8], last: &[u8], len: usize) -> Result<Range<usize>, Rejection> {
     let place = |argument| {
-        Ok(integer(argument)?).map(|at| if at < 0 { at.saturating_add_unsigned(len as u64) } else { at })
+        integer(argument).map(|at| if at < 0 { at.saturating_add_unsigned(len as u64) } else { at })
     };
     let (first, last) = (place(first)?.max(0) as usize, place(last)?);
     let end = usize::try_from(last).map_or(0, |last| last.saturating_add(1).min(len));
@@ -90,7 +90,7 @@ impl Drawer {
     }
 
     /// Returns a number below `bound` (SplitMix64; Steele, Lea and Flood, OOPSLA 2014).
-    fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -109,26 +109,25 @@ impl Drawer {
         drawn
     }
 
-    /// Draws for `SRANDMEMBER` and its like: one index without a count, different ones with a positive count, and with a
-    /// negative one so many that may come again. `answer` makes an answer of one index, `answers` of several.
-    pub(super) fn answer(
+    /// Samples indexes below `len` for `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`. They are distinct if `count` is
+    /// positive, and may repeat if it is negative.
+    pub(super) fn sample(
         &mut self,
         len: usize,
-        count: Option<&Bytes>,
-        answer: impl Fn(usize) -> CommandAnswer,
-        answers: impl Fn(Vec<usize>) -> CommandAnswer,
-    ) -> CommandAnswer {
-        let Some(count) = count else { return answer(self.below(len)) };
+        count: &[u8],
+        budget: &ReplyBudget,
+    ) -> Result<Vec<usize>, Rejection> {
         let count = negatable(count)?;
         let times = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         if count < 0 && times > DRAWN_MAX {
             return Err(refused("value is out of range"));
         }
-        answers(match count {
-            _ if len == 0 => Vec::new(),
-            0.. => self.different(times, len).into_iter().collect(),
-            _ => (0..times).map(|_| self.below(len)).collect(),
-        })
+        if count >= 0 || len == 0 {
+            budget.check_elements(times.min(len))?;
+            return Ok(self.different(times, len).into_iter().collect());
+        }
+        budget.check_elements(times)?;
+        Ok((0..times).map(|_| self.below(len)).collect())
     }
 }
 

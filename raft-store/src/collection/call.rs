@@ -6,8 +6,9 @@ use super::{
     Collection, CollectionKind, CollectionReply, Dict, EntryStream, Items, PART_EXTRA_BYTES_MAX, SortedSet,
 };
 use super::{geo, hash, list, set, stream_entries, stream_groups, stream_info, zset};
+use crate::budget::ReplyBudget;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use crate::command::Rejection;
+use crate::command::{Growth, Rejection};
 use crate::limits::VALUE_BYTES_CEILING;
 
 /// The most that a command adds beside its arguments, such as the digits of a sum or the first dictionary of a sorted set.
@@ -25,19 +26,19 @@ pub struct CollectionCommand {
 }
 
 /// What a command does with a collection of its type: it looks, or it also changes something. The arguments are those
-/// behind the key.
+/// behind the key. Stored data that the command returns or duplicates is charged to the budget.
 #[derive(Debug)]
 pub(super) enum Run {
-    LookAtHash(fn(&Dict, &[Bytes]) -> CommandAnswer),
-    EditHash(fn(&mut Dict, &[Bytes]) -> CommandAnswer),
-    LookAtList(fn(&Items, &[Bytes]) -> CommandAnswer),
-    EditList(fn(&mut Items, &[Bytes]) -> CommandAnswer),
-    LookAtSet(fn(&Dict, &[Bytes]) -> CommandAnswer),
-    EditSet(fn(&mut Dict, &[Bytes]) -> CommandAnswer),
-    LookAtSorted(fn(&SortedSet, &[Bytes]) -> CommandAnswer),
-    EditSorted(fn(&mut SortedSet, &[Bytes]) -> CommandAnswer),
-    LookAtStream(fn(&EntryStream, &[Bytes]) -> CommandAnswer),
-    EditStream(fn(&mut EntryStream, &[Bytes]) -> CommandAnswer),
+    LookAtHash(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    EditHash(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    LookAtList(fn(&Items, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    EditList(fn(&mut Items, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    LookAtSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    EditSet(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    LookAtSorted(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    EditSorted(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    LookAtStream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+    EditStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
 }
 
 /// The commands of each file.
@@ -53,7 +54,7 @@ const FAMILIES: [&[CollectionCommand]; 8] = [
 ];
 
 /// The commands that change something and need no more memory for it. A queue that fills the memory can so be emptied.
-const SPARING: [&str; 19] = [
+const SPARING: [&str; 16] = [
     "hdel",
     "lpop",
     "lrem",
@@ -62,10 +63,7 @@ const SPARING: [&str; 19] = [
     "spop",
     "srem",
     "xack",
-    "xautoclaim",
-    "xclaim",
     "xdel",
-    "xreadgroup",
     "xtrim",
     "zpopmax",
     "zpopmin",
@@ -74,6 +72,9 @@ const SPARING: [&str; 19] = [
     "zremrangebyrank",
     "zremrangebyscore",
 ];
+
+/// The commands with which consumers drain a stream. They add pending entries, so they do need memory.
+const CONSUMING: [&str; 3] = ["xautoclaim", "xclaim", "xreadgroup"];
 
 impl CollectionCommand {
     pub(super) const fn new(name: &'static str, run: Run) -> Self {
@@ -96,9 +97,15 @@ impl CollectionCommand {
         }
     }
 
-    /// Returns whether the command may need more memory.
-    pub fn grows(&self) -> bool {
-        self.edits() && !SPARING.contains(&self.name)
+    /// Returns how the command may increase memory use.
+    pub fn growth(&self) -> Growth {
+        if !self.edits() || SPARING.contains(&self.name) {
+            Growth::None
+        } else if CONSUMING.contains(&self.name) {
+            Growth::Metadata
+        } else {
+            Growth::Data
+        }
     }
 
     /// Returns whether the command may change something.
@@ -134,7 +141,7 @@ impl CollectionCall {
     /// If the arguments are wrong.
     pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
         let call = Self { command, arguments };
-        match call.edit(&mut command.kind().empty()) {
+        match call.edit(&mut command.kind().empty(), &mut ReplyBudget::default()) {
             Ok(_) | Err(Rejection::Missing | Rejection::Unfit(_)) => Ok(call),
             Err(wrong) => Err(wrong),
         }
@@ -143,16 +150,18 @@ impl CollectionCall {
     /// Answers a command that only looks. `None` stands for a key that is absent.
     ///
     /// # Errors
-    /// If the collection has another type, or if the command cannot be carried out on it.
-    pub fn look(&self, collection: Option<&Collection>) -> CommandAnswer {
-        let Some(collection) = collection else { return self.look(Some(&self.command.kind().empty())) };
+    /// If the collection has another type, if the command fails on it, or if the reply exceeds the budget.
+    pub fn look(&self, collection: Option<&Collection>, budget: &mut ReplyBudget) -> CommandAnswer {
+        let Some(collection) = collection else {
+            return self.look(Some(&self.command.kind().empty()), budget);
+        };
         let arguments = &self.arguments[..];
         match (&self.command.run, collection) {
-            (Run::LookAtHash(run), Collection::Hash(hash)) => run(hash, arguments),
-            (Run::LookAtList(run), Collection::List(list)) => run(list, arguments),
-            (Run::LookAtSet(run), Collection::Set(set)) => run(set, arguments),
-            (Run::LookAtSorted(run), Collection::SortedSet(set)) => run(set, arguments),
-            (Run::LookAtStream(run), Collection::Stream(stream)) => run(stream, arguments),
+            (Run::LookAtHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Run::LookAtList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Run::LookAtSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Run::LookAtSorted(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Run::LookAtStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
             _ => Err(Rejection::WrongType),
         }
     }
@@ -161,15 +170,15 @@ impl CollectionCall {
     ///
     /// # Errors
     /// The same as [`Self::look`]. The collection may be changed in part then, so the caller drops it.
-    pub fn edit(&self, collection: &mut Collection) -> CommandAnswer {
+    pub fn edit(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandAnswer {
         let arguments = &self.arguments[..];
         match (&self.command.run, &mut *collection) {
-            (Run::EditHash(run), Collection::Hash(hash)) => run(hash, arguments),
-            (Run::EditList(run), Collection::List(list)) => run(list, arguments),
-            (Run::EditSet(run), Collection::Set(set)) => run(set, arguments),
-            (Run::EditSorted(run), Collection::SortedSet(set)) => run(set, arguments),
-            (Run::EditStream(run), Collection::Stream(stream)) => run(stream, arguments),
-            _ => self.look(Some(collection)),
+            (Run::EditHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Run::EditList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Run::EditSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Run::EditSorted(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Run::EditStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            _ => self.look(Some(collection), budget),
         }
     }
 
@@ -177,9 +186,13 @@ impl CollectionCall {
     ///
     /// # Errors
     /// The same as [`Self::look`], and if the collection would become too large.
-    pub(crate) fn apply(&self, collection: &mut Collection) -> Result<(CollectionReply, bool), Rejection> {
+    pub(crate) fn apply(
+        &self,
+        collection: &mut Collection,
+        budget: &mut ReplyBudget,
+    ) -> Result<(CollectionReply, bool), Rejection> {
         let (mark, before) = (collection.mark(), self.may_fail_late(collection).then(|| collection.clone()));
-        let rejection = match self.edit(collection) {
+        let rejection = match self.edit(collection, budget) {
             Ok(_) if collection.put_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
             Ok(answer) => return Ok((answer, !collection.is_as(&mark))),
             Err(rejection) => rejection,

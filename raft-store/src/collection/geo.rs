@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::arguments::{double, integer, is, refused, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::{CollectionReply, SortedSet};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The commands of this file. `geoscores` is `geosearch` for those who keep what was found: it answers members with scores.
@@ -338,15 +339,18 @@ impl<'a> PlaceQuery<'a> {
     }
 
     /// Returns a place with what was asked for about it.
-    fn show(&self, place: &GeoPlace<'_>) -> CollectionReply {
+    fn show(&self, place: &GeoPlace<'_>, budget: &mut ReplyBudget) -> CommandAnswer {
         let parts = [
-            Some(CollectionReply::copy(place.member)),
+            Some(CollectionReply::copy(place.member, budget)?),
             self.with_distance.then(|| short(place.distance)),
             self.with_score.then_some(CollectionReply::Int(place.score as i64)),
             self.with_position.then(|| pair(place.position)),
         ];
         let mut parts: Vec<_> = parts.into_iter().flatten().collect();
-        if parts.len() == 1 { parts.remove(0) } else { CollectionReply::List(parts) }
+        for _ in 1..parts.len() {
+            budget.charge(2 * size_of::<f64>())?;
+        }
+        Ok(if parts.len() == 1 { parts.remove(0) } else { CollectionReply::List(parts) })
     }
 }
 
@@ -372,20 +376,23 @@ fn pair(position: GeoPosition) -> CollectionReply {
     )
 }
 
-fn geosearch(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn geosearch(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let query = PlaceQuery::read(arguments)?;
-    Ok(CollectionReply::List(query.find(set)?.iter().map(|place| query.show(place)).collect()))
+    let places = query.find(set)?.into_iter().map(|place| query.show(&place, budget));
+    Ok(CollectionReply::List(places.collect::<Result<_, _>>()?))
 }
 
-fn geoscores(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn geoscores(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (by, arguments) = arguments.split_first().ok_or_else(syntax)?;
     let score = |place: &GeoPlace<'_>| if is(by, "storedist") { place.distance } else { place.score };
-    let both =
-        |place: &GeoPlace<'_>| (CollectionReply::copy(place.member), CollectionReply::Double(score(place)));
-    Ok(CollectionReply::Pairs(PlaceQuery::read(arguments)?.find(set)?.iter().map(both).collect()))
+    let mut pairs = Vec::new();
+    for place in PlaceQuery::read(arguments)?.find(set)? {
+        pairs.push((CollectionReply::copy(place.member, budget)?, CollectionReply::Double(score(&place))));
+    }
+    Ok(CollectionReply::Pairs(pairs))
 }
 
-fn geodist(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn geodist(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (both, unit) = match arguments {
         [one, other] => ([one, other], 1.0),
         [one, other, unit] => ([one, other], metres(unit)?),
@@ -397,13 +404,13 @@ fn geodist(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
     })
 }
 
-fn geohash(set: &SortedSet, members: &[Bytes]) -> CommandAnswer {
+fn geohash(set: &SortedSet, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let name = |score| CollectionReply::Bytes(GeoPosition::of_score(score).name());
     let name_of = |member: &Bytes| set.score(member).map_or(CollectionReply::Null, name);
     Ok(CollectionReply::List(members.iter().map(name_of).collect()))
 }
 
-fn geopos(set: &SortedSet, members: &[Bytes]) -> CommandAnswer {
+fn geopos(set: &SortedSet, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let position = |score| pair(GeoPosition::of_score(score));
     let position_of = |member: &Bytes| set.score(member).map_or(CollectionReply::NoList, position);
     Ok(CollectionReply::List(members.iter().map(position_of).collect()))

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::arguments::{Drawer, exactly, integer, is, refused, syntax, wrong_number};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::{CollectionReply, Dict, NameAndValue};
+use crate::budget::ReplyBudget;
 use crate::command::{Rejection, decimal_sum, parse_integer};
 
 /// The commands of this file.
@@ -27,11 +28,11 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("hscan", Run::LookAtHash(hscan)),
 ];
 
-fn hset(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     put_all(hash, arguments, "hset").map(CollectionReply::count)
 }
 
-fn hmset(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     put_all(hash, arguments, "hmset").map(|_| CollectionReply::Done)
 }
 
@@ -44,16 +45,16 @@ fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize,
     Ok(pairs.iter().filter(|[field, value]| hash.put(field, value)).count())
 }
 
-fn hsetnx(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [field, value] = exactly(arguments)?;
     Ok(CollectionReply::flag(hash.add(field, value)))
 }
 
-fn hdel(hash: &mut Dict, fields: &[Bytes]) -> CommandAnswer {
+fn hdel(hash: &mut Dict, fields: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::count(fields.iter().filter(|field| hash.remove(field)).count()))
 }
 
-fn hincrby(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hincrby(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [field, by] = exactly(arguments)?;
     let (by, value) = (integer(by)?, hash.get(field).map_or(Some(0), parse_integer));
     let value = value.ok_or_else(|| refused("hash value is not an integer"))?;
@@ -62,7 +63,7 @@ fn hincrby(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
     Ok(CollectionReply::Int(sum))
 }
 
-fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [field, by] = exactly(arguments)?;
     // A wrong argument is told apart from a wrong value.
     decimal_sum(b"0", by).map_err(|wrong| match wrong {
@@ -81,50 +82,54 @@ fn infinite(wrong: Rejection) -> Rejection {
     if wrong == Rejection::Overflow { refused("increment would produce NaN or Infinity") } else { wrong }
 }
 
-fn hget(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hget(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [field] = exactly(arguments)?;
-    Ok(value_of(hash, field))
+    value_of(hash, field, budget)
 }
 
-fn hmget(hash: &Dict, fields: &[Bytes]) -> CommandAnswer {
-    Ok(CollectionReply::List(fields.iter().map(|field| value_of(hash, field)).collect()))
+fn hmget(hash: &Dict, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let values = fields.iter().map(|field| value_of(hash, field, budget));
+    Ok(CollectionReply::List(values.collect::<Result<_, _>>()?))
 }
 
-fn value_of(hash: &Dict, field: &[u8]) -> CollectionReply {
-    hash.get(field).map_or(CollectionReply::Null, CollectionReply::copy)
+fn value_of(hash: &Dict, field: &[u8], budget: &mut ReplyBudget) -> CommandAnswer {
+    hash.get(field).map_or(Ok(CollectionReply::Null), |value| CollectionReply::copy(value, budget))
 }
 
-fn hgetall(hash: &Dict, _: &[Bytes]) -> CommandAnswer {
-    Ok(CollectionReply::Map(hash.iter().map(both).collect()))
+fn hgetall(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    Ok(CollectionReply::Map(hash.iter().map(|pair| both(pair, budget)).collect::<Result<_, _>>()?))
 }
 
-fn both((field, value): NameAndValue<'_>) -> (CollectionReply, CollectionReply) {
-    (CollectionReply::copy(field), CollectionReply::copy(value))
+fn both(
+    (field, value): NameAndValue<'_>,
+    budget: &mut ReplyBudget,
+) -> Result<(CollectionReply, CollectionReply), Rejection> {
+    Ok((CollectionReply::copy(field, budget)?, CollectionReply::copy(value, budget)?))
 }
 
-fn hkeys(hash: &Dict, _: &[Bytes]) -> CommandAnswer {
-    Ok(CollectionReply::List(hash.iter().map(|(field, _)| CollectionReply::copy(field)).collect()))
+fn hkeys(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    CollectionReply::copy_all(hash.iter().map(|(field, _)| field), budget).map(CollectionReply::List)
 }
 
-fn hvals(hash: &Dict, _: &[Bytes]) -> CommandAnswer {
-    Ok(CollectionReply::List(hash.iter().map(|(_, value)| CollectionReply::copy(value)).collect()))
+fn hvals(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    CollectionReply::copy_all(hash.iter().map(|(_, value)| value), budget).map(CollectionReply::List)
 }
 
-fn hlen(hash: &Dict, _: &[Bytes]) -> CommandAnswer {
+fn hlen(hash: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::count(hash.len()))
 }
 
-fn hstrlen(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hstrlen(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [field] = exactly(arguments)?;
     Ok(CollectionReply::count(hash.get(field).map_or(0, <[u8]>::len)))
 }
 
-fn hexists(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hexists(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [field] = exactly(arguments)?;
     Ok(CollectionReply::flag(hash.has(field)))
 }
 
-fn hrandfield(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
+fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (mut drawer, arguments) = Drawer::take(arguments)?;
     let (count, with_values) = match arguments {
         [] => (None, false),
@@ -132,33 +137,27 @@ fn hrandfield(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
         [count, word] if is(word, "withvalues") => (Some(count), true),
         _ => return Err(syntax()),
     };
-    let field =
-        |index| hash.at(index).map_or(CollectionReply::Null, |(field, _)| CollectionReply::copy(field));
-    drawer.answer(
-        hash.len(),
-        count,
-        |index| Ok(field(index)),
-        |drawn| {
-            Ok(match with_values {
-                true => {
-                    CollectionReply::Pairs(drawn.into_iter().filter_map(|at| hash.at(at).map(both)).collect())
-                }
-                false => CollectionReply::List(drawn.into_iter().map(field).collect()),
-            })
-        },
-    )
+    let Some(count) = count else {
+        let field = hash.at(drawer.below(hash.len()));
+        return field.map_or(Ok(CollectionReply::Null), |(field, _)| CollectionReply::copy(field, budget));
+    };
+    let sample = drawer.sample(hash.len(), count, budget)?.into_iter().filter_map(|at| hash.at(at));
+    if with_values {
+        return Ok(CollectionReply::Pairs(sample.map(|pair| both(pair, budget)).collect::<Result<_, _>>()?));
+    }
+    CollectionReply::copy_all(sample.map(|(field, _)| field), budget).map(CollectionReply::List)
 }
 
 /// `HSCAN` with a cursor and a count. The answer is the next cursor and a list of fields and values.
-fn hscan(hash: &Dict, arguments: &[Bytes]) -> CommandAnswer {
-    scan(hash, arguments, |(field, value)| vec![CollectionReply::copy(field), CollectionReply::copy(value)])
+fn hscan(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    scan(hash, arguments, |(field, value)| CollectionReply::copy_all([field, value], budget))
 }
 
 /// Answers with a page of a dictionary, each name by what `show` makes of it.
 pub(super) fn scan(
     dict: &Dict,
     arguments: &[Bytes],
-    show: impl Fn(NameAndValue<'_>) -> Vec<CollectionReply>,
+    mut show: impl FnMut(NameAndValue<'_>) -> Result<Vec<CollectionReply>, Rejection>,
 ) -> CommandAnswer {
     let [cursor, count] = exactly(arguments)?;
     let cursor = std::str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
@@ -169,5 +168,9 @@ pub(super) fn scan(
     }
     let (next, page) = dict.scan(cursor, usize::try_from(count).unwrap_or(usize::MAX));
     let next = CollectionReply::Bytes(next.to_string().into());
-    Ok(CollectionReply::List(vec![next, CollectionReply::List(page.into_iter().flat_map(show).collect())]))
+    let mut elements = Vec::new();
+    for item in page {
+        elements.extend(show(item)?);
+    }
+    Ok(CollectionReply::List(vec![next, CollectionReply::List(elements)]))
 }

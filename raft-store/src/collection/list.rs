@@ -9,6 +9,7 @@ use super::arguments::{
 };
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::{CollectionReply, Items};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The commands of this file.
@@ -29,32 +30,32 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("lpos", Run::LookAtList(lpos)),
 ];
 
-fn lpush(list: &mut Items, elements: &[Bytes]) -> CommandAnswer {
+fn lpush(list: &mut Items, elements: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let elements: Vec<&[u8]> = elements.iter().rev().map(|element| &element[..]).collect();
     list.splice(0..0, &elements);
-    llen(list, &[])
+    Ok(CollectionReply::count(list.len()))
 }
 
-fn rpush(list: &mut Items, elements: &[Bytes]) -> CommandAnswer {
+fn rpush(list: &mut Items, elements: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let elements: Vec<&[u8]> = elements.iter().map(|element| &element[..]).collect();
     list.splice(list.len()..list.len(), &elements);
-    llen(list, &[])
+    Ok(CollectionReply::count(list.len()))
 }
 
-fn lpushx(list: &mut Items, elements: &[Bytes]) -> CommandAnswer {
-    if list.is_empty() { llen(list, &[]) } else { lpush(list, elements) }
+fn lpushx(list: &mut Items, elements: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    if list.is_empty() { Ok(CollectionReply::Int(0)) } else { lpush(list, elements, budget) }
 }
 
-fn rpushx(list: &mut Items, elements: &[Bytes]) -> CommandAnswer {
-    if list.is_empty() { llen(list, &[]) } else { rpush(list, elements) }
+fn rpushx(list: &mut Items, elements: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    if list.is_empty() { Ok(CollectionReply::Int(0)) } else { rpush(list, elements, budget) }
 }
 
-fn lpop(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
-    pop(list, arguments, "lpop", |count, _| 0..count)
+fn lpop(list: &mut Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    pop(list, arguments, "lpop", budget, |count, _| 0..count)
 }
 
-fn rpop(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
-    let answer = pop(list, arguments, "rpop", |count, len| len - count..len)?;
+fn rpop(list: &mut Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let answer = pop(list, arguments, "rpop", budget, |count, len| len - count..len)?;
     Ok(match answer {
         CollectionReply::List(mut elements) => {
             elements.reverse();
@@ -69,6 +70,7 @@ fn pop(
     list: &mut Items,
     arguments: &[Bytes],
     command: &str,
+    budget: &mut ReplyBudget,
     range: impl Fn(usize, usize) -> Range<usize>,
 ) -> CommandAnswer {
     let count = match arguments {
@@ -77,7 +79,7 @@ fn pop(
         _ => return Err(wrong_number(command)),
     };
     let range = range(count.unwrap_or(1).min(list.len()), list.len());
-    let mut taken: Vec<_> = list.from(range.start).take(range.len()).map(CollectionReply::copy).collect();
+    let mut taken = CollectionReply::copy_all(list.from(range.start).take(range.len()), budget)?;
     let is_empty = list.is_empty();
     list.remove(range);
     Ok(match count {
@@ -87,7 +89,7 @@ fn pop(
     })
 }
 
-fn lset(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
+fn lset(list: &mut Items, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [index, element] = exactly(arguments)?;
     let index = index_of(index, list.len())?;
     if list.is_empty() {
@@ -97,7 +99,7 @@ fn lset(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
     Ok(CollectionReply::Done)
 }
 
-fn lrem(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
+fn lrem(list: &mut Items, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [count, element] = exactly(arguments)?;
     let count = integer(count)?;
     let mut found: Vec<usize> =
@@ -112,7 +114,7 @@ fn lrem(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
     Ok(CollectionReply::count(found.len()))
 }
 
-fn ltrim(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
+fn ltrim(list: &mut Items, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let kept = range(list, arguments)?;
     list.remove(kept.end..list.len());
     list.remove(0..kept.start);
@@ -124,7 +126,7 @@ fn range(list: &Items, arguments: &[Bytes]) -> Result<Range<usize>, Rejection> {
     range_of(first, last, list.len())
 }
 
-fn linsert(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
+fn linsert(list: &mut Items, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [place, pivot, element] = exactly(arguments)?;
     let after = match place {
         place if is(place, "before") => 0,
@@ -136,26 +138,26 @@ fn linsert(list: &mut Items, arguments: &[Bytes]) -> CommandAnswer {
     }
     let Some(at) = list.iter().position(|other| other == pivot) else { return Ok(CollectionReply::Int(-1)) };
     list.insert(at + after, element);
-    llen(list, &[])
-}
-
-fn llen(list: &Items, _: &[Bytes]) -> CommandAnswer {
     Ok(CollectionReply::count(list.len()))
 }
 
-fn lindex(list: &Items, arguments: &[Bytes]) -> CommandAnswer {
-    let [index] = exactly(arguments)?;
-    let element = index_of(index, list.len())?.and_then(|index| list.get(index));
-    Ok(element.map_or(CollectionReply::Null, CollectionReply::copy))
+fn llen(list: &Items, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+    Ok(CollectionReply::count(list.len()))
 }
 
-fn lrange(list: &Items, arguments: &[Bytes]) -> CommandAnswer {
+fn lindex(list: &Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let [index] = exactly(arguments)?;
+    let element = index_of(index, list.len())?.and_then(|index| list.get(index));
+    element.map_or(Ok(CollectionReply::Null), |element| CollectionReply::copy(element, budget))
+}
+
+fn lrange(list: &Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let range = range(list, arguments)?;
-    Ok(CollectionReply::List(list.from(range.start).take(range.len()).map(CollectionReply::copy).collect()))
+    CollectionReply::copy_all(list.from(range.start).take(range.len()), budget).map(CollectionReply::List)
 }
 
 /// `LPOS element [RANK rank] [COUNT count] [MAXLEN len]`.
-fn lpos(list: &Items, arguments: &[Bytes]) -> CommandAnswer {
+fn lpos(list: &Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (element, options) = arguments.split_first().ok_or_else(syntax)?;
     let (pairs, rest) = options.as_chunks::<2>();
     let (mut rank, mut count, mut len_max) = (1, None, usize::MAX);
@@ -190,6 +192,9 @@ fn lpos(list: &Items, arguments: &[Bytes]) -> CommandAnswer {
             list.from(first).zip(first..).map(|(other, at)| (at, other)).filter_map(found).collect();
         found.into_iter().rev().skip(skipped).take(most).collect()
     };
+    for _ in &found {
+        budget.charge(0)?;
+    }
     let mut found = found.into_iter().map(CollectionReply::count);
     Ok(match count {
         Some(_) => CollectionReply::List(found.collect()),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::budget::ReplyBudget;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 use crate::command::{Rejection, put_rejection, rejection};
 
@@ -33,9 +34,18 @@ pub enum CollectionReply {
 }
 
 impl CollectionReply {
-    /// Returns a copy of some bytes.
-    pub fn copy(bytes: &[u8]) -> Self {
-        Self::Bytes(Bytes::copy_from_slice(bytes))
+    /// Charges stored bytes to the budget, and then copies them into a reply.
+    pub(super) fn copy(bytes: &[u8], budget: &mut ReplyBudget) -> Result<Self, Rejection> {
+        budget.charge(bytes.len())?;
+        Ok(Self::Bytes(Bytes::copy_from_slice(bytes)))
+    }
+
+    /// Copies each element as [`Self::copy`] does, and stops at the first one that exceeds the budget.
+    pub(super) fn copy_all<'a>(
+        elements: impl IntoIterator<Item = &'a [u8]>,
+        budget: &mut ReplyBudget,
+    ) -> Result<Vec<Self>, Rejection> {
+        elements.into_iter().map(|element| Self::copy(element, budget)).collect()
     }
 
     /// Returns a number of parts.
@@ -147,7 +157,8 @@ mod tests {
     #[test]
     fn every_answer_travels() {
         let (one, two) = (CollectionReply::Int(-1), CollectionReply::Double(0.5));
-        let parts = || vec![CollectionReply::Null, CollectionReply::NoList, CollectionReply::copy(b"x")];
+        let parts =
+            || vec![CollectionReply::Null, CollectionReply::NoList, CollectionReply::Bytes("x".into())];
         for reply in [
             CollectionReply::Done,
             CollectionReply::List(parts()),

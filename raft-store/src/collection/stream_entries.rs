@@ -6,6 +6,7 @@ use super::CollectionReply;
 use super::arguments::{exactly, integer, is, refused, syntax, wrong_number};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::stream::{EntryStream, StreamEntry, StreamId};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The commands of this file. `xread` is the part of the command of that name that is about one stream, and `xlast` answers the
@@ -21,6 +22,9 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("xread", Run::LookAtStream(xread)),
     CollectionCommand::new("xlast", Run::LookAtStream(xlast)),
 ];
+
+/// The bytes that an entry id is charged in a reply: the length of a typical id as text.
+pub(super) const ID_REPLY_BYTES: usize = 16;
 
 /// Reads an id that a client names.
 pub(super) fn id(text: &[u8]) -> Result<StreamId, Rejection> {
@@ -42,9 +46,17 @@ pub(super) fn take_time(arguments: &[Bytes]) -> Result<(u64, &[Bytes]), Rejectio
     Ok((u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax)?), others))
 }
 
-pub(super) fn entry_reply((id, fields): StreamEntry) -> CollectionReply {
-    let fields = fields.iter().map(CollectionReply::copy).collect();
-    CollectionReply::List(vec![id_reply(id), CollectionReply::List(fields)])
+pub(super) fn entry_reply((id, fields): StreamEntry, budget: &mut ReplyBudget) -> CommandAnswer {
+    budget.charge(ID_REPLY_BYTES)?;
+    let fields = CollectionReply::copy_all(fields.iter(), budget)?;
+    Ok(CollectionReply::List(vec![id_reply(id), CollectionReply::List(fields)]))
+}
+
+pub(super) fn entry_replies(
+    entries: impl Iterator<Item = StreamEntry>,
+    budget: &mut ReplyBudget,
+) -> Result<Vec<CollectionReply>, Rejection> {
+    entries.map(|entry| entry_reply(entry, budget)).collect()
 }
 
 pub(super) fn id_reply(id: StreamId) -> CollectionReply {
@@ -52,7 +64,7 @@ pub(super) fn id_reply(id: StreamId) -> CollectionReply {
 }
 
 /// `XADD [NOMKSTREAM] [trimming] id field value …`.
-fn xadd(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, mut rest) = take_time(arguments)?;
     let (mut is_needed, mut trimming) = (false, None);
     let (name, fields) = loop {
@@ -164,7 +176,7 @@ impl Trimming {
     }
 }
 
-fn xtrim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     match arguments.first() {
         Some(by) if is(by, "maxlen") || is(by, "minid") => {}
         _ => return Err(syntax()),
@@ -173,13 +185,13 @@ fn xtrim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     if rest.is_empty() { Ok(CollectionReply::count(trimming.apply(stream))) } else { Err(syntax()) }
 }
 
-fn xdel(stream: &mut EntryStream, ids: &[Bytes]) -> CommandAnswer {
+fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     Ok(CollectionReply::count(ids.into_iter().filter(|id| stream.delete(*id)).count()))
 }
 
 /// `XSETID last [ENTRIESADDED count] [MAXDELETEDID id]`.
-fn xsetid(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (last, options) = arguments.split_first().ok_or_else(syntax)?;
     let (pairs, odd) = options.as_chunks::<2>();
     let (last, mut added, mut deleted) = (id(last)?, None, None);
@@ -217,28 +229,28 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     Ok(CollectionReply::Done)
 }
 
-fn xlen(stream: &EntryStream, _: &[Bytes]) -> CommandAnswer {
+fn xlen(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::count(stream.len()))
 }
 
-fn xrange(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [start, end, options @ ..] = arguments else { return Err(syntax()) };
-    range(stream, start, end, options, false)
+    range(stream, start, end, options, false, budget)
 }
 
-fn xrevrange(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [end, start, options @ ..] = arguments else { return Err(syntax()) };
-    range(stream, start, end, options, true)
+    range(stream, start, end, options, true, budget)
 }
 
 /// The entries behind an id, at most `count` of them. 0 stands for all.
-fn xread(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [after, count] = exactly(arguments)?;
     let first = ends(after, b"+")?.0.next().map_or(stream.len(), |next| stream.index_of(next));
-    Ok(CollectionReply::List(stream.from(first).take(count_of(count)?).map(entry_reply).collect()))
+    entry_replies(stream.from(first).take(count_of(count)?), budget).map(CollectionReply::List)
 }
 
-fn xlast(stream: &EntryStream, _: &[Bytes]) -> CommandAnswer {
+fn xlast(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(id_reply(stream.last))
 }
 
@@ -276,6 +288,7 @@ fn range(
     end: &[u8],
     options: &[Bytes],
     is_reversed: bool,
+    budget: &mut ReplyBudget,
 ) -> CommandAnswer {
     let (start, end) = ends(start, end)?;
     let count = match options {
@@ -286,10 +299,8 @@ fn range(
     let first = stream.index_of(start);
     let after = end.next().map_or(stream.len(), |next| stream.index_of(next));
     let len = after.saturating_sub(first);
-    let mut entries: Vec<CollectionReply> = match is_reversed {
-        false => stream.from(first).take(len.min(count)).map(entry_reply).collect(),
-        true => stream.from(after - len.min(count)).take(len.min(count)).map(entry_reply).collect(),
-    };
+    let first = if is_reversed { after - len.min(count) } else { first };
+    let mut entries = entry_replies(stream.from(first).take(len.min(count)), budget)?;
     if is_reversed {
         entries.reverse();
     }

@@ -8,7 +8,8 @@ use super::CollectionReply;
 use super::arguments::{exactly, integer, is, refused, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::stream::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::stream_entries::{count_of, ends, entry_reply, id, id_reply, take_time, unfit};
+use super::stream_entries::{ID_REPLY_BYTES, count_of, ends, entry_reply, id, id_reply, take_time, unfit};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The commands of this file. `xreadgroup` is the part of the command of that name that is about one stream.
@@ -22,6 +23,8 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
 ];
 
 pub(super) const NO_GROUP: &str = "NOGROUP No such key or consumer group";
+/// The bytes that a pending entry is charged in a reply, besides the name of its consumer: an id and two integers.
+pub(super) const PENDING_REPLY_BYTES: usize = 64;
 /// The largest `COUNT` of `XAUTOCLAIM`.
 const CLAIMED_MAX: usize = usize::MAX >> 5;
 /// How many pending entries `XAUTOCLAIM` looks at for each one that it may claim.
@@ -32,7 +35,7 @@ fn number(argument: &[u8]) -> Result<u64, Rejection> {
 }
 
 /// `XGROUP subcommand group …`.
-fn xgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [what, name, rest @ ..] = arguments else { return Err(syntax()) };
     match (what, rest) {
@@ -110,20 +113,23 @@ fn create(stream: &mut EntryStream, name: &Bytes, last: &[u8], options: &[Bytes]
 }
 
 /// The part of `XREADGROUP` about one stream: group, consumer, id or `>`, count (0 for all), whether nothing is pending.
-fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, from, count, forgets] = exactly(arguments)?;
     let count = count_of(count)?;
     let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
     if from != ">" {
         let from = id(from)?;
-        let entries: Vec<_> = from.next().into_iter().flat_map(|from| group.from(from)).collect();
-        let entries = entries.into_iter().filter(|entry| entry.consumer == *consumer).take(count);
+        let entries = from.next().into_iter().flat_map(|from| group.from(from));
+        let entries = entries.filter(|entry| entry.consumer == *consumer).take(count);
         let mut answer = Vec::new();
         for entry in entries {
             answer.push(match stream.get(entry.id) {
-                Some(found) => entry_reply(found),
-                None => CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Null]),
+                Some(found) => entry_reply(found, budget)?,
+                None => {
+                    budget.charge(ID_REPLY_BYTES)?;
+                    CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Null])
+                }
             });
         }
         let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
@@ -133,22 +139,28 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
         return Ok(CollectionReply::List(answer));
     }
     let first = group.last.next().map_or(stream.len(), |next| stream.index_of(next));
-    let entries: Vec<_> = stream.from(first).take(count).collect();
+    let (mut ids, mut entries) = (Vec::new(), Vec::new());
+    for entry in stream.from(first).take(count) {
+        ids.push(entry.0);
+        entries.push(entry_reply(entry, budget)?);
+    }
     let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
     if !entries.is_empty() || !group.consumers.has(consumer) {
         group.see(consumer, now_ms);
     }
-    for (id, _) in &entries {
+    for id in &ids {
         group.last = *id;
         if forgets != "1" {
+            // Each pending entry stores the name of its consumer.
+            budget.charge(consumer.len())?;
             let consumer = Bytes::copy_from_slice(consumer);
             group.put(&PendingEntry { id: *id, delivered_ms: now_ms, times: 1, consumer });
         }
     }
-    Ok(CollectionReply::List(entries.into_iter().map(entry_reply).collect()))
+    Ok(CollectionReply::List(entries))
 }
 
-fn xack(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [name, ids @ ..] = arguments else { return Err(syntax()) };
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     let Some(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
@@ -202,7 +214,7 @@ impl ClaimOptions {
 }
 
 /// `XCLAIM group consumer min-idle-time id … options`.
-fn xclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax()) };
     let idle_ms = u64::try_from(integer(idle)?).unwrap_or(0);
@@ -217,7 +229,7 @@ fn xclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     }
     let mut claimed = Vec::new();
     for id in ids {
-        claimed.extend(claim(stream, name, consumer, id, (now_ms, idle_ms), &options)?);
+        claimed.extend(claim(stream, name, consumer, id, (now_ms, idle_ms), &options, budget)?);
     }
     Ok(CollectionReply::List(claimed))
 }
@@ -230,6 +242,7 @@ fn claim(
     id: StreamId,
     (now_ms, idle_ms): (u64, u64),
     options: &ClaimOptions,
+    budget: &mut ReplyBudget,
 ) -> Result<Option<CollectionReply>, Rejection> {
     let found = stream.get(id);
     let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
@@ -246,13 +259,15 @@ fn claim(
     };
     let times = options.times.unwrap_or(before + u64::from(!options.only_ids));
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
+    // Each pending entry stores the name of its consumer.
+    budget.charge(consumer.len())?;
     group.put(&PendingEntry { id, delivered_ms, times, consumer: Bytes::copy_from_slice(consumer) });
     group.see(consumer, now_ms);
-    Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found) }))
+    Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
 }
 
 /// `XAUTOCLAIM group consumer min-idle-time start [COUNT count] [JUSTID]`.
-fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax()) };
     let (idle_ms, start) = (u64::try_from(integer(idle)?).unwrap_or(0), ends(start, b"+")?.0);
@@ -281,9 +296,10 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
             break;
         }
         if stream.get(entry.id).is_none() {
+            budget.charge(ID_REPLY_BYTES)?;
             deleted.push(id_reply(entry.id));
         }
-        claimed.extend(claim(stream, name, consumer, entry.id, (now_ms, idle_ms), &options)?);
+        claimed.extend(claim(stream, name, consumer, entry.id, (now_ms, idle_ms), &options, budget)?);
     }
     if next == StreamId::ZERO
         && let Some(last) =
@@ -300,7 +316,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes]) -> CommandAnswer {
 }
 
 /// `XPENDING group [[IDLE min-idle-time] start end count [consumer]]`.
-fn xpending(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, rest @ ..] = arguments else { return Err(syntax()) };
     let (idle_ms, rest) = match rest {
@@ -308,7 +324,9 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
         rest => (0, rest),
     };
     let (start, end, count, consumer) = match rest {
-        [] if idle_ms == 0 => return pending_summary(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?),
+        [] if idle_ms == 0 => {
+            return pending_summary(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, budget);
+        }
         [start, end, count] => (start, end, count, None),
         [start, end, count, consumer] => (start, end, count, Some(consumer)),
         _ => return Err(syntax()),
@@ -319,15 +337,21 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
     let is_meant =
         |entry: &PendingEntry| idle(entry) >= idle_ms && consumer.is_none_or(|name| entry.consumer == *name);
     let entries = group.from(start).take_while(|entry| entry.id <= end).filter(is_meant).take(count);
-    let replies = entries.map(|entry| {
-        let numbers = [idle(&entry), entry.times].map(|number| CollectionReply::count(number as usize));
-        let [idle, times] = numbers;
-        CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Bytes(entry.consumer), idle, times])
-    });
-    Ok(CollectionReply::List(replies.collect()))
+    let mut replies = Vec::new();
+    for entry in entries {
+        budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
+        let [idle, times] = [idle(&entry), entry.times].map(|number| CollectionReply::count(number as usize));
+        replies.push(CollectionReply::List(vec![
+            id_reply(entry.id),
+            CollectionReply::Bytes(entry.consumer),
+            idle,
+            times,
+        ]));
+    }
+    Ok(CollectionReply::List(replies))
 }
 
-fn pending_summary(group: &ConsumerGroup) -> CommandAnswer {
+fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandAnswer {
     let (mut counts, mut ends) = (BTreeMap::<Bytes, usize>::new(), None);
     for entry in group.from(StreamId::ZERO) {
         *counts.entry(entry.consumer).or_default() += 1;
@@ -342,6 +366,9 @@ fn pending_summary(group: &ConsumerGroup) -> CommandAnswer {
             CollectionReply::NoList,
         ]));
     };
+    for name in counts.keys() {
+        budget.charge(PENDING_REPLY_BYTES + name.len())?;
+    }
     let consumer = |(name, count): (Bytes, usize)| {
         CollectionReply::List(vec![
             CollectionReply::Bytes(name),

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::CollectionReply;
 use super::arguments::{is, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
-use super::stream::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::stream_entries::{count_of, entry_reply, id_reply, take_time, unfit};
-use super::stream_groups::NO_GROUP;
+use super::stream::{ConsumerGroup, EntryStream, StreamId};
+use super::stream_entries::{count_of, entry_replies, entry_reply, id_reply, take_time, unfit};
+use super::stream_groups::{NO_GROUP, PENDING_REPLY_BYTES};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The command of this file.
@@ -17,20 +18,26 @@ pub(super) const COMMANDS: &[CollectionCommand] =
 /// The entries that `XINFO STREAM FULL` shows if no number is given.
 const INFO_ENTRIES: usize = 10;
 
+/// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.
+const DESCRIPTION_BYTES: usize = 256;
+
 /// `XINFO STREAM|GROUPS|CONSUMERS …`.
-fn xinfo(stream: &EntryStream, arguments: &[Bytes]) -> CommandAnswer {
+fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let answer = match arguments {
-        [what] if is(what, "stream") => fields(about_stream(stream)),
+        [what] if is(what, "stream") => fields(about_stream(stream, budget)?),
         [what, full, options @ ..] if is(what, "stream") && is(full, "full") => {
-            everything(stream, info_entries(options)?)
+            everything(stream, info_entries(options)?, budget)?
         }
         [what] if is(what, "groups") => {
+            for group in &stream.groups {
+                budget.charge(DESCRIPTION_BYTES + group.name.len())?;
+            }
             list(stream.groups.iter().map(|group| fields(about_group(stream, group))))
         }
         [what, _] if is(what, "consumers") && stream.is_empty() => return Err(Rejection::Missing),
         [what, name] if is(what, "consumers") => {
-            consumers(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, now_ms)
+            consumers(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, now_ms, budget)?
         }
         _ => return Err(syntax()),
     };
@@ -52,17 +59,18 @@ fn number(number: u64) -> CollectionReply {
     CollectionReply::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-fn about_stream(stream: &EntryStream) -> NamedFacts {
-    let entry = |at: Option<usize>| {
-        at.and_then(|at| stream.from(at).next()).map_or(CollectionReply::Null, entry_reply)
+fn about_stream(stream: &EntryStream, budget: &mut ReplyBudget) -> Result<NamedFacts, Rejection> {
+    let mut entry = |at: Option<usize>| {
+        at.and_then(|at| stream.from(at).next())
+            .map_or(Ok(CollectionReply::Null), |entry| entry_reply(entry, budget))
     };
     let mut facts = counts(stream);
     facts.extend([
         ("groups", CollectionReply::count(stream.groups.len())),
-        ("first-entry", entry(Some(0))),
-        ("last-entry", entry(stream.len().checked_sub(1))),
+        ("first-entry", entry(Some(0))?),
+        ("last-entry", entry(stream.len().checked_sub(1))?),
     ]);
-    facts
+    Ok(facts)
 }
 
 fn counts(stream: &EntryStream) -> NamedFacts {
@@ -100,14 +108,17 @@ fn entries_read(stream: &EntryStream, group: &ConsumerGroup) -> CollectionReply 
     if read > 0 && stream.deleted <= group.last { number(read) } else { CollectionReply::Null }
 }
 
-fn consumers(group: &ConsumerGroup, now_ms: u64) -> CollectionReply {
-    list(group.consumers.iter().map(|(name, seen)| {
-        fields(vec![
-            ("name", CollectionReply::copy(name)),
+fn consumers(group: &ConsumerGroup, now_ms: u64, budget: &mut ReplyBudget) -> CommandAnswer {
+    let mut consumers = Vec::new();
+    for (name, seen) in group.consumers.iter() {
+        budget.charge(DESCRIPTION_BYTES)?;
+        consumers.push(fields(vec![
+            ("name", CollectionReply::copy(name, budget)?),
             ("pending", CollectionReply::count(group.count_of(name))),
             ("idle", number(now_ms.saturating_sub(seen_ms(seen)))),
-        ])
-    }))
+        ]));
+    }
+    Ok(CollectionReply::List(consumers))
 }
 
 fn seen_ms(seen: &[u8]) -> u64 {
@@ -123,38 +134,51 @@ fn info_entries(options: &[Bytes]) -> Result<usize, Rejection> {
 }
 
 /// Shows a stream with its entries, groups, consumers and pending entries, at most `count` of each.
-fn everything(stream: &EntryStream, count: usize) -> CollectionReply {
-    let groups = stream.groups.iter().map(|group| {
-        let pending = |entry: PendingEntry| {
+fn everything(stream: &EntryStream, count: usize, budget: &mut ReplyBudget) -> CommandAnswer {
+    let mut groups = Vec::new();
+    for group in &stream.groups {
+        budget.charge(DESCRIPTION_BYTES + group.name.len())?;
+        let mut pending = Vec::new();
+        for entry in group.from(StreamId::ZERO).take(count) {
+            budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
             let (id, consumer) = (id_reply(entry.id), CollectionReply::Bytes(entry.consumer));
-            list([id, consumer, number(entry.delivered_ms), number(entry.times)].into_iter())
-        };
-        fields(vec![
+            pending.push(list([id, consumer, number(entry.delivered_ms), number(entry.times)].into_iter()));
+        }
+        let consumers =
+            group.consumers.iter().map(|(name, seen)| everything_of(group, name, seen, count, budget));
+        groups.push(fields(vec![
             ("name", CollectionReply::Bytes(group.name.clone())),
             ("last-delivered-id", id_reply(group.last)),
             ("entries-read", entries_read(stream, group)),
             ("lag", CollectionReply::count(lag(stream, group))),
             ("pel-count", CollectionReply::count(group.pending.len())),
-            ("pending", list(group.from(StreamId::ZERO).take(count).map(pending))),
-            (
-                "consumers",
-                list(group.consumers.iter().map(|(name, seen)| everything_of(group, name, seen, count))),
-            ),
-        ])
-    });
+            ("pending", CollectionReply::List(pending)),
+            ("consumers", CollectionReply::List(consumers.collect::<Result<_, _>>()?)),
+        ]));
+    }
+    let entries = entry_replies(stream.from(0).take(count), budget)?;
     let mut facts = counts(stream);
-    facts.extend([("entries", list(stream.from(0).take(count).map(entry_reply))), ("groups", list(groups))]);
-    fields(facts)
+    facts.extend([("entries", CollectionReply::List(entries)), ("groups", CollectionReply::List(groups))]);
+    Ok(fields(facts))
 }
 
-fn everything_of(group: &ConsumerGroup, name: &[u8], seen: &[u8], count: usize) -> CollectionReply {
-    let own = group.from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count);
-    let own = own
-        .map(|entry| list([id_reply(entry.id), number(entry.delivered_ms), number(entry.times)].into_iter()));
-    fields(vec![
-        ("name", CollectionReply::copy(name)),
+fn everything_of(
+    group: &ConsumerGroup,
+    name: &[u8],
+    seen: &[u8],
+    count: usize,
+    budget: &mut ReplyBudget,
+) -> CommandAnswer {
+    budget.charge(DESCRIPTION_BYTES)?;
+    let mut pending = Vec::new();
+    for entry in group.from(StreamId::ZERO).filter(|entry| entry.consumer == name).take(count) {
+        budget.charge(PENDING_REPLY_BYTES)?;
+        pending.push(list([id_reply(entry.id), number(entry.delivered_ms), number(entry.times)].into_iter()));
+    }
+    Ok(fields(vec![
+        ("name", CollectionReply::copy(name, budget)?),
         ("seen-time", number(seen_ms(seen))),
         ("pel-count", CollectionReply::count(group.count_of(name))),
-        ("pending", list(own)),
-    ])
+        ("pending", CollectionReply::List(pending)),
+    ]))
 }

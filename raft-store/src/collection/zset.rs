@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::arguments::{Drawer, double, exactly, integer, is, positive, range_of, refused, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
-use super::{CollectionReply, Scored, SortedSet};
+use super::{CollectionReply, SortedSet};
+use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
 /// The commands of this file.
@@ -97,7 +98,7 @@ impl AddOptions {
     }
 }
 
-fn zadd(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zadd(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (options, pairs) = AddOptions::read(arguments)?;
     let score = |(text, member)| Ok((double(text).ok_or(Rejection::NotAFloat)?, member));
     let pairs: Vec<(f64, &Bytes)> =
@@ -118,24 +119,24 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
     })
 }
 
-fn zincrby(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zincrby(set: &mut SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [by, member] = exactly(arguments)?;
-    zadd(set, &[Bytes::from_static(b"incr"), by.clone(), member.clone()])
+    zadd(set, &[Bytes::from_static(b"incr"), by.clone(), member.clone()], budget)
 }
 
-fn zrem(set: &mut SortedSet, members: &[Bytes]) -> CommandAnswer {
+fn zrem(set: &mut SortedSet, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::count(members.iter().filter(|member| set.remove(member)).count()))
 }
 
-fn zremrangebyrank(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zremrangebyrank(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     remove_all(set, arguments, By::Rank)
 }
 
-fn zremrangebyscore(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zremrangebyscore(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     remove_all(set, arguments, By::Score)
 }
 
-fn zremrangebylex(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zremrangebylex(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     remove_all(set, arguments, By::Lex)
 }
 
@@ -146,15 +147,15 @@ fn remove_all(set: &mut SortedSet, arguments: &[Bytes], by: By) -> CommandAnswer
     Ok(CollectionReply::count(range.len()))
 }
 
-fn zpopmin(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    pop(set, arguments, false)
+fn zpopmin(set: &mut SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    pop(set, arguments, false, budget)
 }
 
-fn zpopmax(set: &mut SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    pop(set, arguments, true)
+fn zpopmax(set: &mut SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    pop(set, arguments, true, budget)
 }
 
-fn pop(set: &mut SortedSet, arguments: &[Bytes], from_end: bool) -> CommandAnswer {
+fn pop(set: &mut SortedSet, arguments: &[Bytes], from_end: bool, budget: &mut ReplyBudget) -> CommandAnswer {
     let count = match arguments {
         [] => 1,
         [count] => positive(count)?,
@@ -162,7 +163,7 @@ fn pop(set: &mut SortedSet, arguments: &[Bytes], from_end: bool) -> CommandAnswe
     };
     let (count, len) = (count.min(set.len()), set.len());
     let range = if from_end { len - count..len } else { 0..count };
-    let taken = listed(set, range.clone(), from_end);
+    let taken = listed(set, range.clone(), from_end, budget)?;
     set.remove_ranks(range);
     // Without a count the answer is a member and its score, and no list of pairs.
     Ok(match arguments {
@@ -176,25 +177,28 @@ fn listed(
     set: &SortedSet,
     range: Range<usize>,
     is_reversed: bool,
-) -> Vec<(CollectionReply, CollectionReply)> {
-    let both = |(score, member): Scored<'_>| (CollectionReply::copy(member), CollectionReply::Double(score));
-    let mut all: Vec<_> = set.from(range.start).take(range.len()).map(both).collect();
+    budget: &mut ReplyBudget,
+) -> Result<Vec<(CollectionReply, CollectionReply)>, Rejection> {
+    let mut all = Vec::new();
+    for (score, member) in set.from(range.start).take(range.len()) {
+        all.push((CollectionReply::copy(member, budget)?, CollectionReply::Double(score)));
+    }
     if is_reversed {
         all.reverse();
     }
-    all
+    Ok(all)
 }
 
-fn zcard(set: &SortedSet, _: &[Bytes]) -> CommandAnswer {
+fn zcard(set: &SortedSet, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::count(set.len()))
 }
 
-fn zscore(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zscore(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [member] = exactly(arguments)?;
     Ok(score_of(set, member))
 }
 
-fn zmscore(set: &SortedSet, members: &[Bytes]) -> CommandAnswer {
+fn zmscore(set: &SortedSet, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     Ok(CollectionReply::List(members.iter().map(|member| score_of(set, member)).collect()))
 }
 
@@ -202,22 +206,22 @@ fn score_of(set: &SortedSet, member: &[u8]) -> CollectionReply {
     set.score(member).map_or(CollectionReply::Null, CollectionReply::Double)
 }
 
-fn zcount(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zcount(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [min, max] = exactly(arguments)?;
     By::Score.range(set, min, max).map(|range| CollectionReply::count(range.len()))
 }
 
-fn zlexcount(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zlexcount(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [min, max] = exactly(arguments)?;
     By::Lex.range(set, min, max).map(|range| CollectionReply::count(range.len()))
 }
 
-fn zrank(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zrank(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [member] = exactly(arguments)?;
     Ok(set.rank(member).map_or(CollectionReply::Null, CollectionReply::count))
 }
 
-fn zrevrank(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zrevrank(set: &SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [member] = exactly(arguments)?;
     Ok(set.rank(member).map_or(CollectionReply::Null, |rank| CollectionReply::count(set.len() - 1 - rank)))
 }
@@ -362,7 +366,7 @@ impl RangeQuery {
         Ok(query)
     }
 
-    fn answer(&self, set: &SortedSet, first: &[u8], last: &[u8]) -> CommandAnswer {
+    fn answer(&self, set: &SortedSet, first: &[u8], last: &[u8], budget: &mut ReplyBudget) -> CommandAnswer {
         let (min, max) = if self.is_reversed && self.by != By::Rank { (last, first) } else { (first, last) };
         let mut range = self.by.range(set, min, max)?;
         if self.by == By::Rank && self.is_reversed {
@@ -376,7 +380,7 @@ impl RangeQuery {
                 false => range.start + offset..range.start + offset + count,
             };
         }
-        let found = listed(set, range, self.is_reversed);
+        let found = listed(set, range, self.is_reversed, budget)?;
         Ok(match self.with_scores {
             true => CollectionReply::Pairs(found),
             false => CollectionReply::List(found.into_iter().map(|(member, _)| member).collect()),
@@ -384,36 +388,43 @@ impl RangeQuery {
     }
 }
 
-fn range(set: &SortedSet, arguments: &[Bytes], by: By, is_reversed: bool, is_zrange: bool) -> CommandAnswer {
+fn range(
+    set: &SortedSet,
+    arguments: &[Bytes],
+    by: By,
+    is_reversed: bool,
+    is_zrange: bool,
+    budget: &mut ReplyBudget,
+) -> CommandAnswer {
     let ([first, last], options) = arguments.split_first_chunk().ok_or_else(syntax)?;
-    RangeQuery::read(options, by, is_reversed, is_zrange)?.answer(set, first, last)
+    RangeQuery::read(options, by, is_reversed, is_zrange)?.answer(set, first, last, budget)
 }
 
-fn zrange(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Rank, false, true)
+fn zrange(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Rank, false, true, budget)
 }
 
-fn zrevrange(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Rank, true, false)
+fn zrevrange(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Rank, true, false, budget)
 }
 
-fn zrangebyscore(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Score, false, false)
+fn zrangebyscore(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Score, false, false, budget)
 }
 
-fn zrevrangebyscore(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Score, true, false)
+fn zrevrangebyscore(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Score, true, false, budget)
 }
 
-fn zrangebylex(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Lex, false, false)
+fn zrangebylex(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Lex, false, false, budget)
 }
 
-fn zrevrangebylex(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    range(set, arguments, By::Lex, true, false)
+fn zrevrangebylex(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    range(set, arguments, By::Lex, true, false, budget)
 }
 
-fn zrandmember(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
+fn zrandmember(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (mut drawer, arguments) = Drawer::take(arguments)?;
     let (count, with_scores) = match arguments {
         [] => (None, false),
@@ -421,31 +432,36 @@ fn zrandmember(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
         [count, word] if is(word, "withscores") => (Some(count), true),
         _ => return Err(syntax()),
     };
-    let pair = |index: usize| listed(set, index..index + 1, false).pop();
-    let member = |index| pair(index).map_or(CollectionReply::Null, |(member, _)| member);
-    drawer.answer(
-        set.len(),
-        count,
-        |index| Ok(member(index)),
-        |drawn| {
-            Ok(match with_scores {
-                true => CollectionReply::Pairs(drawn.into_iter().filter_map(pair).collect()),
-                false => CollectionReply::List(drawn.into_iter().map(member).collect()),
-            })
-        },
-    )
+    let Some(count) = count else {
+        let member = set.from(drawer.below(set.len())).next();
+        return member.map_or(Ok(CollectionReply::Null), |(_, member)| CollectionReply::copy(member, budget));
+    };
+    let mut pairs = Vec::new();
+    for at in drawer.sample(set.len(), count, budget)? {
+        pairs.extend(listed(set, at..at + 1, false, budget)?);
+    }
+    if with_scores {
+        return Ok(CollectionReply::Pairs(pairs));
+    }
+    Ok(CollectionReply::List(pairs.into_iter().map(|(member, _)| member).collect()))
 }
 
 /// `ZSCAN` with a cursor and a count. A small set comes at once; a large one in the order of its dictionary.
-fn zscan(set: &SortedSet, arguments: &[Bytes]) -> CommandAnswer {
-    let show = |member: &[u8]| vec![CollectionReply::copy(member), score_of(set, member)];
+fn zscan(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let mut show = |member: &[u8]| Ok(vec![CollectionReply::copy(member, budget)?, score_of(set, member)]);
     match &set.scores {
         Some(scores) => super::hash::scan(scores, arguments, |(member, _)| show(member)),
         None => {
-            let members = set.iter().flat_map(|(_, member)| show(member)).collect();
+            let mut members = Vec::new();
+            for (_, member) in set.iter() {
+                members.extend(show(member)?);
+            }
             // The arguments are checked in any case.
-            super::hash::scan(&super::Dict::default(), arguments, |_| Vec::new())?;
-            Ok(CollectionReply::List(vec![CollectionReply::copy(b"0"), CollectionReply::List(members)]))
+            super::hash::scan(&super::Dict::default(), arguments, |_| Ok(Vec::new()))?;
+            Ok(CollectionReply::List(vec![
+                CollectionReply::Bytes("0".into()),
+                CollectionReply::List(members),
+            ]))
         }
     }
 }

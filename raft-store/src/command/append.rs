@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::edit::plain_value;
 use super::{
-    Access, CommandKind, Condition, Content, Expiry, Rejection, Reply, content, key, put_content, put_key,
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
+    put_key,
 };
 use crate::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::key::Key;
@@ -46,8 +47,8 @@ impl CommandKind for Append {
     const TAG: u8 = 6;
     const NAME: &str = "append";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -67,6 +68,7 @@ impl CommandKind for Append {
         if (before.len() + self.suffix.len()) as u64 > len_max {
             return Err(Rejection::TooLarge);
         }
+        let decompressed = before.len().saturating_sub(current.map_or(0, |found| found.value().len()));
         let change = Change {
             content: &content,
             value: RecordValue::Own([&before[..], &self.suffix].concat().into()),
@@ -76,6 +78,7 @@ impl CommandKind for Append {
             modified_ms: map.time_ms(),
             is_lock: false,
         };
+        map.budget().charge_growth(decompressed)?;
         map.write(at, change).map(Reply::Written)
     }
 

@@ -344,6 +344,7 @@ fn rejection() -> impl Strategy<Value = Rejection> {
         Just(Rejection::Unfit("NOGROUP why".into())),
         Just(Rejection::TooMany),
         Just(Rejection::Reused),
+        Just(Rejection::OverBudget),
     ]
 }
 

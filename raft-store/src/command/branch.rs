@@ -1,7 +1,7 @@
 //! `branch`: compare keys, then apply one of two lists of commands, with nothing in between. This is etcd's
 //! `Txn`.
 
-use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key, txn};
+use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder, put_varint};
 use crate::key::Key;
 use crate::limits::TXN_COMMANDS_MAX;
@@ -53,7 +53,7 @@ impl CommandKind for Branch {
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(At::of(key), *condition).is_ok());
         let chosen = if succeeded { &self.then } else { &self.otherwise };
-        Ok(Reply::Branched { succeeded, replies: txn::carry_out(chosen, map) })
+        Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,6 +1,6 @@
 //! `copy`: write a key's value to another key of the group, as Redis's COPY does.
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder};
 use crate::key::Key;
 use crate::map::{At, Change, RecordValue, TtlMap};
@@ -23,8 +23,8 @@ impl CommandKind for Copy {
     const TAG: u8 = 15;
     const NAME: &str = "copy";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -38,6 +38,7 @@ impl CommandKind for Copy {
         if self.from == self.to || replaced.is_some() && !self.replace {
             return Err(Rejection::Unmet);
         }
+        map.budget().charge(entry.plain_bytes())?;
         let now_ms = map.time_ms();
         let change = Change {
             content: &entry.content,

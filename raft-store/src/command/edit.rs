@@ -13,6 +13,8 @@ pub(super) struct ValueEdit {
     content: Content,
     /// The stamp of the key's entry, if the key was there.
     current: Option<Stamp>,
+    /// The bytes that the value took in the map before the edit.
+    stored_len: usize,
 }
 
 /// Returns the plain value of an entry, or an empty one if there is no entry.
@@ -36,12 +38,21 @@ impl ValueEdit {
             bytes,
             content: current.map_or(Content::Octets, |found| found.record.plain_content()),
             current: current.map(|found| found.record.stamp),
+            stored_len: current.map_or(0, |found| found.value().len()),
         })
     }
 
     /// Writes the value. Its deadline and its media type stay. Text stays text while it is UTF-8. JSON
     /// becomes octets, because nothing has checked whether it is still JSON.
-    pub(super) fn write(self, map: &mut TtlMap, at: At<'_>) -> Result<Written, Rejection> {
+    ///
+    /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the budget.
+    pub(super) fn write(
+        self,
+        map: &mut TtlMap,
+        at: At<'_>,
+        supplied_len: usize,
+    ) -> Result<Written, Rejection> {
+        map.budget().charge_growth(self.bytes.len().saturating_sub(self.stored_len + supplied_len))?;
         let content = self.content.retyped(|plain| match plain {
             Content::Text if std::str::from_utf8(&self.bytes).is_err() => Content::Octets,
             Content::Json => Content::Octets,

@@ -37,8 +37,17 @@ impl CommandKind for Get {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let found = map.admit(At::of(&self.key), Condition::None)?;
-        Ok(Reply::Found(found.map(|found| Box::new(found.to_part(&self.part)))))
+        let mut budget = map.budget().clone();
+        let Some(found) = map.admit(At::of(&self.key), Condition::None)? else {
+            return Ok(Reply::Found(None));
+        };
+        let entry = found.to_part(&self.part, &mut budget);
+        *map.budget() = budget;
+        // A collection command has charged its reply element by element.
+        if matches!(self.part, ValuePart::Whole | ValuePart::Between(_)) {
+            map.budget().charge(entry.plain_bytes())?;
+        }
+        Ok(Reply::Found(Some(Box::new(entry))))
     }
 
     fn put(&self, out: &mut Vec<u8>) {

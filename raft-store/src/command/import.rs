@@ -1,6 +1,6 @@
 //! `import`: store entries that come from a backup or from another store.
 
-use super::{CommandKind, Rejection, Reply};
+use super::{CommandKind, Growth, Rejection, Reply};
 use crate::codec::{DecodeError, Decoder};
 use crate::map::{CopiedKey, TtlMap, copied_keys, put_copied_keys};
 
@@ -22,8 +22,8 @@ impl CommandKind for Import {
     const NAME: &str = "import";
     const KEYED: bool = false;
 
-    fn grows(&self) -> bool {
-        !self.keys.is_empty()
+    fn growth(&self) -> Growth {
+        if self.keys.is_empty() { Growth::None } else { Growth::Data }
     }
 
     fn bytes(&self) -> usize {

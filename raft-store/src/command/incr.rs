@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Rejection, Reply, Written, key, put_key};
+use super::{
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, key, put_key,
+};
 use crate::codec::{DecodeError, Decoder, put_option, put_u64};
 use crate::key::Key;
 use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
@@ -35,8 +37,8 @@ impl CommandKind for Incr {
     const TAG: u8 = 5;
     const NAME: &str = "incr";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {

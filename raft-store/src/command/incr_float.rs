@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::decimal;
-use super::{Access, CommandKind, Condition, Content, Expiry, Rejection, Reply, Written, key, put_key};
+use super::{
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, Written, key, put_key,
+};
 use crate::codec::{DecodeError, Decoder, put_bytes};
 use crate::key::Key;
 use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
@@ -25,8 +27,8 @@ impl CommandKind for IncrFloat {
     const TAG: u8 = 13;
     const NAME: &str = "incr_float";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {

@@ -18,6 +18,18 @@ pub enum Access {
     Both,
 }
 
+/// How a command may increase the memory use of a map. The order is that of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Growth {
+    /// The command stores nothing new, except for a deadline.
+    None,
+    /// The command stores no new values, but may add pending entries to a stream or make a key longer. Clients need such
+    /// commands to free memory, so a full node accepts them until a small reserve is used up.
+    Metadata,
+    /// The command may store new data. A full node rejects it.
+    Data,
+}
+
 /// A kind of command.
 pub(super) trait CommandKind: Sized {
     /// The byte in front of an encoded command of this kind. Logs keep it forever, so a number is never used
@@ -33,9 +45,9 @@ pub(super) trait CommandKind: Sized {
         [None, None]
     }
 
-    /// Returns whether the command may make the map larger. Such commands are refused when memory is full.
-    fn grows(&self) -> bool {
-        false
+    /// Returns how the command may increase memory use.
+    fn growth(&self) -> Growth {
+        Growth::None
     }
 
     /// Returns about how many bytes travel with the command, besides its keys.
@@ -94,9 +106,9 @@ macro_rules! commands {
                 keys.into_iter().flatten()
             }
 
-            fn grows_itself(&self) -> bool {
+            fn own_growth(&self) -> Growth {
                 match self {
-                    $(Self::$kind(c) => CommandKind::grows(c),)*
+                    $(Self::$kind(c) => CommandKind::growth(c),)*
                 }
             }
 
@@ -217,9 +229,9 @@ impl Command {
         }
     }
 
-    /// Returns whether the command may make the map larger.
-    pub fn grows(&self) -> bool {
-        self.grows_itself() || self.held().any(Self::grows)
+    /// Returns how the command, including nested ones, may increase memory use.
+    pub fn growth(&self) -> Growth {
+        self.held().map(Self::growth).fold(self.own_growth(), Growth::max)
     }
 
     /// Returns about how many bytes travel with the command, besides its keys.

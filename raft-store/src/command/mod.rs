@@ -72,7 +72,7 @@ pub use incr_float::IncrFloat;
 pub use invalidate::{
     ForgetInvalidated, Invalidate, Invalidation, KeepInvalidated, invalidation, put_invalidation,
 };
-pub use kind::Access;
+pub use kind::{Access, Growth};
 pub use lifetimes::SetLifetimes;
 pub use move_part::{GivingCommand, MovePart};
 pub use move_slots::{CopySlots, GiveSlots, TakeSlots};

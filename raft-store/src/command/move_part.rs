@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Access, Command, CommandKind, Condition, OnCollection, Rejection, Reply, key, put_key};
+use super::{Access, Command, CommandKind, Condition, Growth, OnCollection, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder, put_bytes};
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use crate::key::Key;
@@ -72,8 +72,8 @@ impl CommandKind for MovePart {
     const TAG: u8 = 29;
     const NAME: &str = "move-part";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {

@@ -2,7 +2,7 @@
 //! groups work together.
 
 use super::prepare::{put_txn_id, txn_id};
-use super::{CommandKind, Rejection, Reply, TxnId};
+use super::{CommandKind, Growth, Rejection, Reply, TxnId};
 use crate::GroupId;
 use crate::codec::{DecodeError, Decoder, put_option, put_u32, put_u64, put_varint};
 use crate::map::{CopiedKey, SlotSet, TtlMap, copied_keys, put_copied_keys, put_slot_set, slot_set};
@@ -25,8 +25,8 @@ impl CommandKind for CopySlots {
     const NAME: &str = "copy-slots";
     const KEYED: bool = false;
 
-    fn grows(&self) -> bool {
-        !self.keys.is_empty()
+    fn growth(&self) -> Growth {
+        if self.keys.is_empty() { Growth::None } else { Growth::Data }
     }
 
     fn bytes(&self) -> usize {
@@ -105,8 +105,8 @@ impl CommandKind for TakeSlots {
     const NAME: &str = "take-slots";
     const KEYED: bool = false;
 
-    fn grows(&self) -> bool {
-        !self.keys.is_empty()
+    fn growth(&self) -> Growth {
+        if self.keys.is_empty() { Growth::None } else { Growth::Data }
     }
 
     fn bytes(&self) -> usize {

@@ -1,7 +1,7 @@
 //! `on_collection`: carry out a command of hashes, lists, sets or sorted sets. A collection that has lost its last part is
 //! gone, and its key with it.
 
-use super::{Access, CommandKind, Condition, Content, Expiry, Rejection, Reply, key, put_key};
+use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder};
 use crate::collection::CollectionCall;
 use crate::key::Key;
@@ -21,8 +21,8 @@ impl CommandKind for OnCollection {
     const TAG: u8 = 27;
     const NAME: &str = "on-collection";
 
-    fn grows(&self) -> bool {
-        self.call.command.grows()
+    fn growth(&self) -> Growth {
+        self.call.command.growth()
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -42,16 +42,19 @@ impl CommandKind for OnCollection {
             None => self.call.command.kind().empty(),
         };
         let is_large = found.is_some_and(|found| found.record.is_large());
-        let (answer, is_changed) = match is_large.then(|| map.large_collection(at)).flatten() {
+        let mut budget = map.budget().clone();
+        let outcome = match is_large.then(|| map.large_collection(at)).flatten() {
             // A change of a clone would copy hundreds of addresses.
             Some(stored) => {
                 drop(after);
-                let done = self.call.apply(stored)?;
+                let outcome = self.call.apply(stored, &mut budget);
                 after = stored.clone();
-                done
+                outcome
             }
-            None => self.call.apply(&mut after)?,
+            None => self.call.apply(&mut after, &mut budget),
         };
+        *map.budget() = budget;
+        let (answer, is_changed) = outcome?;
         if after.is_empty() {
             stamp.iter().for_each(|_| map.delete(at));
         } else if is_changed {

@@ -64,7 +64,9 @@ impl CommandKind for Once {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         if let Some(found) = map.admit(At::of(&self.answer), Condition::None)? {
-            return self.known(&found);
+            let (stored_len, reply) = (found.plain_len() as usize, self.known(&found)?);
+            map.budget().charge(stored_len)?;
+            return Ok(reply);
         }
         if map.answers_bytes() > ANSWERS_BYTES_MIN.max(map.bytes() / ANSWERS_SHARE_PARTS) {
             return Err(Rejection::TooMany);

@@ -186,8 +186,14 @@ impl Packer {
 
     /// Returns whether `PACKED_COMMANDS_MAX` or `PACKED_BYTES_TARGET` is reached. More commands still make a
     /// valid entry: the command or forwarded batch that crosses the bound travels with it.
-    pub fn is_full(&self) -> bool {
-        self.len() >= PACKED_COMMANDS_MAX || self.buffer.len() >= PACKED_BYTES_TARGET
+    #[cfg(test)]
+    pub(crate) fn is_full(&self) -> bool {
+        Self::is_full_at(self.len(), self.buffer.len())
+    }
+
+    /// Returns whether an entry with this many commands and bytes is full.
+    pub fn is_full_at(commands: usize, bytes: usize) -> bool {
+        commands >= PACKED_COMMANDS_MAX || bytes >= PACKED_BYTES_TARGET
     }
 
     /// Returns the entry, stamped with the leader's time and wall clock, and leaves the packer empty.

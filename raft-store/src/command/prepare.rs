@@ -44,6 +44,7 @@ impl CommandKind for Prepare {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let mut trial = map.with_only(&self.txn.every_key().collect());
         let reply = self.txn.apply(&mut trial)?;
+        *map.budget() = trial.budget().clone();
         map.hold(self.id, self.decider, &self.txn, &trial)?;
         Ok(reply)
     }

@@ -1,6 +1,6 @@
 //! `rename`: move a value to another key of the group, as Redis's RENAME and RENAMENX do.
 
-use super::{Access, CommandKind, Condition, Rejection, Reply, Written, key, put_key};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written, key, put_key};
 use crate::codec::{DecodeError, Decoder};
 use crate::key::Key;
 use crate::map::{At, Change, RecordValue, TtlMap};
@@ -22,6 +22,10 @@ pub struct Rename {
 impl CommandKind for Rename {
     const TAG: u8 = 14;
     const NAME: &str = "rename";
+
+    fn growth(&self) -> Growth {
+        if self.to.as_bytes().len() > self.from.as_bytes().len() { Growth::Metadata } else { Growth::None }
+    }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
         [Some((&self.from, Access::Both)), Some((&self.to, Access::Writes))]

@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::Content;
+use crate::budget::ReplyTooLarge;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use crate::limits::REPLY_BYTES_MAX;
 use crate::map::{Entry, entry, put_entry};
 
 /// The result of a command.
@@ -114,7 +116,8 @@ pub enum Rejection {
     /// The collection does not allow the command now. The text begins with Redis's code, such as `NOGROUP`.
     #[error("{0}")]
     Unfit(Cow<'static, str>),
-    /// A transaction over several groups holds a key. It will be decided soon.
+    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
+    /// proposed the command retries it.
     #[error("a transaction holds the key")]
     Held,
     /// The transaction over several groups was given up before it was decided.
@@ -126,9 +129,33 @@ pub enum Rejection {
     /// Another request was sent with the same key before.
     #[error("another request had this key")]
     Reused,
+    /// The reply, or data that the command generates such as zero padding, exceeds [`REPLY_BYTES_MAX`].
+    #[error(
+        "reply or generated data exceeds the limit of {REPLY_BYTES_MAX} bytes per command or transaction; \
+         request fewer elements or use smaller transactions"
+    )]
+    OverBudget,
+}
+
+impl From<ReplyTooLarge> for Rejection {
+    fn from(_: ReplyTooLarge) -> Self {
+        Self::OverBudget
+    }
 }
 
 impl Reply {
+    /// Returns the bytes of stored data in the reply, after decompression.
+    pub fn data_bytes(&self) -> usize {
+        match self {
+            Self::Found(Some(entry)) => entry.plain_bytes(),
+            Self::Answered(encoded) => encoded.len(),
+            Self::Many(replies) | Self::Branched { replies, .. } => {
+                replies.iter().map(Self::data_bytes).sum()
+            }
+            _ => 0,
+        }
+    }
+
     /// Returns the reply as it is by the time of another group, which is ahead by `by_ms`.
     pub fn shifted(self, by_ms: i64) -> Self {
         let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add_signed(by_ms);
@@ -347,6 +374,7 @@ pub fn put_rejection(out: &mut Vec<u8>, rejection: &Rejection) {
         }
         Rejection::TooMany => out.push(14),
         Rejection::Reused => out.push(15),
+        Rejection::OverBudget => out.push(16),
     }
 }
 
@@ -369,6 +397,7 @@ pub fn rejection(input: &mut Decoder) -> Result<Rejection, DecodeError> {
         13 => Rejection::Unfit(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
         14 => Rejection::TooMany,
         15 => Rejection::Reused,
+        16 => Rejection::OverBudget,
         value => return Err(DecodeError::Unknown { what: "rejection", value: value.into() }),
     })
 }

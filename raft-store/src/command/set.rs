@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    Access, CommandKind, Condition, Content, Expiry, Rejection, Reply, content, key, put_content, put_key,
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
+    put_key,
 };
 use crate::codec::{DecodeError, Decoder, put_bytes};
 use crate::key::Key;
@@ -53,8 +54,8 @@ impl CommandKind for Set {
     const TAG: u8 = 1;
     const NAME: &str = "set";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {

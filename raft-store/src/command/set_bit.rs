@@ -1,7 +1,7 @@
 //! `set bit`: set or clear one bit of a value, as Redis's SETBIT does.
 
 use super::edit::{ValueEdit, plain_value};
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder, put_varint};
 use crate::key::Key;
 use crate::map::{At, TtlMap};
@@ -25,8 +25,8 @@ impl CommandKind for SetBit {
     const TAG: u8 = 12;
     const NAME: &str = "set_bit";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -44,7 +44,7 @@ impl CommandKind for SetBit {
             let mut edit = ValueEdit::of(current, byte + 1, self.len_max)?;
             let place = &mut edit.bytes[byte as usize];
             *place = if self.bit { *place | mask } else { *place & !mask };
-            edit.write(map, at)?;
+            edit.write(map, at, 1)?;
         }
         Ok(Reply::Bit(was))
     }

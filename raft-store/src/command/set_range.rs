@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::edit::ValueEdit;
-use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
+use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::key::Key;
 use crate::map::{At, TtlMap};
@@ -34,8 +34,8 @@ impl CommandKind for SetRange {
     const TAG: u8 = 11;
     const NAME: &str = "set_range";
 
-    fn grows(&self) -> bool {
-        true
+    fn growth(&self) -> Growth {
+        Growth::Data
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
@@ -57,7 +57,7 @@ impl CommandKind for SetRange {
         let end = offset.checked_add(self.value.len() as u64).ok_or(Rejection::TooLarge)?;
         let mut edit = ValueEdit::of(current, end, self.len_max)?;
         edit.bytes[offset as usize..end as usize].copy_from_slice(&self.value);
-        edit.write(map, at).map(Reply::Written)
+        edit.write(map, at, self.value.len()).map(Reply::Written)
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -2,12 +2,12 @@
 //! MULTI and EXEC do.
 //!
 //! The lock is all or nothing, but the commands are not: a rejected command neither stops the others nor
-//! undoes them.
+//! undoes them. The commands share one [`crate::budget::ReplyBudget`].
 
 use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use crate::codec::{DecodeError, Decoder, put_varint};
 use crate::key::Key;
-use crate::limits::{TXN_COMMANDS_MAX, TXN_FOUND_BYTES_MAX};
+use crate::limits::TXN_COMMANDS_MAX;
 use crate::map::{At, TtlMap};
 
 /// Commands of one group, applied together. The reply is [`Reply::Many`], with one reply for each command, in
@@ -45,7 +45,7 @@ impl CommandKind for Txn {
         }
         self.every_key().try_for_each(|key| map.admit(At::of(key), Condition::None).map(drop))?;
         self.watched.iter().try_for_each(|(key, condition)| map.admit(At::of(key), *condition).map(drop))?;
-        Ok(Reply::Many(carry_out(&self.commands, map)))
+        Ok(Reply::Many(map.apply_nested(&self.commands)))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -64,21 +64,4 @@ impl CommandKind for Txn {
         let commands = (0..input.count()?).map(|_| Command::read_keyed(input)).collect::<Result<_, _>>()?;
         Ok(Self { watched, commands })
     }
-}
-
-/// Applies commands in order. Each one works on what those before it left.
-pub(super) fn carry_out(commands: &[Command], map: &mut TtlMap) -> Vec<Reply> {
-    let mut found_bytes = 0;
-    map.carry_out(commands).into_iter().map(|reply| bounded(reply, &mut found_bytes)).collect()
-}
-
-/// Returns the reply, or a rejection if the values found so far are more than one answer may hold.
-fn bounded(reply: Reply, found_bytes: &mut usize) -> Reply {
-    if let Reply::Found(Some(entry)) = &reply {
-        *found_bytes += entry.plain_bytes();
-        if *found_bytes > TXN_FOUND_BYTES_MAX {
-            return Reply::Rejected(Rejection::TooLarge);
-        }
-    }
-    reply
 }

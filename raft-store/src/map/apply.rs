@@ -8,10 +8,11 @@ use super::leaf::{Draft, FoundRecord, Gone};
 use super::record::{INLINE_VALUE_BYTES_MAX, Record, RecordValue, Stamp, put_head};
 use super::warm::{WARMED_AT_ONCE, WARMED_MIN};
 use super::{At, Entry, EventClass, RemovalCause, SlotSet, Slots, TtlMap, cost};
+use crate::budget::ReplyBudget;
 use crate::codec::DecodeError;
 use crate::collection::Collection;
 use crate::command::{Command, Condition, Content, PackedEntry, Rejection, Replies, Reply, Written};
-use crate::limits::{PACKED_COMMANDS_MAX, VALUE_BYTES_CEILING};
+use crate::limits::{ENTRY_BUDGET_BYTES, PACKED_COMMANDS_MAX, VALUE_BYTES_CEILING};
 
 /// The new state that a write gives a key.
 pub(crate) struct Change<'a> {
@@ -44,13 +45,38 @@ impl TtlMap {
     /// Applies a packed entry whose commands are already decoded.
     pub(super) fn apply_decoded(&mut self, entry: &PackedEntry, commands: &[Command]) -> Vec<Reply> {
         self.advance(entry.time_ms(), entry.wall_ms());
-        let replies = self.carry_out(commands);
+        // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
+        // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
+        let mut charged_bytes = 0;
+        let replies = self.apply_each(commands, |map, command, at| {
+            if charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some() {
+                return Reply::Rejected(Rejection::Held);
+            }
+            map.budget = ReplyBudget::default();
+            let reply = command.apply(at, map);
+            charged_bytes += map.budget.used_bytes();
+            reply
+        });
         self.remove_expired(commands.iter().map(Command::weight).sum());
         replies
     }
 
-    /// Applies commands in order.
-    pub(crate) fn carry_out(&mut self, commands: &[Command]) -> Vec<Reply> {
+    /// Applies the commands of a transaction in order, all on the current budget.
+    pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
+        self.apply_each(commands, |map, command, at| command.apply(at, map))
+    }
+
+    /// Returns the budget of the command that is being applied.
+    pub(crate) fn budget(&mut self) -> &mut ReplyBudget {
+        &mut self.budget
+    }
+
+    /// Calls `apply` for each command whose keys are not locked, and prefetches the keys.
+    fn apply_each(
+        &mut self,
+        commands: &[Command],
+        mut apply: impl FnMut(&mut Self, &Command, Option<At<'_>>) -> Reply,
+    ) -> Vec<Reply> {
         let mut replies = Vec::with_capacity(commands.len());
         let mut places = Vec::with_capacity(commands.len().min(WARMED_AT_ONCE));
         for some in commands.chunks(WARMED_AT_ONCE) {
@@ -63,7 +89,7 @@ impl TtlMap {
                 replies.push(if is_held {
                     Reply::Rejected(Rejection::Held)
                 } else {
-                    command.apply(*at, self)
+                    apply(self, command, *at)
                 });
             }
         }

@@ -95,6 +95,13 @@ impl Entry {
     pub fn plain_bytes(&self) -> usize {
         match self.content {
             Content::Compressed(_) => self.len as usize,
+            _ => self.stored_bytes(),
+        }
+    }
+
+    /// Returns the encoded size of the value in bytes, without decompressing it.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        match self.content {
             Content::Collection(ref collection) => self.value.len() + collection.put_len(),
             _ => self.value.len(),
         }

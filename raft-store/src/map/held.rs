@@ -31,7 +31,10 @@ use super::{At, Entry, EventClass, KeyRef, RecordValue, SlotSet, Stamp, TtlMap};
 use crate::GroupId;
 use crate::command::{Access, Command, Condition, Rejection, Txn, TxnId};
 use crate::key::{Key, NamespaceId};
-use crate::limits::{TXN_ABORTED_KEPT_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX, TXNS_DECIDED_MAX};
+use crate::limits::{
+    TXN_ABORTED_KEPT_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX, TXN_PREPARED_SLACK_BYTES,
+    TXNS_DECIDED_MAX,
+};
 use crate::slot::Slot;
 
 /// A held key, with those who hold it.
@@ -113,8 +116,7 @@ impl PreparedTxn {
     /// Returns about how many bytes the transaction takes in memory and in a snapshot.
     fn bytes(&self) -> usize {
         const KEY_EXTRA_BYTES: usize = 64;
-        let value =
-            |held: &HeldKey| held.change.iter().flatten().map(|entry| entry.value.len()).sum::<usize>();
+        let value = |held: &HeldKey| held.change.iter().flatten().map(Entry::stored_bytes).sum::<usize>();
         self.keys.iter().map(|held| KEY_EXTRA_BYTES + held.key.as_bytes().len() + value(held)).sum()
     }
 
@@ -224,10 +226,14 @@ impl TtlMap {
         let txn = PreparedTxn { decider, since_ms, keys, flushed, slots: None };
         let others = self.state.txns.iter().flat_map(|txns| txns.prepared.values());
         let (bytes, held) = (txn.bytes(), others.map(PreparedTxn::bytes).sum::<usize>());
-        if bytes > TXN_PREPARED_BYTES_MAX {
+        // A single collection may be larger than the limit. It must stay writable, so it is prepared alone.
+        let changed = txn.keys.iter().filter_map(|held| held.change.as_ref()?.as_ref());
+        let largest_collection =
+            changed.map(|entry| entry.stored_bytes() - entry.value.len()).max().unwrap_or(0);
+        if bytes > TXN_PREPARED_BYTES_MAX.max(largest_collection + TXN_PREPARED_SLACK_BYTES) {
             return Err(Rejection::TooLarge);
         }
-        if bytes + held > TXN_PREPARED_BYTES_MAX {
+        if held > 0 && bytes + held > TXN_PREPARED_BYTES_MAX {
             return Err(Rejection::Held);
         }
         self.state.head.version = trial.version();

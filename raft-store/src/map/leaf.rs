@@ -15,6 +15,7 @@ use super::hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record};
 use super::{Entry, ValuePart, cost};
+use crate::budget::ReplyBudget;
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, plain_len};
 use crate::key::NamespaceId;
@@ -72,7 +73,7 @@ impl FoundRecord<'_> {
 
     /// Returns the entry in the form in which reads return it.
     pub(crate) fn to_entry(self) -> Entry {
-        self.to_part(&ValuePart::Whole)
+        self.to_part(&ValuePart::Whole, &mut ReplyBudget::default())
     }
 
     /// Does the same as [`Self::to_entry`], but copies a small value into `room`, which many entries share.
@@ -86,9 +87,9 @@ impl FoundRecord<'_> {
 
     /// Returns the entry with a part of its value. A large value is shared if all of it is requested.
     /// Everything else is copied. A compressed value stays so only as a whole.
-    pub(crate) fn to_part(self, part: &ValuePart) -> Entry {
+    pub(crate) fn to_part(self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
         if let Some(collection) = self.collection() {
-            return self.to_part_of(collection, part);
+            return self.to_part_of(collection, part, budget);
         }
         let is_whole = *part == ValuePart::Whole;
         let shared = match self.large {
@@ -111,10 +112,15 @@ impl FoundRecord<'_> {
     }
 
     /// Does the same as [`Self::to_part`] for an entry that holds this collection.
-    fn to_part_of(self, collection: Cow<'_, Collection>, part: &ValuePart) -> Entry {
+    fn to_part_of(
+        self,
+        collection: Cow<'_, Collection>,
+        part: &ValuePart,
+        budget: &mut ReplyBudget,
+    ) -> Entry {
         let value = match part {
             ValuePart::Answer(call) => {
-                call.look(Some(&collection)).unwrap_or_else(CollectionReply::Rejected).encode()
+                call.look(Some(&collection), budget).unwrap_or_else(CollectionReply::Rejected).encode()
             }
             _ => Bytes::new(),
         };
@@ -175,7 +181,7 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the value as it is stored, unless it is a large collection.
-    pub(super) fn value(&self) -> &[u8] {
+    pub(crate) fn value(&self) -> &[u8] {
         match self.large {
             Some(LargeValue::Bytes(value)) => value,
             Some(LargeValue::Parts(_)) => &[],

@@ -92,6 +92,7 @@ pub(crate) use tally::Tally;
 
 use changed::ChangedKeys;
 
+use crate::budget::ReplyBudget;
 use crate::key::{ANSWERS, Key, NamespaceId};
 
 /// The whole replicated state of one group.
@@ -104,6 +105,8 @@ pub struct TtlMap {
     parted: u64,
     /// The memory in which records are put together.
     scratch: Vec<u8>,
+    /// The budget of the command that is being applied. Nested commands share it.
+    budget: ReplyBudget,
     /// What has happened to keys, if somebody wants to know.
     events: Option<Vec<KeyEvent>>,
     /// The keys that changed in slots that are being copied.
@@ -170,8 +173,8 @@ impl TtlMap {
 
     pub(crate) fn from_parts(state: Frozen, due: DueIndex) -> Self {
         let parted = state.head.version;
-        let (dropped, scratch, events, changed, watched) = Default::default();
-        let mut map = Self { state, due, dropped, parted, scratch, events, changed, watched };
+        let (dropped, scratch, budget, events, changed, watched) = Default::default();
+        let mut map = Self { state, due, dropped, parted, scratch, budget, events, changed, watched };
         map.hide_deadlines();
         map
     }
@@ -184,7 +187,7 @@ impl TtlMap {
     /// Does the same as [`Self::get`], but returns only a part of the value.
     pub fn get_part(&self, key: &Key, part: &ValuePart) -> Lookup {
         match self.look_up(At::of(key)) {
-            FoundInPlace::Hit(found) => Lookup::Hit(found.to_part(part)),
+            FoundInPlace::Hit(found) => Lookup::Hit(found.to_part(part, &mut ReplyBudget::default())),
             FoundInPlace::Miss | FoundInPlace::Held => Lookup::Miss,
             FoundInPlace::NotOwner => Lookup::NotOwner,
         }

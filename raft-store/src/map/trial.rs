@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::frozen::Frozen;
 use super::{At, Entry, LifetimeTable, Lifetimes, Lookup, RecordValue, Slots, Stamp, TtlMap, ValuePart};
+use crate::budget::ReplyBudget;
 use crate::command::{Access, Command, Condition, Delete, Expiry, Persist, Reply, Set, Touch};
 use crate::key::Key;
 
@@ -16,6 +17,7 @@ impl TtlMap {
         let txns = self.state.txns.as_ref().filter(|_| self.holds_keys());
         let txns = txns.map(|txns| Arc::new(txns.of_keys(keys.iter().copied())));
         let mut some = Self::from_frozen(Frozen { head, slots, txns });
+        some.budget = self.budget.clone();
         let places = keys.iter().map(|key| At::of(key));
         for at in places.filter(|at| self.state.head.owned.contains(at.slot)) {
             let removed = self.state.slots.removed(at.slot);
@@ -52,6 +54,8 @@ pub struct Trial {
     read: BTreeMap<Key, Option<Entry>>,
     /// What was done, in order.
     done: Vec<Command>,
+    /// The bytes that the commands on each key have charged to their budgets.
+    charged: BTreeMap<Key, usize>,
 }
 
 impl Trial {
@@ -63,6 +67,7 @@ impl Trial {
             map: empty(time_ms, lifetimes.iter().map(exact).collect()),
             read: BTreeMap::new(),
             done: Vec::new(),
+            charged: BTreeMap::new(),
         }
     }
 
@@ -96,7 +101,13 @@ impl Trial {
 
     /// Tries a command. All its keys must have been added.
     pub fn run(&mut self, command: &Command) -> Reply {
+        self.map.budget = ReplyBudget::default();
         let reply = command.apply(None, &mut self.map);
+        if self.map.budget.used_bytes() > 0 {
+            for key in command.keys() {
+                *self.charged.entry(key.clone()).or_default() += self.map.budget.used_bytes();
+            }
+        }
         if !matches!(reply, Reply::Rejected(_)) {
             match command {
                 // It is logged as two commands, each about one key.
@@ -151,6 +162,7 @@ impl Trial {
         for (key, entry) in &self.read {
             entry.iter().for_each(|entry| self.map.add_read(key, entry));
         }
+        self.charged.clear();
         let commands = std::mem::take(&mut self.done);
         for command in &commands[..done] {
             self.run(command);
@@ -169,6 +181,9 @@ impl Trial {
     /// have changed it.
     pub fn commands(&self) -> Vec<Command> {
         let (mut commands, done) = (Vec::new(), self.done_to_each());
+        // The commands had a budget each, but share one when they are replayed as a transaction. If a replayed command
+        // were rejected, only a part of the work would take effect. Keys whose commands do not fit are written whole.
+        let mut budget = ReplyBudget::default();
         for (key, before) in &self.read {
             let Some(change) = self.change(key.clone(), before.as_ref()) else {
                 // A delete counts also if the key is absent: somebody may be fetching it.
@@ -179,7 +194,8 @@ impl Trial {
             };
             match done.get(key) {
                 Some(Some(done))
-                    if done.iter().map(|command| command.bytes()).sum::<usize>() < value_bytes(&change) =>
+                    if done.iter().map(|command| command.bytes()).sum::<usize>() < value_bytes(&change)
+                        && budget.charge_growth(self.charged.get(key).copied().unwrap_or(0)).is_ok() =>
                 {
                     commands.extend(done.iter().copied().cloned());
                 }

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raft_store::limits::PACKED_COMMANDS_MAX;
+use raft_store::command::{Command, Get, Reply};
+use raft_store::limits::{ENTRY_BUDGET_BYTES, PACKED_COMMANDS_MAX};
 use tokio::task::JoinHandle;
 
 use super::super::{Batch, Group, ProposeError};
 use super::rig::*;
 use super::steps::*;
 use crate::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
+use crate::namespace::Replication;
 
 /// A leader whose entries in flight stay there, so that everything else waits.
 struct Busy {
@@ -120,4 +122,27 @@ async fn a_malformed_batch_is_refused_without_harm_to_others() {
     for name in ["first", "last"] {
         assert_eq!(value(&rig.read(&VOTERS, name).await).as_deref(), Some("1"));
     }
+}
+
+#[tokio::test]
+async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry() {
+    let rig = Rig::three().await;
+    rig.write(&VOTERS, set("large", "x".repeat(ENTRY_BUDGET_BYTES))).await;
+    let asynchronous = |command| Batch::new(&[command]).replicated(Replication::Async);
+    // A write is acknowledged early only if another one was applied a moment before, which depends on the scheduler.
+    let acknowledged = soon(async {
+        for attempt in 0.. {
+            rig.write(&VOTERS, set("recent", attempt)).await;
+            let leader = rig.at(rig.leader().await);
+            let large_reply = leader.propose(asynchronous(Command::Get(Get::whole(key("large")))));
+            let (_, written) =
+                tokio::join!(biased; large_reply, leader.propose(asynchronous(set("k", attempt))));
+            if written.is_ok_and(|written| written.replies == [Reply::Done]) {
+                return attempt;
+            }
+        }
+        unreachable!("the loop ends with the deadline")
+    })
+    .await;
+    assert_eq!(value(&rig.read(&VOTERS, "k").await), Some(acknowledged.to_string()));
 }

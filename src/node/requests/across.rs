@@ -16,6 +16,7 @@ use raft_store::command::{
     Branch, Command, Condition, Decide, Encode, MovePart, Prepare, Rejection, Replies, Reply, Txn, TxnId,
 };
 use raft_store::key::Key;
+use raft_store::limits::REPLY_BYTES_MAX;
 use raft_store::map::{Trial, ValuePart};
 use raft_store::{GroupId, mutant};
 use tokio::time::{Instant, sleep_until};
@@ -190,6 +191,13 @@ impl Requests {
                 return tried;
             }
         };
+        // Each group has charged only its own share of the reply.
+        let replies = answers.iter().flat_map(|(_, share)| &share.replies);
+        if replies.map(Reply::data_bytes).sum::<usize>() > REPLY_BYTES_MAX {
+            ended(false);
+            let reply = Reply::Rejected(Rejection::OverBudget);
+            return Tried::Ended(Ok(WriteOk { group: decider, time_ms: begun_ms, reply }));
+        }
         let last = match last(&answers) {
             Ok(last) => last,
             Err(answer) => {

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use raft_store::command::{Command, decode_commands};
+use raft_store::command::{Command, Growth, decode_commands};
 use raft_store::{GroupId, NodeId};
 
 use super::Requests;
 use crate::error::{Error, ErrorKind};
 use crate::group::{Batch, Group};
-use crate::limits::PEER_DISKS_INTERVAL;
+use crate::limits::{MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_PARTS, PEER_DISKS_INTERVAL};
 use crate::node::cluster::META_GROUP;
 use crate::node::peer::Declined;
 
@@ -75,11 +75,18 @@ impl Requests {
 
     /// Refuses commands that take more memory, if this node has reached its memory bound and no keys make room.
     fn check_quota(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
-        if self.storage.memory_bytes() < self.config.memory_max || replica.makes_room() {
+        // The periodic measurement is too late for short commands that store a lot, such as `SETRANGE` or `COPY`.
+        if replica.take_growth(MEMORY_REMEASURE_BYTES) {
+            self.storage.measure_memory();
+        }
+        let (used, limit) = (self.storage.memory_bytes(), self.config.memory_max);
+        if used < limit || replica.makes_room() {
             return Ok(());
         }
+        let allowed =
+            if used - limit < limit / MEMORY_RESERVE_PARTS { Growth::Metadata } else { Growth::None };
         let commands = decode_commands(batch.commands.clone(), batch.count as usize);
-        if commands.is_ok_and(|commands| !commands.iter().any(Command::grows)) {
+        if commands.is_ok_and(|commands| commands.iter().all(|command| command.growth() <= allowed)) {
             return Ok(());
         }
         if !replica.is_bounded() {

@@ -92,7 +92,7 @@ impl Requests {
 
 /// Ends a request whose results hold as much as they may: reads without a result get an error.
 fn refuse_if_full(results: &mut ReadResults) {
-    let held = results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.value.len()));
+    let held = results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.plain_bytes()));
     if held.sum::<usize>() < READ_BATCH_BYTES_MAX {
         return;
     }

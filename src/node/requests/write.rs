@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::future::{join, join_all};
 use raft_store::GroupId;
 use raft_store::command::{CompressFrom, Encode, Rejection, Replies, Reply};
-use raft_store::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
+use raft_store::limits::{ENTRY_BUDGET_BYTES, PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
 use raft_store::map::KeyRef;
 use raft_store::slot::Slot;
 use smallvec::smallvec;
@@ -17,7 +17,7 @@ use super::across::held_too_long;
 use super::route::{is_again, moving};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Batch;
-use crate::limits::TXNS_AT_ONCE_MAX;
+use crate::limits::{TXNS_AT_ONCE_MAX, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::namespace::Replication;
 use crate::node::{Few, WriteOk};
 
@@ -67,6 +67,7 @@ impl Requests {
             crossed.into_iter().for_each(|(place, result)| results[place] = Some(result));
             let moved = done.iter().filter(|group| group.is_moving).count();
             done.into_iter().for_each(|group| group.settle(&mut results, deadline));
+            refuse_if_full(&mut results);
             if results.iter().all(Option::is_some) {
                 return results.into_iter().flatten().collect();
             }
@@ -128,7 +129,8 @@ impl Requests {
         Ok(Some(group))
     }
 
-    /// Sends the writes of one group, as many at a time as fit into one entry.
+    /// Sends the writes of one group, as many at a time as fit into one entry. Stops early if the replies are large, so
+    /// that the caller can check their total size.
     async fn write_in_order<W: Encode>(
         &self,
         mut of: GroupWrites,
@@ -139,8 +141,8 @@ impl Requests {
         let keys = of.places.iter().flat_map(|&place| writes[place].keys());
         let asked = self.doc().and_then(|doc| keys.map(|key| doc.replication_of(key.namespace())).min());
         let replication = asked.unwrap_or_default().min(weakest);
-        let mut sent = 0;
-        while sent < of.places.len() {
+        let (mut sent, mut reply_bytes) = (0, 0);
+        while sent < of.places.len() && reply_bytes < ENTRY_BUDGET_BYTES {
             let from = |namespace| self.compress_from(namespace);
             let (batch, count) = next_batch(writes, &of.places[sent..], &from);
             let answer = self.write_group(of.group, batch.replicated(replication), deadline).await;
@@ -149,6 +151,7 @@ impl Requests {
             of.is_moving = is_removed || replies.iter().any(is_not_owned);
             // Later writes must not overtake one that has to be sent again.
             let is_repeated = is_removed || replies.iter().any(|reply| is_not_owned(reply) || is_held(reply));
+            reply_bytes += replies.iter().map(Reply::data_bytes).sum::<usize>();
             of.answers.push((count, answer));
             sent += count;
             if is_repeated {
@@ -156,6 +159,25 @@ impl Requests {
             }
         }
         of
+    }
+}
+
+/// Fails the writes that were not applied yet if the replies so far have reached their limit. The first write is never
+/// failed, so a caller that resubmits the rest makes progress.
+fn refuse_if_full(results: &mut WriteResults) {
+    if results.iter().all(Option::is_some) || results[0].is_none() {
+        return;
+    }
+    let reply_bytes: usize = results.iter().flatten().flatten().map(|done| done.reply.data_bytes()).sum();
+    if reply_bytes < WRITE_BATCH_REPLY_BYTES_MAX {
+        return;
+    }
+    let detail = format!(
+        "the other replies of this batch contain {reply_bytes} bytes, and the limit is {WRITE_BATCH_REPLY_BYTES_MAX}; \
+         send this write in another batch"
+    );
+    for result in results.iter_mut().filter(|result| result.is_none()) {
+        *result = Some(Err(Error::not_applied(ErrorKind::TooLarge, detail.clone())));
     }
 }
 

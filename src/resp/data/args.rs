@@ -147,6 +147,7 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::Unmet
         | Rejection::TooMany
         | Rejection::Reused
+        | Rejection::OverBudget
         | Rejection::Refused(_) => Value::err(rejection),
     }
 }

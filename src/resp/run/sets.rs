@@ -8,12 +8,13 @@ use bytes::BytesMut;
 use raft_store::command::{Encode, PlainSet, Reply};
 use raft_store::map::KeyRef;
 
-use super::{Runner, joins};
+use super::{Runner, Step, joins};
 use crate::auth::Verb;
 use crate::error::Result;
 use crate::namespace::Replication;
 use crate::node::WriteOk;
 use crate::resp::data::set;
+use crate::resp::outcome::{of_write, was_full};
 use crate::resp::parse::Frame;
 use crate::resp::session::Face;
 use crate::resp::table::{self, Known};
@@ -67,6 +68,24 @@ impl Runner<'_> {
         self.session.wrote_early |=
             may_be_early && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
         written
+    }
+
+    /// Keeps the replies to those of the remaining `steps` that were executed, so that they are not executed again when
+    /// the pipeline resumes. Each step comes with its index in the batch.
+    pub(super) fn keep_executed(
+        &mut self,
+        steps: impl Iterator<Item = (usize, (Option<usize>, Step))>,
+        mut written: std::vec::IntoIter<Result<WriteOk>>,
+    ) {
+        for (index, (row, step)) in steps {
+            let Step::Write(count, shape) = step else { continue };
+            let results: Vec<_> = written.by_ref().take(count).collect();
+            if !results.iter().all(was_full) {
+                let reply = of_write(&self.context, results.into_iter(), shape);
+                self.shared.metrics.called(row, &reply, self.began.elapsed());
+                self.session.executed_ahead.insert(self.session.commands + index as u64, reply);
+            }
+        }
     }
 
     /// Returns the key and the value that a frame sets. Returns `None` for another command, and for a `SET`

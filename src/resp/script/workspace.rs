@@ -3,9 +3,10 @@
 //! Nothing is changed in the cluster before [`Workspace::commit`]. That succeeds only if everything that was read is
 //! still so. Then all of it took effect at that moment.
 
+use raft_store::budget::ReplyBudget;
 use raft_store::command::{Command, Condition, Rejection, Reply, Txn};
 use raft_store::key::Key;
-use raft_store::map::{Trial, ValuePart};
+use raft_store::map::{Entry, Trial, ValuePart};
 use raft_store::slot::Slot;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -224,8 +225,12 @@ impl Workspace {
             Plan::Now(value) => Ok(value),
             Plan::Read { keys, part, shape } => {
                 self.need(keys.iter())?;
-                let found = |key| Found { entry: self.trial.entry(key, &part), time_ms };
-                let found = keys.iter().map(found).collect();
+                let (mut found, mut budget) = (Few::new(), ReplyBudget::default());
+                for key in &keys {
+                    let entry = self.trial.entry(key, &part);
+                    budget.charge(entry.as_ref().map_or(0, Entry::plain_bytes)).map_err(Value::err)?;
+                    found.push(Found { entry, time_ms });
+                }
                 Ok(shape.answer(&self.context, found))
             }
             Plan::Write { commands, shape } => {

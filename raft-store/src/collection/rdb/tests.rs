@@ -143,7 +143,7 @@ fn every_type_comes_back() {
             arguments.push(Bytes::from_static(&[0; 8]));
         }
         let mut collection = command.kind().empty();
-        CollectionCall { command, arguments }.edit(&mut collection).unwrap();
+        CollectionCall { command, arguments }.edit(&mut collection, &mut Default::default()).unwrap();
         values.push(DumpedValue::Collection(collection));
     }
     let mut long = Items::default();

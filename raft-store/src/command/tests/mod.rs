@@ -2,6 +2,7 @@
 
 mod across;
 mod branch;
+mod budget;
 mod encoding;
 mod lifetimes;
 mod redis;

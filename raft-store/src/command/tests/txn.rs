@@ -1,7 +1,7 @@
 //! Transactions: all or nothing under watched versions, and one by one behind them.
 
 use super::*;
-use crate::limits::{TXN_COMMANDS_MAX, TXN_FOUND_BYTES_MAX};
+use crate::limits::{TXN_COMMANDS_MAX, VALUE_BYTES_CEILING};
 use crate::map::SlotSet;
 
 /// `None`: the key is absent.
@@ -167,10 +167,10 @@ fn a_transaction_has_bounds() {
     assert_eq!(bench.refused(of(0, TXN_COMMANDS_MAX + 1)), Rejection::TooLarge);
     assert_eq!(many(&mut bench, vec![], vec![get(); TXN_COMMANDS_MAX]).len(), TXN_COMMANDS_MAX);
 
-    bench.run(set(&"x".repeat(TXN_FOUND_BYTES_MAX / 2)));
+    bench.run(set(&"x".repeat(VALUE_BYTES_CEILING / 2)));
     let replies = many(&mut bench, vec![], vec![get(), get(), get(), delete(Condition::None)]);
     assert!(matches!(replies[..2], [Reply::Found(Some(_)), Reply::Found(Some(_))]));
-    assert_eq!(replies[2], Reply::Rejected(Rejection::TooLarge));
+    assert_eq!(replies[2], Reply::Rejected(Rejection::OverBudget));
     assert!(matches!(replies[3], Reply::Deleted { deleted: true, .. }));
 }
 

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::Model;
+use crate::budget::ReplyBudget;
 use crate::collection::CollectionKind;
 use crate::command::{Command, Condition, Content, MovePart, OnCollection, Rejection, Reply};
 use crate::key::Key;
@@ -46,7 +47,7 @@ impl Model {
             Some(_) => return Err(Rejection::WrongType),
         };
         let mut after = before.clone();
-        let answer = c.call.edit(&mut after)?;
+        let answer = c.call.edit(&mut after, &mut ReplyBudget::default())?;
         if after.is_empty() && old.is_some() {
             self.remove(&c.key);
             self.version += 1;

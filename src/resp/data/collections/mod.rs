@@ -17,6 +17,7 @@ mod streams;
 mod together;
 
 use bytes::Bytes;
+use raft_store::budget::ReplyBudget;
 use raft_store::collection::{Collection, CollectionCall, CollectionCommand, CollectionReply};
 use raft_store::command::{Command, Content, OnCollection, Rejection, Reply};
 use raft_store::key::Key;
@@ -116,7 +117,9 @@ fn ask(
     let part = ValuePart::Answer(call.clone());
     let shape = ReadShape::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
         Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unanswered(), to_value),
-        None => call.look(None).map_or_else(|rejection| rejected(&rejection), to_value),
+        None => call
+            .look(None, &mut ReplyBudget::default())
+            .map_or_else(|rejection| rejected(&rejection), to_value),
     });
     Plan::Read { keys: Few::from([key]), part, shape }
 }

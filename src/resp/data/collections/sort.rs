@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use raft_store::budget::ReplyBudget;
 
 use super::super::super::plan::{StepCall, StepsPlan};
 use super::super::super::value::Value;
@@ -93,9 +94,13 @@ fn sort(args: &[Bytes], may_store: bool) -> Planned {
         let parts = parts(call, key, &options)?;
         let parts = if options.keeps_order() { parts } else { ordered(call, parts, &options)? };
         let parts = options.limited(parts);
-        let mut columns = Vec::new();
+        let (mut columns, mut budget) = (Vec::new(), ReplyBudget::default());
         for pattern in &options.get {
-            columns.push(looked_up(call, pattern, &parts)?);
+            let column = looked_up(call, pattern, &parts)?;
+            for value in &column {
+                budget.charge(value.as_ref().map_or(0, Bytes::len)).map_err(Value::err)?;
+            }
+            columns.push(column);
         }
         let answer: Vec<Option<Bytes>> = match columns.is_empty() {
             true => parts.into_iter().map(Some).collect(),
@@ -174,7 +179,11 @@ fn looked_up(call: &mut StepCall<'_>, pattern: &Bytes, parts: &[Bytes]) -> Resul
     let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = behind.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < behind.len());
     let (behind, field) = arrow.map_or((behind, None), |at| (&behind[..at], Some(&behind[at + 2..])));
-    let keys: Vec<Bytes> = parts.iter().map(|part| [before, part, behind].concat().into()).collect();
+    let (mut keys, mut budget) = (Vec::new(), ReplyBudget::default());
+    for part in parts {
+        budget.charge(before.len() + part.len() + behind.len()).map_err(Value::err)?;
+        keys.push(Bytes::from([before, part, behind].concat()));
+    }
     if keys.is_empty() {
         return Ok(Vec::new());
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_store::collection::Collection;
+use raft_store::budget::ReplyBudget;
+use raft_store::collection::{Collection, Dict};
 use raft_store::map::ValuePart;
 
 use super::super::super::encode::double;
@@ -46,7 +47,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 ];
 
 /// A member of one set, and its score.
-type MemberScore = (Bytes, f64);
+type MemberScore<'a> = (&'a [u8], f64);
 
 /// How the scores of a member in several sets become one.
 #[derive(Debug, Clone, Copy, Default)]
@@ -123,11 +124,17 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
     let options = CombineOptions::read(rest, names.len(), operation)?;
     let with_scores = options.with_scores;
     read_scored(context, names, move |sets| {
-        let mut members = combined(sets, operation, &options);
+        let mut members = combined(&sets, operation, &options);
+        let mut budget = ReplyBudget::default();
+        if let Err(error) = members.iter().try_for_each(|(member, _)| budget.charge(member.len())) {
+            return Value::err(error);
+        }
         members.sort_by(|(one, score), (other, other_score)| {
             score.total_cmp(other_score).then_with(|| one.cmp(other))
         });
-        let members = members.into_iter().map(|(member, score)| (Value::Bulk(member), Value::Double(score)));
+        let members = members
+            .into_iter()
+            .map(|(member, score)| (Value::Bulk(Bytes::copy_from_slice(member)), Value::Double(score)));
         match with_scores {
             true => Value::Pairs(members.collect()),
             false => Value::Array(members.map(|(member, _)| member).collect()),
@@ -147,24 +154,19 @@ fn zintercard(context: &Context, args: &[Bytes]) -> Planned {
     let (names, rest) = sources(args, "zintercard")?;
     let limit = limit(rest)?;
     read_scored(context, names, move |sets| {
-        Value::count(combined(sets, SetOperation::Intersection, &CombineOptions::default()).len().min(limit))
+        Value::count(combined(&sets, SetOperation::Intersection, &CombineOptions::default()).len().min(limit))
     })
 }
 
 fn read_scored(
     context: &Context,
     args: &[Bytes],
-    answer: impl FnOnce(Vec<Vec<MemberScore>>) -> Value + Send + 'static,
+    answer: impl FnOnce(Vec<Collection>) -> Value + Send + 'static,
 ) -> Planned {
     let shape = ReadShape::new(|_, found| {
         let members = |found| match held(found)? {
-            None => Ok(Vec::new()),
-            Some(Collection::Set(set)) => {
-                Ok(set.iter().map(|(member, _)| (Bytes::copy_from_slice(member), 1.0)).collect())
-            }
-            Some(Collection::SortedSet(set)) => {
-                Ok(set.iter().map(|(score, member)| (Bytes::copy_from_slice(member), score)).collect())
-            }
+            None => Ok(Collection::Set(Dict::default())),
+            Some(set @ (Collection::Set(_) | Collection::SortedSet(_))) => Ok(set),
             Some(_) => Err(wrong_type()),
         };
         found.into_iter().map(members).collect::<Result<_, _>>().map_or_else(|wrong| wrong, answer)
@@ -172,19 +174,27 @@ fn read_scored(
     Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Whole, shape })
 }
 
-fn combined(
-    sets: Vec<Vec<MemberScore>>,
+fn scored_members(set: &Collection) -> Box<dyn Iterator<Item = MemberScore<'_>> + '_> {
+    match set {
+        Collection::Set(set) => Box::new(set.iter().map(|(member, _)| (member, 1.0))),
+        Collection::SortedSet(set) => Box::new(set.iter().map(|(score, member)| (member, score))),
+        _ => Box::new(std::iter::empty()),
+    }
+}
+
+fn combined<'a>(
+    sets: &'a [Collection],
     operation: SetOperation,
     options: &CombineOptions,
-) -> Vec<MemberScore> {
+) -> Vec<MemberScore<'a>> {
     let count = sets.len();
     // For each member: its score, and the number of sets that have it.
-    let mut all: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
-    for (at, set) in sets.into_iter().enumerate() {
+    let mut all: BTreeMap<&[u8], (f64, usize)> = BTreeMap::new();
+    for (at, set) in sets.iter().enumerate() {
         let weight = options.weights.get(at).copied().unwrap_or(1.0);
-        for (member, score) in set {
+        for (member, score) in scored_members(set) {
             let score = if (score * weight).is_nan() { 0.0 } else { score * weight };
-            match all.get_mut(&member) {
+            match all.get_mut(member) {
                 Some((known, sets)) => (*known, *sets) = (options.aggregate.of(*known, score), *sets + 1),
                 None if at > 0 && operation != SetOperation::Union => {}
                 None => drop(all.insert(member, (score, 1))),

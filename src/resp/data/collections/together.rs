@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raft_store::budget::ReplyBudget;
 use raft_store::collection::{Collection, Dict};
 use raft_store::map::ValuePart;
 
@@ -50,7 +51,14 @@ pub(super) enum SetOperation {
 
 fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned {
     read_sets(context, args, move |sets| {
-        Value::Set(combined(&sets, operation).into_iter().map(Value::Bulk).collect())
+        let (mut members, mut budget) = (Vec::new(), ReplyBudget::default());
+        for member in combined(&sets, operation) {
+            if let Err(error) = budget.charge(member.len()) {
+                return Value::err(error);
+            }
+            members.push(Value::Bulk(Bytes::copy_from_slice(member)));
+        }
+        Value::Set(members)
     })
 }
 
@@ -94,22 +102,20 @@ fn read_sets(
     Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Whole, shape })
 }
 
-fn combined(sets: &[Dict], operation: SetOperation) -> Vec<Bytes> {
+fn combined(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
     let Some((first, others)) = sets.split_first() else { return Vec::new() };
-    let of_first = |wanted: &dyn Fn(&[u8]) -> bool| {
-        first
-            .iter()
-            .filter(|(member, _)| wanted(member))
-            .map(|(member, _)| Bytes::copy_from_slice(member))
-            .collect()
-    };
+    let of_first = first.iter().map(|(member, _)| member);
     match operation {
-        SetOperation::Intersection => of_first(&|member| others.iter().all(|set| set.has(member))),
-        SetOperation::Difference => of_first(&|member| !others.iter().any(|set| set.has(member))),
+        SetOperation::Intersection => {
+            of_first.filter(|member| others.iter().all(|set| set.has(member))).collect()
+        }
+        SetOperation::Difference => {
+            of_first.filter(|member| !others.iter().any(|set| set.has(member))).collect()
+        }
         SetOperation::Union => {
-            let all: BTreeSet<&[u8]> =
-                sets.iter().flat_map(|set| set.iter()).map(|(member, _)| member).collect();
-            all.into_iter().map(Bytes::copy_from_slice).collect()
+            let mut all = BTreeSet::new();
+            all.extend(sets.iter().flat_map(|set| set.iter()).map(|(member, _)| member));
+            all.into_iter().collect()
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_store::collection::CollectionCommand;
-use raft_store::command::{Command, Rejection, Reply};
+use raft_store::command::{Command, Growth, Rejection, Reply};
 use raft_store::key::Key;
 use raft_store::map::{Ends, ValuePart};
 
@@ -161,7 +161,11 @@ fn commands_on_collections_need_memory_where_redis_says_so() {
     for command in commands() {
         if let Some(stored) = CollectionCommand::find(command.spec.name.as_bytes()) {
             let is_denied = command.spec.flags.contains(&"denyoom");
-            assert!(is_denied == stored.grows() || command.spec.name == "xgroup", "{}", command.spec.name);
+            assert!(
+                is_denied == (stored.growth() == Growth::Data) || command.spec.name == "xgroup",
+                "{}",
+                command.spec.name
+            );
         }
     }
 }
