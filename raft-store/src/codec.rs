@@ -28,6 +28,9 @@ pub enum DecodeError {
     /// A value outside its bounds.
     #[error("invalid {0}")]
     Invalid(&'static str),
+    /// A value that would be larger than this limit, in bytes, once it is decoded.
+    #[error("the decoded value exceeds the limit of {0} bytes; split it into smaller values")]
+    TooLarge(usize),
     /// Bytes left over at the end.
     #[error("{0} bytes left over")]
     Trailing(usize),

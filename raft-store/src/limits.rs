@@ -11,6 +11,9 @@ pub const REPLY_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
 /// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty strings
 /// would be free.
 pub const REPLY_ELEMENT_OVERHEAD_BYTES: usize = 16;
+/// The most bytes that the compressed strings of one RDB value expand to, in total. It is above the limit for a value
+/// because RDB also stores framing and deleted stream entries.
+pub const DUMP_DECOMPRESSED_BYTES_MAX: usize = 2 * VALUE_BYTES_CEILING;
 /// Longest content type kept with a value, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 127;
 /// The most bytes that the tags of a value take together, with one more for each.
@@ -23,6 +26,8 @@ pub const ANSWERS_BYTES_MIN: u64 = 16 << 20;
 pub const ANSWERS_SHARE_PARTS: u64 = 8;
 /// The most invalidations that a group remembers until all that they cover is gone.
 pub const INVALIDATIONS_MAX: usize = 100_000;
+/// The most bytes of prefixes and tags in those invalidations. They are stored in the header of a snapshot.
+pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
 /// The most commands in one transaction, and the most keys that it watches.
 pub const TXN_COMMANDS_MAX: usize = 65_536;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining commands are
@@ -45,8 +50,8 @@ pub const TXN_ABORTED_KEPT_MS: u64 = 600_000;
 pub const CHANGED_KEYS_MAX: usize = 1 << 20;
 /// How long a group keeps a copy of slots that nobody continues, in ms of group time.
 pub const SLOTS_COPY_KEPT_MS: u64 = 60_000;
-/// The largest version that an entry may bring from elsewhere. JSON has no larger whole numbers that every client reads exactly, and
-/// no group counts so far by itself.
+/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry with a larger
+/// version is imported nevertheless: otherwise one such import would make every later backup impossible to restore.
 pub const IMPORTED_VERSION_MAX: u64 = 1 << 52;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
@@ -144,4 +149,5 @@ pub const FREED_FOR_REUSE_BYTES: u64 = 72 << 20;
 pub const GROUPS_MAX: u32 = 1025;
 
 const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_CEILING);
-const _: () = assert!(TXN_PREPARED_BYTES_MAX + (8 << 20) <= SNAPSHOT_CHUNK_BYTES_MAX);
+const _: () =
+    assert!(TXN_PREPARED_BYTES_MAX + INVALIDATIONS_BYTES_MAX + (8 << 20) <= SNAPSHOT_CHUNK_BYTES_MAX);

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft_store::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, Unchanged, records};
+use raft_store::map::Entry;
 use raft_store::slot::{SLOTS, Slot};
 
 use super::place::PlaceReader;
@@ -116,17 +117,22 @@ impl BackupKeys {
         Ok(Some(self.found.drain(..).collect()))
     }
 
-    /// Reads every byte. The checksums are enough for a whole backup; another one has to fit its base, too.
+    /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
     ///
     /// # Errors
-    /// If a byte is not as it was written.
-    pub async fn check(mut self) -> BackupResult<()> {
-        if self.base.is_some() {
-            while self.next().await?.is_some() {}
-        } else {
-            while self.newer.packed_page().await?.is_some() {}
+    /// If a byte is not as it was written, or if a value is invalid.
+    pub async fn check(mut self) -> BackupResult<u64> {
+        while let Some(keys) = self.next().await? {
+            for BackupKey { copied, .. } in keys {
+                if let Some(Err(error)) = copied.entry.as_ref().map(Entry::validate) {
+                    let (key, namespace) = (copied.key.user_key().escape_ascii(), copied.key.namespace());
+                    return Err(self
+                        .newer
+                        .damaged(format!("key \"{key}\" in namespace {namespace}: {error}")));
+                }
+            }
         }
-        Ok(())
+        Ok(self.count)
     }
 
     /// Reads one more page of the whole backup, after what is newer in its slots. Returns `false` at the end.

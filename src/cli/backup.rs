@@ -43,7 +43,7 @@ pub(super) enum BackupCommand {
         #[command(flatten)]
         place: PlaceArg,
     },
-    /// Read every byte of a backup, and say whether it is whole
+    /// Verify the checksums of a backup, and decode every value
     Verify {
         #[command(flatten)]
         place: PlaceArg,
@@ -251,11 +251,8 @@ async fn open(
 }
 
 async fn verify(mut session: ApiSession, place: &BackupPlace, name: Option<String>) -> Result<(), Failure> {
-    let (name, _, mut keys) = open(place, name).await?;
-    let mut count = 0;
-    while let Some(some) = keys.next().await? {
-        count += some.len();
-    }
+    let (name, _, keys) = open(place, name).await?;
+    let count = keys.check().await?;
     Ok(session.output.line(&format!("{name} is whole: {count} keys"))?)
 }
 

@@ -104,7 +104,7 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> Result<R
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
     let keys = copied_keys(&mut input)?;
-    keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.content.check_parts())?;
+    keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.validate())?;
     input.finish().map(|()| keys)
 }
 

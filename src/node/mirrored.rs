@@ -454,7 +454,7 @@ fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, Decode
         let (key, is_absent, gone) = (input.bytes()?, input.bool()?, input.varint()?);
         let rank = input.option(rank)?;
         let found = input.option(|input| Ok((input.u64()?, entry(input)?)))?;
-        found.iter().try_for_each(|(_, entry)| entry.content.check_parts())?;
+        found.iter().try_for_each(|(_, entry)| entry.validate())?;
         let state = match (is_absent, rank, found) {
             (false, Some(rank), Some((now_ms, entry))) => MirroredState::Entry(rank, entry, now_ms),
             (false, Some(rank), None) => MirroredState::Deleted(rank, gone),

@@ -7,6 +7,7 @@ use crate::codec::put_varint;
 use crate::map::{KeyRef, hash_of};
 
 use super::items::{Items, split_item};
+use super::validation::are_distinct;
 
 /// With more names, or a longer name or value, a dictionary is in order of hashes. Redis has the same bounds.
 const SMALL_COUNT_MAX: usize = 128;
@@ -147,12 +148,17 @@ impl Dict {
         (self.items, self.is_hashed) = (items.into_iter().collect(), true);
     }
 
-    /// Returns whether all items are well-formed and in order.
+    /// Returns whether all items are well-formed and in order, and no name appears twice.
     pub(super) fn is_valid(&self) -> bool {
-        let are_named = self.items.iter().all(|item| split_item(item).is_some());
-        let place = |name| (hash(name), name);
-        are_named
-            && (!self.is_hashed || self.iter().is_sorted_by(|(one, _), (next, _)| place(one) < place(next)))
+        if !self.items.iter().all(|item| split_item(item).is_some()) {
+            return false;
+        }
+        let names = self.iter().map(|(name, _)| name);
+        if self.is_hashed {
+            names.map(|name| (hash(name), name)).is_sorted_by(|one, next| one < next)
+        } else {
+            self.len() <= SMALL_COUNT_MAX && are_distinct(names)
+        }
     }
 }
 

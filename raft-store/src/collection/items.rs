@@ -241,6 +241,16 @@ impl Items {
         Ok(Self::of_packed(&bytes, count as usize))
     }
 
+    /// Returns the number of items if `packed` is exactly what [`Self::put`] writes. Allocates nothing.
+    pub(super) fn count_packed(packed: &[u8]) -> Option<usize> {
+        let (count, rest) = split_length(packed)?;
+        let (mut items, trailing) = split_item(rest)?;
+        for _ in 0..count {
+            items = split_item(items)?.1;
+        }
+        (items.is_empty() && trailing.is_empty()).then_some(count)
+    }
+
     fn of_packed(bytes: &[u8], count: usize) -> Self {
         let runs = pages_of(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::of).collect();
         Self { runs: Arc::new(runs), count, bytes: bytes.len() }
@@ -257,12 +267,29 @@ impl Eq for Items {}
 
 impl<T: AsRef<[u8]>> FromIterator<T> for Items {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let mut builder = ItemsBuilder::default();
         for item in items {
-            put_item(&mut bytes, item.as_ref());
-            count += 1;
+            builder.push(item.as_ref());
         }
-        Self::of_packed(&bytes, count)
+        builder.finish()
+    }
+}
+
+/// Builds [`Items`] from front to back.
+#[derive(Debug, Default)]
+pub(super) struct ItemsBuilder {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl ItemsBuilder {
+    pub(super) fn push(&mut self, item: &[u8]) {
+        put_item(&mut self.bytes, item);
+        self.count += 1;
+    }
+
+    pub(super) fn finish(self) -> Items {
+        Items::of_packed(&self.bytes, self.count)
     }
 }
 
@@ -401,11 +428,17 @@ pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let [len @ ..0x80, rest @ ..] = bytes {
         return rest.split_at_checked(usize::from(*len));
     }
+    let (len, rest) = split_length(bytes)?;
+    rest.split_at_checked(len)
+}
+
+/// Returns the varint at the start of `bytes`, and the bytes after it.
+fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (mut len, mut shift) = (0_usize, 0);
     for (at, byte) in bytes.iter().enumerate() {
         len |= usize::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return bytes[at + 1..].split_at_checked(len);
+            return Some((len, &bytes[at + 1..]));
         }
         shift += 7;
         if shift > 28 {

@@ -21,6 +21,7 @@ mod stream;
 mod stream_entries;
 mod stream_groups;
 mod stream_info;
+mod validation;
 mod zset;
 
 pub use call::{CollectionCall, CollectionCommand};
@@ -225,17 +226,6 @@ impl Collection {
     pub(crate) fn checked(bytes: &[u8]) -> Self {
         let read = Self::read(&mut Decoder::new(Bytes::copy_from_slice(bytes)));
         read.expect("a collection is checked before it comes into a page")
-    }
-
-    pub(crate) fn check(&self) -> Result<(), DecodeError> {
-        let is_valid = match self {
-            Self::Hash(dict) => dict.is_valid(),
-            Self::Set(dict) => dict.is_valid() && dict.iter().all(|(_, value)| value.is_empty()),
-            Self::List(_) => true,
-            Self::SortedSet(set) => set.is_valid(),
-            Self::Stream(stream) => stream.is_valid(),
-        };
-        if is_valid && !self.is_empty() { Ok(()) } else { Err(DecodeError::Invalid("collection")) }
     }
 
     /// Returns what the collection is made of.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::dict::Dict;
 use super::items::Items;
+use super::validation::are_distinct;
 
 const SCORE_BYTES: usize = size_of::<f64>();
 /// With more members, or a longer one, members are found through a dictionary. Redis has the same bounds.
@@ -141,15 +142,21 @@ impl SortedSet {
         start
     }
 
-    /// Returns whether all items are well-formed and in order, and both parts agree.
+    /// Returns whether all items are well-formed and in order, no member appears twice, and both parts agree.
     pub(super) fn is_valid(&self) -> bool {
-        let agrees = |scores: &Dict| {
-            let has = |item: &[u8]| scores.get(taken_apart(item).1) == item.get(..SCORE_BYTES);
-            scores.is_valid() && scores.len() == self.len() && self.order.iter().all(has)
+        // A member is found by the bytes of its score, so each score must have only one encoding.
+        let has_score = |item: &[u8]| {
+            let score = taken_apart(item).0;
+            !score.is_nan() && item.starts_with(&bytes_of(score))
         };
-        self.order.iter().all(|item| item.len() >= SCORE_BYTES && !taken_apart(item).0.is_nan())
-            && self.order.iter().is_sorted_by(|one, next| one < next)
-            && self.scores.as_ref().is_none_or(agrees)
+        if !self.order.iter().all(has_score) || !self.order.iter().is_sorted_by(|one, next| one < next) {
+            return false;
+        }
+        let Some(scores) = &self.scores else {
+            return self.len() <= SMALL_COUNT_MAX && are_distinct(self.iter().map(|(_, member)| member));
+        };
+        let agrees = |item: &[u8]| scores.get(taken_apart(item).1) == item.get(..SCORE_BYTES);
+        scores.is_valid() && scores.len() == self.len() && self.order.iter().all(agrees)
     }
 }
 

@@ -134,10 +134,16 @@ impl EntryStream {
 
     /// Adds an entry behind all others.
     pub(super) fn add(&mut self, id: StreamId, fields: &[Bytes]) {
+        self.add_items(id, &fields.iter().collect());
+    }
+
+    /// Adds an entry whose fields and values are already packed.
+    pub(super) fn add_items(&mut self, id: StreamId, fields: &Items) {
         let mut item = id.to_bytes().to_vec();
-        fields.iter().collect::<Items>().put(&mut item);
+        fields.put(&mut item);
         self.entries.insert(self.entries.len(), &item);
-        (self.last, self.added) = (id, self.added + 1);
+        // RESTORE can set the counter to any value.
+        (self.last, self.added) = (id, self.added.saturating_add(1));
     }
 
     /// Returns the index of the first entry with this id or a larger one.
@@ -217,7 +223,8 @@ impl EntryStream {
         let (last, deleted, added) = (id(input)?, id(input)?, input.varint()?);
         let mut groups = Vec::new();
         for _ in 0..input.count()? {
-            let (name, last) = (input.bytes()?, id(input)?);
+            // A shared name would keep the whole input buffer in memory.
+            let (name, last) = (Bytes::copy_from_slice(&input.bytes()?), id(input)?);
             let consumers = Dict { is_hashed: input.bool()?, ..Dict::default() };
             groups.push(ConsumerGroup { name, last, pending: Items::default(), consumers });
         }
@@ -227,23 +234,6 @@ impl EntryStream {
             group.consumers.items = Items::read(input)?;
         }
         Ok(Self { entries, last, deleted, added, groups })
-    }
-
-    /// Returns whether all items are well-formed and in order.
-    pub(super) fn is_valid(&self) -> bool {
-        let in_order = |items: &Items, len: usize| {
-            items.iter().all(|item| item.len() >= len)
-                && items.iter().is_sorted_by(|one, next| StreamId::of_item(one) < StreamId::of_item(next))
-        };
-        let fields =
-            |item: &[u8]| Items::read(&mut Decoder::new(Bytes::copy_from_slice(&item[ID_BYTES..]))).is_ok();
-        let groups = self.groups.iter().is_sorted_by(|one, next| one.name < next.name);
-        let is_group_valid =
-            |group: &ConsumerGroup| in_order(&group.pending, ID_BYTES + 16) && group.consumers.is_valid();
-        in_order(&self.entries, ID_BYTES)
-            && self.entries.iter().all(fields)
-            && groups
-            && self.groups.iter().all(is_group_valid)
     }
 }
 
@@ -321,7 +311,7 @@ mod tests {
         group.see(b"c", 9);
         assert_eq!((group.count_of(b"c"), group.get(id(4)), group.pending.len()), (1, Some(pending), 1));
         stream.groups.push(group);
-        assert!(stream.is_valid() && stream.len() == 45);
+        assert!(stream.check().is_ok() && stream.len() == 45);
         let mut out = Vec::new();
         stream.put_head(&mut out);
         stream.parts().for_each(|items| items.put(&mut out));

@@ -257,7 +257,7 @@ fn claim(
         None if options.is_forced => 0,
         None => return Ok(None),
     };
-    let times = options.times.unwrap_or(before + u64::from(!options.only_ids));
+    let times = options.times.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
     // Each pending entry stores the name of its consumer.
     budget.charge(consumer.len())?;

@@ -54,14 +54,6 @@ impl Content {
         }
     }
 
-    /// Looks at every part of a collection that came from outside the cluster. Decoding checks only its framing.
-    ///
-    /// # Errors
-    /// If no command could have made it. A snapshot that holds it could not be loaded.
-    pub fn check_parts(&self) -> Result<(), DecodeError> {
-        if let Self::Collection(collection) = self { collection.check() } else { Ok(()) }
-    }
-
     /// Returns the content type of the plain value, without its tags.
     pub fn of_plain(&self) -> &Self {
         match self {

@@ -6,6 +6,7 @@ use super::Ends;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use crate::collection::CollectionCall;
 use crate::command::{Content, content, decompress, put_content};
+use crate::limits::VALUE_BYTES_CEILING;
 
 /// The part of a value that a read returns. It returns everything else about the entry anyway.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -80,6 +81,22 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Decodes and checks the whole value. Call it for every entry that comes from outside the cluster: [`entry`] checks only
+    /// the framing.
+    ///
+    /// # Errors
+    /// If no command could have produced the value.
+    pub fn validate(&self) -> Result<(), DecodeError> {
+        self.content.check().map_err(|_| DecodeError::Invalid("content type or tags"))?;
+        match &self.content {
+            _ if self.value.len() > VALUE_BYTES_CEILING => Err(DecodeError::TooLarge(VALUE_BYTES_CEILING)),
+            Content::Collection(collection) if self.value.is_empty() => collection.check(),
+            Content::Collection(_) => Err(DecodeError::Trailing(self.value.len())),
+            Content::Compressed(_) => decompress(&self.value).map(drop),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the entry with its value as the client wrote it.
     ///
     /// # Errors

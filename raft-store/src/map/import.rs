@@ -41,10 +41,10 @@ impl TtlMap {
             if self.held(*at).is_some() {
                 return Err(Rejection::Held);
             }
-            if !copied.fits() || version > IMPORTED_VERSION_MAX {
+            if !copied.fits() {
                 return Err(Rejection::WrongContent);
             }
-            newest = newest.max(version);
+            newest = newest.max(version.min(IMPORTED_VERSION_MAX));
         }
         Ok(newest)
     }

@@ -19,7 +19,7 @@ use crate::command::{
     Victim, keep_invalidated, put_keep_invalidated,
 };
 use crate::key::{FILL_TURNS, Key, NamespaceId};
-use crate::limits::INVALIDATIONS_MAX;
+use crate::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
 use crate::slot::Slot;
 
 /// What was invalidated and is not forgotten yet.
@@ -40,6 +40,8 @@ struct InvalidatedNames {
     /// The lengths of these prefixes.
     lengths: BTreeSet<usize>,
     tags: BTreeMap<Bytes, u64>,
+    /// The total length of the prefixes and tags.
+    bytes: usize,
 }
 
 impl InvalidatedNames {
@@ -54,13 +56,17 @@ impl InvalidatedNames {
 impl InvalidatedIn {
     fn add(&mut self, invalidation: &Invalidation, version: u64) {
         let names = self.namespaces.entry(invalidation.namespace()).or_default();
-        let last = match invalidation {
+        let (known, name) = match invalidation {
             Invalidation::Prefix(_, prefix) => {
                 names.lengths.insert(prefix.len());
-                names.prefixes.entry(Bytes::copy_from_slice(prefix)).or_default()
+                (&mut names.prefixes, prefix)
             }
-            Invalidation::Tag(_, tag) => names.tags.entry(Bytes::copy_from_slice(tag)).or_default(),
+            Invalidation::Tag(_, tag) => (&mut names.tags, tag),
         };
+        if !known.contains_key(name) {
+            names.bytes += name.len();
+        }
+        let last = known.entry(Bytes::copy_from_slice(name)).or_default();
         *last = version.max(*last);
     }
 
@@ -139,7 +145,10 @@ impl TtlMap {
             return Err(Rejection::Held);
         }
         let known: usize = self.state.head.invalidated.all().iter().map(InvalidatedIn::len).sum();
-        if known + all.len() > INVALIDATIONS_MAX {
+        let namespaces = self.state.head.invalidated.all().iter().flat_map(|some| some.namespaces.values());
+        let known_bytes: usize = namespaces.map(|names| names.bytes).sum();
+        let new_bytes: usize = all.iter().map(|one| one.name().len()).sum();
+        if known + all.len() > INVALIDATIONS_MAX || known_bytes + new_bytes > INVALIDATIONS_BYTES_MAX {
             return Err(Rejection::TooMany);
         }
         let version = self.next_version();

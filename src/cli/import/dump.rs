@@ -43,6 +43,12 @@ fn each(
         };
         loop {
             while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
+                if let DumpItem::Invalid { database, key, error } = &item {
+                    return Err(damaged(format!(
+                        "key \"{}\" in database {database}: {error}",
+                        key.escape_ascii()
+                    )));
+                }
                 let is_end = item == DumpItem::End;
                 take(item).await?;
                 if is_end {
@@ -86,7 +92,7 @@ pub(super) async fn send(
                 None => Ok(()),
             }
         }
-        DumpItem::LeftOut(_) | DumpItem::End => Ok(()),
+        DumpItem::Invalid { .. } | DumpItem::LeftOut(_) | DumpItem::End => Ok(()),
     })
     .await
 }
@@ -101,7 +107,7 @@ impl DumpCheck {
                 }
             }
             DumpItem::LeftOut(what) => *self.left_out.entry(what).or_default() += 1,
-            DumpItem::End => {}
+            DumpItem::Invalid { .. } | DumpItem::End => {}
         }
     }
 }

@@ -2,16 +2,20 @@
 
 use bytes::Bytes;
 
+use super::DumpedValue;
+use super::budget::DecodeBudget;
+use super::collections::add_name;
+use super::packed::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
-use super::{DumpedValue, hash, packed};
 use crate::codec::{DecodeError, Decoder};
+use crate::collection::{Collection, Dict};
 
 /// Fields with their deadlines, ms since 1970.
 pub type FieldDeadlines = Vec<(Bytes, u64)>;
 
-const VALKEY_HASH: u8 = 22;
-const HASH: u8 = 24;
-const HASH_LISTPACK: u8 = 25;
+pub(super) const VALKEY_HASH: u8 = 22;
+pub(super) const HASH: u8 = 24;
+pub(super) const HASH_LISTPACK: u8 = 25;
 /// What Valkey writes for a field without a deadline.
 const NEVER: u64 = u64::MAX;
 
@@ -21,16 +25,16 @@ pub(super) fn read(
     is_valkey: bool,
     input: &mut Decoder,
 ) -> Result<Option<(DumpedValue, FieldDeadlines)>, DecodeError> {
-    let (mut parts, mut deadlines) = (Vec::new(), Vec::new());
-    let mut add = |field: Bytes, value: Bytes, deadline_ms: Option<u64>| {
-        deadlines.extend(deadline_ms.map(|deadline_ms| (field.clone(), deadline_ms)));
-        parts.extend([field, value]);
-    };
+    let (mut hash, mut deadlines, budget) = (Dict::default(), Vec::new(), &mut DecodeBudget::default());
     match form {
         VALKEY_HASH if is_valkey => {
             for _ in 0..count(input)? {
-                let (field, value) = (string(input)?, string(input)?);
-                add(field, value, Some(input.u64()?).filter(|deadline_ms| *deadline_ms != NEVER));
+                let (field, value) = (string(input, budget)?, string(input, budget)?);
+                add_name(&mut hash, &field, &value, budget)?;
+                let deadline_ms = input.u64()?;
+                if deadline_ms != NEVER {
+                    deadlines.push((field, deadline_ms));
+                }
             }
         }
         HASH => {
@@ -38,26 +42,29 @@ pub(super) fn read(
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
                 let after = number(input)?;
-                let (field, value) = (string(input)?, string(input)?);
-                add(field, value, (after > 0).then(|| first_ms.saturating_add(after - 1)));
+                let (field, value) = (string(input, budget)?, string(input, budget)?);
+                add_name(&mut hash, &field, &value, budget)?;
+                if after > 0 {
+                    deadlines.push((field, first_ms.saturating_add(after - 1)));
+                }
             }
         }
         HASH_LISTPACK => {
             input.u64()?;
-            let packed = packed::listpack(string(input)?)?;
-            let (triples, rest) = packed.as_chunks::<3>();
-            if !rest.is_empty() {
-                return Err(DecodeError::Invalid("hash"));
-            }
-            for [field, value, deadline_ms] in triples {
-                let deadline_ms = std::str::from_utf8(deadline_ms).ok().and_then(|text| text.parse().ok());
+            let mut triples = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
+            while let Some(field) = triples.next_element()? {
+                add_name(&mut hash, &field, &triples.required_element()?, budget)?;
+                let text = triples.required_element()?;
+                let deadline_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
                 let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("deadline of a field"))?;
-                add(field.clone(), value.clone(), Some(deadline_ms).filter(|deadline_ms| *deadline_ms > 0));
+                if deadline_ms > 0 {
+                    deadlines.push((field, deadline_ms));
+                }
             }
         }
         _ => return Ok(None),
     }
-    let collection = hash(parts)?;
+    let collection = Collection::Hash(hash);
     collection.check()?;
     Ok(Some((DumpedValue::Collection(collection), deadlines)))
 }

@@ -4,8 +4,9 @@
 
 use bytes::{Buf, Bytes};
 
-use super::strings::{number, string};
-use super::{DumpedValue, FieldDeadlines, checksum_on, fields};
+use super::budget::DecodeBudget;
+use super::strings::{number, skip_string, string};
+use super::{DumpedValue, FieldDeadlines, checksum_on, fields, skip};
 use crate::codec::{DecodeError, Decoder};
 
 /// A key of a dump.
@@ -28,6 +29,15 @@ pub struct DumpedKey {
 pub enum DumpItem {
     /// A key.
     Key(Box<DumpedKey>),
+    /// A key whose value is invalid or too large. The reader can continue after it.
+    Invalid {
+        /// The database.
+        database: u32,
+        /// The key.
+        key: Bytes,
+        /// The reason.
+        error: DecodeError,
+    },
     /// Something that is no key and no use here, such as a library of functions. Contains its name.
     LeftOut(&'static str),
     /// The end. Nothing of the dump comes after it.
@@ -201,9 +211,9 @@ impl DumpReader {
                 }
                 mark::SIZES => return number(input).and_then(|_| number(input)).map(|_| None),
                 mark::SLOT => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
-                mark::ABOUT => return string(input).and_then(|_| string(input)).map(|_| None),
+                mark::ABOUT => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
                 mark::FUNCTION => {
-                    return string(input).map(|_| Some(DumpItem::LeftOut("a library of functions")));
+                    return skip_string(input).map(|()| Some(DumpItem::LeftOut("a library of functions")));
                 }
                 mark::MODULE => {
                     return skip_module(input).map(|()| Some(DumpItem::LeftOut("data of a module")));
@@ -211,16 +221,22 @@ impl DumpReader {
                 mark::END => return self.end(input).map(|()| Some(DumpItem::End)),
                 form => form,
             };
-            let key = string(input)?;
+            let key = string(input, &mut DecodeBudget::default())?;
             if form == MODULE_VALUE {
                 return skip_module(input)
                     .map(|()| Some(DumpItem::LeftOut("a key with a value of a module")));
             }
-            let (value, field_deadlines) = match fields::read(form, self.is_valkey, input)? {
-                Some((hash, deadlines)) => (hash, deadlines),
-                None => (DumpedValue::read(form, input)?, Vec::new()),
+            let (mut encoded, database) = (input.clone(), self.database);
+            skip::value(form, self.is_valkey, input)?;
+            let decoded = match fields::read(form, self.is_valkey, &mut encoded) {
+                Ok(Some(hash)) => Ok(hash),
+                Ok(None) => DumpedValue::read(form, &mut encoded).map(|value| (value, Vec::new())),
+                Err(error) => Err(error),
             };
-            let database = self.database;
+            let (value, field_deadlines) = match decoded {
+                Ok(decoded) => decoded,
+                Err(error) => return Ok(Some(DumpItem::Invalid { database, key, error })),
+            };
             return Ok(Some(DumpItem::Key(Box::new(DumpedKey {
                 database,
                 key,
@@ -252,7 +268,7 @@ fn skip_module(input: &mut Decoder) -> Result<(), DecodeError> {
             1 | 2 => drop(number(input)?),
             3 => drop(input.take(size_of::<f32>())?),
             4 => drop(input.take(size_of::<f64>())?),
-            5 => drop(string(input)?),
+            5 => skip_string(input)?,
             value => return Err(DecodeError::Unknown { what: "type of a module", value }),
         }
     }

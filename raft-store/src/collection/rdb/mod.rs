@@ -3,9 +3,12 @@
 //! [`DumpedValue::load`] knows the forms of Redis 2.8 to 7.4 and of Valkey 8. [`DumpedValue::dump`] writes the plainest form of each
 //! type, which Redis 5 and newer can read; for a stream that is Redis 7.
 
+mod budget;
+mod collections;
 mod fields;
 mod file;
 mod packed;
+mod skip;
 mod stream;
 mod strings;
 
@@ -15,9 +18,10 @@ pub use file::{DumpFileError, DumpItem, DumpReader, DumpedKey};
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::{Collection, Dict, Items, SortedSet};
+use super::Collection;
 use crate::codec::{DecodeError, Decoder, put_u64};
-use strings::{count, put_length, put_string, string};
+use budget::DecodeBudget;
+use strings::{put_length, put_string, string};
 
 /// A value, without its key and its deadline.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,6 +75,10 @@ mod form {
     pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
     pub(super) const STREAM_3: u8 = 21;
+
+    pub(super) fn unknown(form: u8) -> super::DecodeError {
+        super::DecodeError::Unknown { what: "type of a dumped value", value: form.into() }
+    }
 }
 
 impl DumpedValue {
@@ -104,31 +112,15 @@ impl DumpedValue {
     /// Reads a value of one of the forms.
     ///
     /// # Errors
-    /// If there is none, or if its form is not known.
+    /// If the value is invalid, if its form is not known, or if it expands beyond the limit for a value.
     pub fn read(form: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
+        let budget = &mut DecodeBudget::default();
         let collection = match form {
-            form::STRING => return string(input).map(Self::Plain),
-            form::LIST => list(strings(input)?),
-            form::SET => set(strings(input)?)?,
-            form::HASH => hash(strings_of(2, input)?)?,
-            form::SORTED_SET_TEXT => sorted_set(input, text_score)?,
-            form::SORTED_SET => sorted_set(input, |input| Ok(f64::from_bits(input.u64()?)))?,
-            form::HASH_ZIPMAP => hash(packed::zipmap(string(input)?)?)?,
-            form::HASH_ZIPLIST => hash(packed::ziplist(string(input)?)?)?,
-            form::HASH_LISTPACK => hash(packed::listpack(string(input)?)?)?,
-            form::LIST_ZIPLIST => list(packed::ziplist(string(input)?)?),
-            form::LIST_OF_ZIPLISTS => list(packed::all(input, |input| packed::ziplist(string(input)?))?),
-            form::LIST_OF_LISTPACKS => list(packed::all(input, packed::node)?),
-            form::SET_INTSET => set(packed::intset(string(input)?)?)?,
-            form::SET_LISTPACK => set(packed::listpack(string(input)?)?)?,
-            form::SORTED_SET_ZIPLIST => scored(&packed::ziplist(string(input)?)?)?,
-            form::SORTED_SET_LISTPACK => scored(&packed::listpack(string(input)?)?)?,
+            form::STRING => return string(input, budget).map(Self::Plain),
             form::STREAM | form::STREAM_2 | form::STREAM_3 => {
-                Collection::Stream(Box::new(stream::read(form, input)?))
+                Collection::Stream(Box::new(stream::read(form, input, budget)?))
             }
-            value => {
-                return Err(DecodeError::Unknown { what: "type of a dumped value", value: value.into() });
-            }
+            _ => collections::read(form, input, budget)?,
         };
         // What the value is made of comes from outside.
         collection.check().map(|()| Self::Collection(collection))
@@ -190,74 +182,6 @@ fn put_all<'a>(out: &mut Vec<u8>, form: u8, count: usize, strings: impl Iterator
     out.push(form);
     put_length(out, count as u64);
     strings.for_each(|string| put_string(out, string));
-}
-
-fn strings(input: &mut Decoder) -> Result<Vec<Bytes>, DecodeError> {
-    strings_of(1, input)
-}
-
-/// Reads a count, and for each so many strings.
-fn strings_of(each: usize, input: &mut Decoder) -> Result<Vec<Bytes>, DecodeError> {
-    (0..count(input)? * each).map(|_| string(input)).collect()
-}
-
-fn list(elements: Vec<Bytes>) -> Collection {
-    Collection::List(elements.into_iter().collect::<Items>())
-}
-
-fn set(members: Vec<Bytes>) -> Result<Collection, DecodeError> {
-    let mut set = Dict::default();
-    let are_new = members.iter().all(|member| set.put(member, b""));
-    if are_new { Ok(Collection::Set(set)) } else { Err(DecodeError::Invalid("set with a member twice")) }
-}
-
-fn hash(parts: Vec<Bytes>) -> Result<Collection, DecodeError> {
-    let ((pairs, odd), mut hash) = (parts.as_chunks::<2>(), Dict::default());
-    let are_new = pairs.iter().all(|[name, value]| hash.put(name, value));
-    if are_new && odd.is_empty() { Ok(Collection::Hash(hash)) } else { Err(DecodeError::Invalid("hash")) }
-}
-
-fn sorted_set(
-    input: &mut Decoder,
-    score: impl Fn(&mut Decoder) -> Result<f64, DecodeError>,
-) -> Result<Collection, DecodeError> {
-    let mut set = SortedSet::default();
-    for _ in 0..count(input)? {
-        let member = string(input)?;
-        add_member(&mut set, &member, score(input)?)?;
-    }
-    Ok(Collection::SortedSet(set))
-}
-
-/// Makes a sorted set of members that each have their score behind them, as text.
-fn scored(parts: &[Bytes]) -> Result<Collection, DecodeError> {
-    let ((pairs, odd), mut set) = (parts.as_chunks::<2>(), SortedSet::default());
-    if !odd.is_empty() {
-        return Err(DecodeError::Invalid("sorted set"));
-    }
-    for [member, score] in pairs {
-        let score = super::arguments::double(score).ok_or(DecodeError::Invalid("score"))?;
-        add_member(&mut set, member, score)?;
-    }
-    Ok(Collection::SortedSet(set))
-}
-
-fn add_member(set: &mut SortedSet, member: &[u8], score: f64) -> Result<(), DecodeError> {
-    if score.is_nan() || set.score(member).is_some() {
-        return Err(DecodeError::Invalid("sorted set"));
-    }
-    set.put(member, score);
-    Ok(())
-}
-
-/// Reads a score as Redis 3 and older wrote it.
-fn text_score(input: &mut Decoder) -> Result<f64, DecodeError> {
-    match input.u8()? {
-        253 => Err(DecodeError::Invalid("score")),
-        254 => Ok(f64::INFINITY),
-        255 => Ok(f64::NEG_INFINITY),
-        len => super::arguments::double(&input.take(len.into())?).ok_or(DecodeError::Invalid("score")),
-    }
 }
 
 fn checksum(bytes: &[u8]) -> u64 {

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::budget::DecodeBudget;
 use super::form;
-use super::packed::listpack;
+use super::packed::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
 use crate::codec::{DecodeError, Decoder, put_u64};
+use crate::collection::items::ItemsBuilder;
 use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
+use crate::collection::validation::PENDING_HEAD_BYTES;
 use crate::command::parse_integer;
 
 const INVALID: DecodeError = DecodeError::Invalid("stream");
@@ -21,11 +24,16 @@ const ENTRIES_MAX: usize = 100;
 /// Stands for the unknown number of entries that a group has read. Redis works it out.
 const READ_UNKNOWN: u64 = u64::MAX;
 
-pub(super) fn read(form: u8, input: &mut Decoder) -> Result<EntryStream, DecodeError> {
+pub(super) fn read(
+    form: u8,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<EntryStream, DecodeError> {
     let mut stream = EntryStream::default();
     for _ in 0..count(input)? {
-        let (first, entries) = (string(input)?, listpack(string(input)?)?);
-        read_entries(&mut stream, StreamId::of_item(&first), &entries)?;
+        let first = StreamId::of_item(&string(input, budget)?);
+        let node = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
+        read_entries(&mut stream, first, node, budget)?;
     }
     number(input)?; // The length follows from the entries.
     stream.last = id(input)?;
@@ -36,7 +44,7 @@ pub(super) fn read(form: u8, input: &mut Decoder) -> Result<EntryStream, DecodeE
         stream.added = number(input)?;
     }
     for _ in 0..count(input)? {
-        stream.groups.push(read_group(form, input)?);
+        stream.groups.push(read_group(form, input, budget)?);
     }
     stream.groups.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(stream)
@@ -51,53 +59,80 @@ fn raw_id(input: &mut Decoder) -> Result<StreamId, DecodeError> {
 }
 
 /// Adds the entries of a listpack. It begins with the numbers of entries and of deleted ones, and the fields of the first.
-fn read_entries(stream: &mut EntryStream, first: StreamId, parts: &[Bytes]) -> Result<(), DecodeError> {
-    let mut parts = parts.iter();
-    let integer = |parts: &mut std::slice::Iter<'_, Bytes>| {
-        parts.next().and_then(|part| parse_integer(part)).ok_or(INVALID)
-    };
-    let size = |number: i64| usize::try_from(number).map_err(|_| INVALID);
-    let all = integer(&mut parts)?.checked_add(integer(&mut parts)?).ok_or(INVALID)?;
-    let names = size(integer(&mut parts)?)?;
-    let names: Vec<&Bytes> = parts.by_ref().take(names).collect();
-    integer(&mut parts)?;
+fn read_entries(
+    stream: &mut EntryStream,
+    first: StreamId,
+    mut node: PackedElements,
+    budget: &mut DecodeBudget,
+) -> Result<(), DecodeError> {
+    let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
+    let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
+    // The node itself limits the size of these names. They are charged for each entry that stores them.
+    let mut names = ItemsBuilder::default();
+    for _ in 0..integer(&mut node)? {
+        names.push(&node.required_element()?);
+    }
+    let names = names.finish();
+    integer(&mut node)?;
     for _ in 0..all {
-        let flags = integer(&mut parts)?;
-        let (ms, seq) = (integer(&mut parts)?, integer(&mut parts)?);
+        let flags = integer(&mut node)?;
+        let (ms, seq) = (integer(&mut node)?, integer(&mut node)?);
         let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
-        let fields: Vec<Bytes> = if flags & HAS_FIRST_FIELDS != 0 {
-            names.iter().flat_map(|&name| [Some(name), parts.next()]).flatten().cloned().collect()
-        } else {
-            let count = size(integer(&mut parts)?)?.checked_mul(2).ok_or(INVALID)?;
-            parts.by_ref().take(count).cloned().collect()
+        let (is_live, mut fields) = (flags & IS_DELETED == 0, ItemsBuilder::default());
+        let mut push = |element: &[u8]| match is_live {
+            true => budget.store(element.len()).map(|()| fields.push(element)),
+            false => Ok(()),
         };
-        integer(&mut parts)?;
-        if flags & IS_DELETED == 0 {
-            if fields.len() % 2 == 1 || id <= stream.last {
-                return Err(INVALID);
+        if flags & HAS_FIRST_FIELDS != 0 {
+            for name in names.iter() {
+                push(name)?;
+                push(&node.required_element()?)?;
             }
-            stream.add(id, &fields);
+        } else {
+            for _ in 0..integer(&mut node)?.checked_mul(2).ok_or(INVALID)? {
+                push(&node.required_element()?)?;
+            }
+        }
+        integer(&mut node)?;
+        if is_live {
+            budget.store(ID_BYTES)?;
+            stream.add_items(id, &fields.finish());
         }
     }
-    Ok(())
+    if node.next_element()?.is_some() { Err(INVALID) } else { Ok(()) }
 }
 
-fn read_group(form: u8, input: &mut Decoder) -> Result<ConsumerGroup, DecodeError> {
-    let mut group = ConsumerGroup { name: string(input)?, last: id(input)?, ..ConsumerGroup::default() };
+fn read_group(
+    form: u8,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<ConsumerGroup, DecodeError> {
+    let name = string(input, budget)?;
+    budget.store(size_of::<ConsumerGroup>() + name.len())?;
+    let name = Bytes::copy_from_slice(&name);
+    let mut group = ConsumerGroup { name, last: id(input)?, ..ConsumerGroup::default() };
     if form != form::STREAM {
         number(input)?; // How many entries were read follows from the last one.
     }
     let mut delivered = BTreeMap::new();
     for _ in 0..count(input)? {
-        delivered.insert(raw_id(input)?, (input.u64()?, number(input)?));
+        budget.store(PENDING_HEAD_BYTES)?;
+        if delivered.insert(raw_id(input)?, (input.u64()?, number(input)?)).is_some() {
+            return Err(DecodeError::Invalid("stream: a pending entry is duplicate"));
+        }
     }
     for _ in 0..count(input)? {
-        let (consumer, seen_ms) = (string(input)?, input.u64()?);
+        let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
         if form == form::STREAM_3 {
             input.u64()?; // When it last got an entry.
         }
-        group.see(&consumer, seen_ms);
+        budget.store(consumer.len() + size_of::<u64>())?;
+        if !group.see(&consumer, seen_ms) {
+            return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
+        }
         for _ in 0..count(input)? {
+            // Each pending entry stores its consumer's name.
+            budget.store(consumer.len())?;
             let id = raw_id(input)?;
             let (delivered_ms, times) = delivered.remove(&id).ok_or(INVALID)?;
             group.put(&PendingEntry { id, delivered_ms, times, consumer: consumer.clone() });

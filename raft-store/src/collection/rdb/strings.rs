@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::budget::DecodeBudget;
 use crate::codec::{DecodeError, Decoder};
 
 /// What stands where a length is expected.
@@ -43,7 +44,20 @@ pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
     if count > have { Err(DecodeError::Short { need: count, have }) } else { Ok(count) }
 }
 
-pub(super) fn string(input: &mut Decoder) -> Result<Bytes, DecodeError> {
+/// Skips a string without decompressing it.
+pub(super) fn skip_string(input: &mut Decoder) -> Result<(), DecodeError> {
+    let len = match length(input)? {
+        Length::Plain(len) => usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?,
+        Length::Special(size @ 0..=2) => 1 << size,
+        Length::Special(3) => (count(input)?, number(input)?).0,
+        Length::Special(other) => {
+            return Err(DecodeError::Unknown { what: "form of a string", value: other.into() });
+        }
+    };
+    input.take(len).map(drop)
+}
+
+pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
     let text = |number: i64| Ok(Bytes::from(number.to_string()));
     match length(input)? {
         Length::Plain(len) => input.take(usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?),
@@ -52,7 +66,9 @@ pub(super) fn string(input: &mut Decoder) -> Result<Bytes, DecodeError> {
         Length::Special(2) => text(input.u32()?.cast_signed().into()),
         Length::Special(3) => {
             let (packed, len) = (count(input)?, number(input)?);
-            unpacked(&input.take(packed)?, len)
+            let packed = input.take(packed)?;
+            budget.decompress(usize::try_from(len).unwrap_or(usize::MAX))?;
+            unpacked(&packed, len)
         }
         Length::Special(other) => Err(DecodeError::Unknown { what: "form of a string", value: other.into() }),
     }
@@ -69,6 +85,10 @@ fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
     }
     let mut out = Vec::with_capacity(len as usize);
     while let [first, after @ ..] = packed {
+        // Only the declared length was charged to the budget.
+        if out.len() as u64 >= len {
+            return Err(INVALID);
+        }
         let (count, far) = (usize::from(first >> 5), usize::from(first & 0x1f));
         if count == 0 {
             let (run, after) = after.split_at_checked(far + 1).ok_or(INVALID)?;

@@ -1,7 +1,9 @@
 //! Dumps of real servers, and values that come back.
 
+mod expansion;
+
 use super::*;
-use crate::collection::{CollectionCall, CollectionCommand};
+use crate::collection::{CollectionCall, CollectionCommand, Items};
 
 fn bytes(hex: &str) -> Bytes {
     let digit = |byte: &u8| (*byte as char).to_digit(16).unwrap() as u8;
@@ -182,4 +184,14 @@ fn a_value_that_only_its_checksum_vouches_for_is_checked() {
         assert!(matches!(sealed(wrong), Err(DumpError::Value(_))), "{wrong:?}");
     }
     assert_eq!(checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+}
+
+#[test]
+fn a_stream_whose_last_id_is_below_its_top_entry_is_rejected() {
+    let dump = bytes(concat!(
+        "130110000000000000000500000000000000011f1f0000000b00010100010001000100010001000101018166028176020601ff",
+        "0101010501000001000a00431c8e0fb71f04cb"
+    ));
+    let error = DumpedValue::load(&dump).unwrap_err().to_string();
+    assert_eq!(error, "Bad data format: invalid stream: its last ID is below its top entry");
 }
