@@ -198,6 +198,8 @@ pub const RESP_BATCH_COMMANDS_MAX: usize = raft_store::limits::PACKED_COMMANDS_M
 /// Most writes of several keys of one connection that are carried out together. They may have to wait for each
 /// other, and share a deadline.
 pub const RESP_TXNS_TOGETHER_MAX: usize = 16;
+/// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the requests.
+pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of commands of one connection that are carried out together. A single larger command is carried
 /// out alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;

@@ -36,8 +36,8 @@ use super::{encode, errors, guard, keyspace, route};
 use crate::auth::{Caller, Denied};
 use crate::error::Result;
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, RESP_IN_PLACE_BYTES_MAX, RESP_SERVER_WORDS_MAX, RESP_SPARE_ARGUMENTS_MAX,
-    RESP_TXNS_TOGETHER_MAX,
+    REQUEST_TIMEOUT_DEFAULT, RESP_IN_PLACE_BYTES_MAX, RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_WORDS_MAX,
+    RESP_SPARE_ARGUMENTS_MAX, RESP_TXNS_TOGETHER_MAX,
 };
 use crate::node::{Node, Read, ReadOk, Served};
 use crate::random;
@@ -203,9 +203,10 @@ impl Runner<'_> {
             }
         };
         let (mut run, commands, mut turn) = (CommandRun::default(), frames.len() - at, Turn::begin());
-        let mut txns = 0;
+        let (mut txns, mut write_bytes) = (0, 0);
         for frame in &frames[at..] {
-            if frame.len() > RESP_SPARE_ARGUMENTS_MAX {
+            // Planning a short RESTORE can take as long as decoding the largest value.
+            if frame.len() > RESP_SPARE_ARGUMENTS_MAX || frame[0].eq_ignore_ascii_case(b"restore") {
                 turn.give_way().await;
             }
             let known = table::find(&frame[0]);
@@ -229,8 +230,9 @@ impl Runner<'_> {
                         known.map(|known| known.spec.name),
                         Some("set" | "setex" | "psetex" | "mset")
                     );
+                    write_bytes += writes.iter().map(Command::bytes).sum::<usize>();
                     add(&mut run.writes, writes, commands);
-                    if txns >= RESP_TXNS_TOGETHER_MAX {
+                    if txns >= RESP_TXNS_TOGETHER_MAX || write_bytes >= RESP_RUN_WRITE_BYTES_MAX {
                         break;
                     }
                 }

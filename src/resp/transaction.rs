@@ -24,9 +24,10 @@ use super::session::Face;
 use super::table::{self, What};
 use super::value::Value;
 use crate::config::Consistency;
-use crate::limits::{REQUEST_TIMEOUT_DEFAULT, RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
+use crate::limits::{PROPOSAL_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
 use crate::node::{Read, ReadOk};
 use crate::random;
+use crate::turn::Turn;
 
 /// The answer of `EXEC` if a command of the transaction was refused.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -106,9 +107,10 @@ pub(super) async fn exec(call: &mut Call<'_>) -> Value {
         return Value::Error(ABORTED.to_owned());
     }
     let queued = in_context(call.context, &queue.frames);
-    let mut commands = Vec::new();
-    let parts = queued.iter().map(|(context, frame)| part(context, frame, &mut commands));
-    let mut parts: Vec<_> = parts.collect();
+    let (mut parts, commands) = match plan_all(&queued).await {
+        Ok(planned) => planned,
+        Err(error) => return error,
+    };
     let has_scripts = parts.iter().any(|part| match part {
         QueuedPart::Steps => true,
         QueuedPart::Server(server, _) => script::is_call(*server),
@@ -144,6 +146,23 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
         }
     }
     all
+}
+
+/// Plans the queued commands. `RESTORE` can make them far larger than the queue, so their size is checked after each one.
+async fn plan_all<'a>(queued: &[(Context, &'a Frame)]) -> Result<(Vec<QueuedPart<'a>>, Vec<Command>), Value> {
+    let (mut parts, mut commands, mut bytes, mut turn) = (Vec::new(), Vec::new(), 0, Turn::begin());
+    for (context, frame) in queued {
+        let planned = commands.len();
+        parts.push(part(context, frame, &mut commands));
+        bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
+        if bytes > PROPOSAL_BYTES_MAX {
+            return Err(Value::Error(format!(
+                "EXECABORT Transaction discarded: its values exceed the limit of {PROPOSAL_BYTES_MAX} bytes; split it"
+            )));
+        }
+        turn.give_way().await;
+    }
+    Ok((parts, commands))
 }
 
 fn part<'a>(context: &Context, frame: &'a [Bytes], commands: &mut Vec<Command>) -> QueuedPart<'a> {

@@ -8,6 +8,7 @@ mod client;
 mod deploy;
 mod disk;
 mod http;
+mod invalid_values;
 mod log;
 mod memory;
 mod mirror;

@@ -1,0 +1,101 @@
+//! Values that would not load again are rejected on the way in, and reported if a bug has stored one.
+
+use std::process::Command as ProcessCommand;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_store::codec::Decoder;
+use raft_store::command::{Command, Condition, Expiry, Set, content};
+use raft_store::key::Key;
+use tokio::time::Instant;
+
+use crate::support::{Cluster, Redis};
+
+/// A stream whose last ID, 1-0, is below its top entry, 5-1.
+const INVALID_STREAM: &str = "130110000000000000000500000000000000011f1f0000000b000101000100010001000100010001010181660281760206\
+                              01ff0101010501000001000a00431c8e0fb71f04cb";
+
+fn restore(key: &str, payload: &[u8]) -> Vec<u8> {
+    let head = format!("*4\r\n$7\r\nRESTORE\r\n${}\r\n{key}\r\n$1\r\n0\r\n${}\r\n", key.len(), payload.len());
+    [head.as_bytes(), payload, b"\r\n"].concat()
+}
+
+/// Returns the payload of a list with one element of about 16 MiB, compressed to 190 KB.
+fn compressed_list() -> Vec<u8> {
+    const COPIES: u32 = 63_000;
+    let packed = [vec![0, b'x'], [0xe0, 255, 0].repeat(COPIES as usize)].concat();
+    let lengths =
+        [packed.len() as u32, 1 + 264 * COPIES].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
+    let mut payload = [&[1, 1, 0xc3][..], &lengths.concat(), &packed, &[9, 0]].concat();
+    // Redis's CRC-64, bit by bit.
+    let mut crc = 0_u64;
+    for byte in &payload {
+        crc ^= u64::from(*byte);
+        for _ in 0..8 {
+            crc = (crc >> 1) ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5);
+        }
+    }
+    payload.extend(crc.to_le_bytes());
+    payload
+}
+
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(30)
+}
+
+/// Stores a set with a duplicate member, as only a bug could.
+async fn store_invalid_set(cluster: &Cluster, name: &str) -> Key {
+    let encoded = Bytes::from_static(&[5, 2, 2, 6, 2, 1, b'a', 2, 1, b'a']);
+    let (key, content) =
+        (Key::new(0, name.as_bytes()).unwrap(), content(&mut Decoder::new(encoded)).unwrap());
+    let (expiry, condition) = (Expiry::Never, Condition::None);
+    let set = Set { key: key.clone(), value: Bytes::new(), content, expiry, condition };
+    cluster.servers[0].node.write(Command::Set(set), deadline()).await.unwrap();
+    key
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_rejects_a_stream_whose_last_id_is_below_its_top_entry() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let byte = |at| u8::from_str_radix(&INVALID_STREAM[at..at + 2], 16).unwrap();
+    let payload: Vec<u8> = (0..INVALID_STREAM.len()).step_by(2).map(byte).collect();
+    redis.send(&restore("st", &payload)).await;
+    assert_eq!(
+        redis.answer().await,
+        "-ERR Bad data format: invalid stream: its last ID is below its top entry"
+    );
+    assert_eq!(redis.ask("EXISTS st").await, ":0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() {
+    let cluster = Cluster::single().await;
+    let (mut redis, payload) = (Redis::connect(cluster.servers[0].resp).await, compressed_list());
+    assert_eq!(redis.ask("MULTI").await, "+OK");
+    for _ in 0..6 {
+        redis.send(&restore("list", &payload)).await;
+        assert_eq!(redis.answer().await, "+QUEUED");
+    }
+    let reply = redis.ask("EXEC").await;
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("exceed the limit"), "{reply}");
+    assert_eq!(redis.ask("EXISTS list").await, ":0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_verify_names_a_key_whose_value_is_invalid() {
+    let (cluster, directory) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    store_invalid_set(&cluster, "broken").await;
+    let backup = |action: &str| {
+        let mut command = ProcessCommand::new(env!("CARGO_BIN_EXE_quorate"));
+        command.arg(format!("--endpoint={}", cluster.servers[0].http)).args(["backup", action]);
+        command.arg(directory.path()).output().unwrap()
+    };
+    assert!(backup("create").status.success());
+    let verified = backup("verify");
+    let error = String::from_utf8_lossy(&verified.stderr);
+    assert!(
+        !verified.status.success() && error.contains("key \"broken\" in namespace 0: invalid set"),
+        "{error}"
+    );
+}
