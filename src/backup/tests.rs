@@ -75,7 +75,7 @@ impl Source {
 
     async fn check(&self, name: &str) -> BackupResult<()> {
         let place = self.place();
-        BackupKeys::open(&place, &place.list().await?, name).await?.1.check().await
+        BackupKeys::open(&place, &place.list().await?, name).await?.1.check().await.map(drop)
     }
 
     /// Returns the keys of a backup with their values, in order.
