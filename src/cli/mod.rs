@@ -120,7 +120,7 @@ enum Subcommands {
     Log(log::LogCommand),
     /// Say what memory, disks and processors some keys and some load need
     Plan(plan::PlanArgs),
-    /// Look at the folder of a node that does not start; if its log is lost, prepare its replacement
+    /// Check or repair the data directory of a stopped node
     Repair(repair::RepairArgs),
     /// Look for what is wrong with a cluster, or with a folder of this machine, and say what to do
     Doctor(doctor::DoctorArgs),

@@ -15,6 +15,7 @@ mod handover;
 mod inbound;
 mod key_events;
 mod leadership;
+mod manual_repair;
 mod members;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -41,11 +42,13 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use raft_store::codec::DecodeError;
 use raft_store::command::{Command, Decide, Prepare, Replies, decode_commands};
+use raft_store::key::Key;
 use raft_store::raft::{CommitGate, GroupStateMachine, Loads, SharedMap, TypeConfig};
+use raft_store::snapshot::InvalidSnapshot;
 use raft_store::snapshot_store::SnapshotStore;
 use raft_store::wal::SharedLog;
 use raft_store::{GroupId, NodeId, mutant};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -66,6 +69,7 @@ pub(crate) use gaps::keepalive::{receive_keepalive, send_keepalives};
 pub(crate) use gaps::log_floor::{Floor, clear, held};
 pub(crate) use handover::{FollowedSlots, GivenSlots};
 pub(crate) use key_events::KeyEventFeed;
+pub(crate) use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub(crate) use members::ChangeError;
 pub(crate) use network::AppendTimes;
 pub(crate) use open::settings;
@@ -74,7 +78,7 @@ pub use probe::{GroupProbe, MembersProbe, Role, VoteProbe};
 pub(crate) use query::{Findings, GroupQuery, Reading};
 pub(crate) use reads::{Follower, Proof, ReadIndexError};
 pub(crate) use snapshots::receive::{Destination, SnapshotReceiver};
-pub(crate) use snapshots::repair::{NeedsSnapshot, Repair};
+pub(crate) use snapshots::repair::{NeedsSnapshot, Repair, inspect_snapshot};
 pub(crate) use snapshots::send::Pace;
 pub(crate) use status::{ReplicaStanding, Standing};
 
@@ -105,6 +109,8 @@ pub(crate) struct GroupDeps {
     pub(crate) key_events: Arc<KeyEventFeed>,
     /// What the groups' latest changes have in common.
     pub(crate) changes: Arc<ChangeNews>,
+    /// The repairs that an operator recorded while the node was stopped.
+    pub(crate) manual_repairs: Arc<ManualRepairs>,
 }
 
 impl fmt::Debug for GroupDeps {
@@ -148,6 +154,10 @@ pub(crate) struct Group {
     looked_up: AtomicU64,
     /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
     growth_base: AtomicU64,
+    /// Updated whenever a snapshot fails validation while it is written.
+    rejected_snapshots: watch::Receiver<Option<InvalidSnapshot>>,
+    /// The keys that an operator has marked for removal.
+    keys_to_remove: Vec<Key>,
     tasks: Vec<AbortHandle>,
 }
 

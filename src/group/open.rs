@@ -8,7 +8,9 @@ use anyhow::Context as _;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
 use raft_store::raft::{CommitGate, GroupLog, GroupStateMachine, Vote, recovery};
+use raft_store::snapshot::InvalidSnapshot;
 use raft_store::{GroupId, blocking, mutant};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::applied::{AppliedState, Progress};
@@ -20,6 +22,7 @@ use super::gaps::power_loss::Recovery;
 use super::gaps::rest::Rest;
 use super::inbound::Inbound;
 use super::leadership::Leadership;
+use super::manual_repair::remove_keys;
 use super::reads::{Confirm, ReadRounds, allegiances};
 use super::snapshots::outgoing::Outgoing;
 use super::snapshots::receive::{Destination, SnapshotReceiver};
@@ -33,7 +36,7 @@ impl Group {
     /// `floor` is where its log ended when its disk space was last freed, if it ever was. The replica was
     /// closed from `closed_since` on, and has promised nothing since.
     ///
-    /// The error is a [`NeedsSnapshot`] if log and vote are whole, but the snapshot is missing or damaged.
+    /// The error is a [`NeedsSnapshot`] if log and vote are whole, but the snapshot is missing, damaged or invalid.
     pub(crate) async fn open(
         id: GroupId,
         deps: &GroupDeps,
@@ -69,13 +72,15 @@ impl Group {
             held if held >= floor => None,
             _ => floor,
         };
-        let mut log = GroupLog::new(&deps.log, id);
+        let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
         let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
         let applied = AppliedState::new(id, deps);
         let mut machine = GroupStateMachine::new(id, deps.snapshots.clone(), applied.clone());
-        machine.restore(&mut log, &deps.loads).await.with_context(|| format!("restoring group {id}"))?;
+        let keys_to_remove = deps.manual_repairs.keys_to_remove(id, &deps.snapshots);
+        let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
+        restored.with_context(|| format!("restoring group {id}"))?;
         let (map, progress) = (machine.map(), Progress(machine.applied()));
-        let gate = machine.gate();
+        let (gate, rejected) = (machine.gate(), machine.rejected_snapshots());
         let outgoing = Arc::new(Outgoing::new(machine.pin()));
         let (demand, own_candidacies) = (Arc::new(Demand::new()), Arc::new(OwnCandidacies::default()));
         let rest = Arc::new(Rest::new(deps.rest_after));
@@ -112,8 +117,14 @@ impl Group {
         let election = election(id, deps, &leadership, (embargo, floor), own_candidacies);
         let succeed = tokio::spawn(election.clone().run()).abort_handle();
         let inbound = Inbound::new(leadership.clone(), embargo, election);
-        let mut group = Self::assemble(id, deps, leadership, inbound, (snapshots, gate), (outgoing, demand));
+        let mut group =
+            Self::assemble(id, deps, leadership, inbound, (snapshots, gate, rejected), (outgoing, demand));
         group.tasks.push(succeed);
+        if !keys_to_remove.is_empty() {
+            let remove = remove_keys(group.leadership.clone(), group.batcher.clone(), keys_to_remove.clone());
+            group.tasks.push(tokio::spawn(remove).abort_handle());
+            group.keys_to_remove = keys_to_remove;
+        }
         if group.recovery().is_under_way() {
             let recover = group.inbound.election.clone().recover(deps.log.clone());
             group.tasks.push(tokio::spawn(recover).abort_handle());
@@ -126,7 +137,11 @@ impl Group {
         deps: &GroupDeps,
         leadership: Leadership,
         inbound: Inbound,
-        (snapshots, gate): (SnapshotReceiver, CommitGate),
+        (snapshots, gate, rejected_snapshots): (
+            SnapshotReceiver,
+            CommitGate,
+            watch::Receiver<Option<InvalidSnapshot>>,
+        ),
         (outgoing, demand): (Arc<Outgoing>, Arc<Demand>),
     ) -> Self {
         let raft = leadership.raft.clone();
@@ -152,6 +167,8 @@ impl Group {
             looked_up: AtomicU64::new(0),
             growth_base: AtomicU64::new(0),
             ending: AtomicBool::new(false),
+            rejected_snapshots,
+            keys_to_remove: Vec::new(),
             tasks: vec![ticker],
             leadership,
             raft,

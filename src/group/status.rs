@@ -9,6 +9,7 @@ use raft_store::NodeId;
 use raft_store::wal::Numbers;
 
 use super::leadership::led_by;
+use super::manual_repair::pending_deletes;
 use super::{Group, GroupMetrics, metrics_of};
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use crate::views::{GroupSummary, GroupView, ReplicaView};
@@ -157,7 +158,8 @@ impl Group {
 
     /// Returns whether this replica has applied everything that the leader last reported as committed, except
     /// for at most `lag` entries. It must also have applied an entry of that leadership. Before that, the
-    /// leader itself need not know what is committed, and this replica may have next to nothing.
+    /// leader itself need not know what is committed, and this replica may have next to nothing. The keys that an
+    /// operator has marked for removal must be gone.
     pub(crate) fn caught_up_within(&self, lag: u64) -> bool {
         let metrics = self.metrics();
         let word = match self.live_leader(&metrics) {
@@ -168,7 +170,10 @@ impl Group {
         let (Some((leader, Some(committed))), Some(applied)) = (word, self.leadership.progress.last()) else {
             return false;
         };
-        applied.leader_id >= leader && committed.index.saturating_sub(applied.index) <= lag
+        applied.leader_id >= leader
+            && committed.index.saturating_sub(applied.index) <= lag
+            && (self.keys_to_remove.is_empty()
+                || pending_deletes(&self.map.read(), &self.keys_to_remove).is_empty())
     }
 
     /// Returns the voters that acknowledged a heartbeat within `window`, including this leader.

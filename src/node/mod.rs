@@ -64,7 +64,7 @@ pub use requests::{
 };
 pub use startup::Starting;
 pub use stop::StopError;
-pub use storage::{forced, lost, snapshot_policy};
+pub use storage::{forced, lost, offline, snapshot_policy};
 pub use types::{Consistency, Few, GroupChange, Read, ReadOk, WriteOk};
 
 /// A node of the cluster. Clones are cheap and share it.

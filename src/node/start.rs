@@ -86,6 +86,7 @@ impl Node {
             waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
+            manual_repairs: Arc::new(identity.identity.repairs.clone()),
         };
         let me = MemberSpec {
             id: config.id,

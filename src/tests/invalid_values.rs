@@ -99,3 +99,14 @@ async fn backup_verify_names_a_key_whose_value_is_invalid() {
         "{error}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_snapshot_is_taken_until_an_invalid_key_is_deleted() {
+    let cluster = Cluster::single().await;
+    let (key, node) = (store_invalid_set(&cluster, "broken").await, &cluster.servers[0].node);
+    let group = node.group_of(&key).unwrap();
+    let error = node.snapshot(group, deadline()).await.unwrap_err().to_string();
+    assert!(error.contains("key \"broken\" in namespace 0: invalid set"), "{error}");
+    assert_eq!(Redis::connect(cluster.servers[0].resp).await.ask("DEL broken").await, ":1");
+    assert!(node.snapshot(group, deadline()).await.unwrap().is_some());
+}

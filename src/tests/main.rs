@@ -14,6 +14,7 @@ mod memory;
 mod mirror;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod repair;
 mod requests;
 mod resp;
 mod stop;

@@ -133,7 +133,9 @@ async fn a_lost_group_starts_empty_and_new_nodes_make_the_cluster_whole() -> any
         for key in &keys {
             newest = newest.max(set_eventually(cluster.http(1)?, key, "before").await?);
         }
-        force_new_quorum(cluster, 3).await?;
+        let report = force_new_quorum(cluster, 3).await?;
+        let lost: Vec<&str> = report.lines().filter(|line| line.contains("restart empty")).collect();
+        assert_eq!(lost, ["Group 4 will restart empty: this node has no replica."]);
         let last = cluster.http(3)?;
         for key in &keys {
             assert!(set_eventually(last, key, "after").await? > newest, "{key} got a version from before");
@@ -150,12 +152,12 @@ async fn a_lost_group_starts_empty_and_new_nodes_make_the_cluster_whole() -> any
     .await
 }
 
-/// Kills all nodes, and starts one as a cluster of its own.
-async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<()> {
+/// Kills all nodes, and starts one as a cluster of its own. Returns the output of the repair.
+async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<String> {
     cluster.kill_all()?;
     let folder = cluster.data(node).display().to_string();
     let repair = ["repair", "--data-dir", &folder, "--force-new-quorum", "--yes"];
     let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
     assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
-    cluster.restart(node).await
+    cluster.restart(node).await.map(|()| stdout)
 }

@@ -214,12 +214,11 @@ impl Collection {
         Ok(collection)
     }
 
-    /// Reads and checks a collection that nobody has checked before.
+    /// Decodes exactly one collection. This checks only the framing; [`Self::check`] checks the invariants.
     pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(Bytes::copy_from_slice(bytes));
         let collection = Self::read(&mut input)?;
-        input.finish()?;
-        collection.check().map(|()| collection)
+        input.finish().map(|()| collection)
     }
 
     /// Reads a collection of a record, which was checked before.

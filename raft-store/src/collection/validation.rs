@@ -1,7 +1,7 @@
 //! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors, backups and
 //! snapshots all call it, so a value that one of them accepts is accepted by all.
 //!
-//! The invariants are inductive: every command turns a valid collection into a valid one, and relies on nothing else.
+//! The invariants are inductive: every command preserves them, and relies on nothing else.
 //! `backup/tests/round_trip.rs` tests this property.
 
 use super::Collection;

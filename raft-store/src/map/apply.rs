@@ -34,21 +34,37 @@ impl TtlMap {
     ///
     /// If the entry does not decode, there is a bug or corruption. Nothing of it is applied then.
     pub fn apply(&mut self, entry: &PackedEntry) -> Result<Replies, DecodeError> {
+        self.apply_observed(entry, |_| ())
+    }
+
+    /// Does the same as [`Self::apply`]. Calls `observe` with each command and its position before it is applied, and with `None`
+    /// after the last one.
+    pub(crate) fn apply_observed(
+        &mut self,
+        entry: &PackedEntry,
+        observe: impl FnMut(Option<(usize, &Command)>),
+    ) -> Result<Replies, DecodeError> {
         let mut commands = Vec::with_capacity(entry.len().min(PACKED_COMMANDS_MAX));
         for command in entry.commands() {
             commands.push(command?);
         }
-        let replies = self.apply_decoded(entry, &commands);
+        let replies = self.apply_decoded(entry, &commands, observe);
         Ok(Replies { time_ms: self.time_ms(), replies })
     }
 
     /// Applies a packed entry whose commands are already decoded.
-    pub(super) fn apply_decoded(&mut self, entry: &PackedEntry, commands: &[Command]) -> Vec<Reply> {
+    pub(super) fn apply_decoded(
+        &mut self,
+        entry: &PackedEntry,
+        commands: &[Command],
+        mut observe: impl FnMut(Option<(usize, &Command)>),
+    ) -> Vec<Reply> {
         self.advance(entry.time_ms(), entry.wall_ms());
         // Each command has a budget of its own, so that one client cannot make the command of another fail. To limit the
         // sum, all key commands after the one that fills the entry's budget are retried in a later entry, in order.
         let mut charged_bytes = 0;
-        let replies = self.apply_each(commands, |map, command, at| {
+        let replies = self.apply_each(commands, |map, position, command, at| {
+            observe(Some((position, command)));
             if charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some() {
                 return Reply::Rejected(Rejection::Held);
             }
@@ -57,13 +73,14 @@ impl TtlMap {
             charged_bytes += map.budget.used_bytes();
             reply
         });
+        observe(None);
         self.remove_expired(commands.iter().map(Command::weight).sum());
         replies
     }
 
     /// Applies the commands of a transaction in order, all on the current budget.
     pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
-        self.apply_each(commands, |map, command, at| command.apply(at, map))
+        self.apply_each(commands, |map, _, command, at| command.apply(at, map))
     }
 
     /// Returns the budget of the command that is being applied.
@@ -75,7 +92,7 @@ impl TtlMap {
     fn apply_each(
         &mut self,
         commands: &[Command],
-        mut apply: impl FnMut(&mut Self, &Command, Option<At<'_>>) -> Reply,
+        mut apply: impl FnMut(&mut Self, usize, &Command, Option<At<'_>>) -> Reply,
     ) -> Vec<Reply> {
         let mut replies = Vec::with_capacity(commands.len());
         let mut places = Vec::with_capacity(commands.len().min(WARMED_AT_ONCE));
@@ -89,7 +106,7 @@ impl TtlMap {
                 replies.push(if is_held {
                     Reply::Rejected(Rejection::Held)
                 } else {
-                    apply(self, command, *at)
+                    apply(self, replies.len(), command, *at)
                 });
             }
         }

@@ -10,8 +10,6 @@ use super::slots::Slots;
 use super::table::SlotKeys;
 use super::tally::Tally;
 use super::{At, Due, Entry, TtlMap};
-use crate::codec::DecodeError;
-use crate::collection::Collection;
 use crate::slot::Slot;
 
 /// A page is closed before it grows past this, so that the first writes to a loaded map do not have to split
@@ -32,31 +30,8 @@ pub(crate) struct SlotsBuilder {
 }
 
 impl SlotsBuilder {
-    /// Returns the number of entries so far.
-    pub(crate) fn items(&self) -> u64 {
-        self.slots.items() + self.tally.all().keys
-    }
-
-    /// Adds the next entry: its record and its value.
-    ///
-    /// # Errors
-    /// If the value should be a collection and is none.
-    pub(crate) fn push(
-        &mut self,
-        slot: Slot,
-        hash: KeyHash,
-        record: &Record<'_>,
-        value: &[u8],
-    ) -> Result<(), DecodeError> {
-        let checked = match record.is_collection {
-            true => RecordValue::Parts(Collection::of_bytes(value)?),
-            false => RecordValue::Foreign(value),
-        };
-        self.push_checked(slot, hash, record, checked);
-        Ok(())
-    }
-
-    fn push_checked(&mut self, slot: Slot, hash: KeyHash, record: &Record<'_>, value: RecordValue<'_>) {
+    /// Adds the next entry: its record and its value, which the caller has validated.
+    pub(crate) fn push(&mut self, slot: Slot, hash: KeyHash, record: &Record<'_>, value: RecordValue<'_>) {
         if slot != self.slot {
             self.end_slot();
             self.slot = slot;
@@ -120,7 +95,7 @@ impl BulkLoad {
         let value = value.of_content(content);
         map.scratch.clear();
         put_head(&mut map.scratch, stamp, at.key, content, value.len());
-        builder.push_checked(at.slot, at.hash, &Record::checked(&map.scratch), value);
+        builder.push(at.slot, at.hash, &Record::checked(&map.scratch), value);
         map.note_change(at);
         map.note_put(at, stamp.version);
         stamp.deadline.into_iter().for_each(|deadline| map.due.insert(Due::new(deadline, at.slot, at.hash)));

@@ -1,7 +1,7 @@
 //! Seeded bugs of snapshots: frozen maps that differ from the map that was frozen.
 
 use super::frozen::Frozen;
-use super::record::{Record, Stamp, put_head};
+use super::record::{Record, RecordValue, Stamp, put_head};
 use super::{KeyRef, SlotsBuilder, hash_of};
 
 impl Frozen {
@@ -34,8 +34,11 @@ impl Frozen {
                 put_head(&mut head, &stamp, record.key, &found.content(), record.value_len);
                 let mut value = Vec::new();
                 found.put_value(&mut value);
-                let pushed = kept.push(slot, hash_of(record.key), &Record::checked(&head), &value);
-                pushed.expect("a stored value is valid");
+                let value = match found.collection() {
+                    Some(collection) => RecordValue::Parts(collection.into_owned()),
+                    None => RecordValue::Foreign(&value),
+                };
+                kept.push(slot, hash_of(record.key), &Record::checked(&head), value);
             }
         }
         self.slots = kept.finish();

@@ -47,15 +47,25 @@ type MovedKeys<'a> = (At<'a>, Option<u64>, Option<u64>);
 impl TtlMap {
     /// Applies each log entry in turn as [`Self::apply`] does, but returns no replies. Uses all cores.
     pub fn replay(&mut self, entries: &[Decoded]) {
+        self.replay_observed(entries, |_, _| ());
+    }
+
+    /// Does the same as [`Self::replay`], and calls `observe` like [`Self::apply_observed`], with the index of the entry in front.
+    /// Sets that are applied in parallel are not reported.
+    pub(crate) fn replay_observed(
+        &mut self,
+        entries: &[Decoded],
+        mut observe: impl FnMut(usize, Option<(usize, &Command)>),
+    ) {
         let (mut run, mut first_due) = (Vec::new(), self.first_due());
-        for decoded in entries {
+        for (index, decoded) in entries.iter().enumerate() {
             let now_ms = self.time_ms().max(decoded.entry.time_ms());
             first_due = first_due.min(now_ms.saturating_add(decoded.ttl_min_ms));
             if first_due > now_ms && self.admits_all(decoded) {
                 self.add(decoded, &mut run);
             } else {
                 self.carry_out_run(std::mem::take(&mut run));
-                self.apply_decoded(&decoded.entry, &decoded.commands);
+                self.apply_decoded(&decoded.entry, &decoded.commands, |command| observe(index, command));
                 first_due = self.first_due();
             }
         }

@@ -10,6 +10,7 @@ mod parts;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 
 use self::parts::parts;
 use super::messages::{membership, put_membership, put_vote, vote};
+use super::repair::CommandAddress;
 use super::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
 use crate::GroupId;
 use crate::codec::{DecodeError, Decoder};
@@ -40,12 +42,21 @@ pub struct GroupLog {
     group: GroupId,
     /// The index of the last entry appended since the start.
     submitted: watch::Sender<u64>,
+    /// The commands that an operator has marked as skipped.
+    skipped: Arc<[CommandAddress]>,
 }
 
 impl GroupLog {
     /// Returns the log of `group`. It is empty if the group is new.
     pub fn new(log: &SharedLog, group: GroupId) -> Self {
-        Self { log: log.clone(), group, submitted: watch::Sender::default() }
+        Self { log: log.clone(), group, submitted: watch::Sender::default(), skipped: Arc::default() }
+    }
+
+    /// Returns a log that replaces these commands with no-ops whenever their entries are read. So the state machine and the
+    /// followers both receive the repaired entries, and the files are never rewritten.
+    pub fn skipping(self, commands: &[CommandAddress]) -> Self {
+        let skipped = commands.iter().copied().filter(|address| address.group == self.group).collect();
+        Self { skipped, ..self }
     }
 
     /// Returns a channel with the index of the last entry appended since this log was opened, or 0 if there
@@ -56,7 +67,11 @@ impl GroupLog {
 
     async fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
         let entries = self.log.fetch(self.group, start, end, bytes_max).await?;
-        Ok(entries.into_iter().map(from_stored).collect::<Result<_, _>>()?)
+        let mut entries: Vec<RaftEntry> = entries.into_iter().map(from_stored).collect::<Result<_, _>>()?;
+        for address in self.skipped.iter() {
+            entries.iter_mut().try_for_each(|entry| address.skip_in(entry))?;
+        }
+        Ok(entries)
     }
 
     /// Returns the entries `start..end` in parts of at most `bytes_max` bytes, unless one entry alone has

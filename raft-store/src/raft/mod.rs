@@ -11,6 +11,7 @@ pub mod messages;
 #[cfg(feature = "mutants")]
 mod mutants;
 pub mod recovery;
+pub mod repair;
 #[cfg(any(test, feature = "simulation"))]
 mod runtime;
 mod state_machine;
@@ -21,7 +22,7 @@ pub use log_store::{GroupLog, from_stored};
 pub use runtime::Runtime;
 pub use state_machine::{
     ApplyObserver, CommitGate, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, Loads, SharedMap,
-    SnapshotPin, Takeover, snapshot_meta,
+    SnapshotPin, Takeover, replay_offline, snapshot_meta,
 };
 pub use types::*;
 

@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod fixed;
 mod random;
+mod seeded_panic;
 mod world;
 
 pub use crate::snapshot_store::faulty::{FaultySnapshots, FlushFault};
@@ -20,4 +21,5 @@ pub use crate::wal::testing::{Chance, Fault, FaultyDisk};
 #[cfg(test)]
 pub(crate) use fixed::Fixed;
 pub use random::Random;
+pub(crate) use seeded_panic::seeded_panic;
 pub use world::{Entered, World, enter, world};

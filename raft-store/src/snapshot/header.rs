@@ -9,6 +9,8 @@ use crate::map::{
 };
 use crate::slot::{SLOTS, Slot};
 
+/// The name of the format version in a [`DecodeError::Unknown`].
+pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The version of the chunks and of the records in them. A reader also accepts the versions since [`FORMAT_OLDEST`].
 const FORMAT: u8 = 8;
@@ -68,7 +70,7 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     }
     let format = input.u8()?;
     if !(FORMAT_OLDEST..=FORMAT).contains(&format) {
-        return Err(DecodeError::Unknown { what: "snapshot format", value: format.into() });
+        return Err(DecodeError::Unknown { what: FORMAT_NAME, value: format.into() });
     }
     let [time_ms, wall_ms, version, expired_total, epoch, items] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;

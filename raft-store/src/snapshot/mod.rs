@@ -15,7 +15,9 @@ mod part;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod validator;
 mod writer;
 
 pub use reader::{read, read_all};
+pub use validator::{InvalidSnapshot, SnapshotValidator};
 pub use writer::ChunkWriter;

@@ -9,18 +9,21 @@ use super::header::{self, Header};
 use super::part::{SnapshotPart, Span};
 use crate::blocking::side_by_side;
 use crate::codec::{DecodeError, Decoder};
+use crate::key::Key;
 use crate::map::{Due, DueIndex, Frozen, Slots, TtlMap};
 use crate::slot::SLOTS;
 
 /// Returns the map that a snapshot of `chunks` chunks holds. `chunk` gets the number of a chunk, from 0, and
 /// replaces the content of a buffer with that chunk. `readers` threads share the work. Everything in the
-/// chunks is checked: chunks that no map can have written cause an error.
+/// chunks is checked: chunks that no map can have written cause an error. Only the values of the `exempt`
+/// keys may be invalid: an operator has marked those for removal.
 ///
 /// # Errors
 /// If the chunks hold no valid map, or if `chunk` fails.
 pub fn read<E>(
     readers: u32,
     chunks: u32,
+    exempt: &[Key],
     chunk: impl Fn(u32, &mut Vec<u8>) -> Result<(), E> + Sync,
 ) -> Result<TtlMap, E>
 where
@@ -33,7 +36,7 @@ where
     chunk(0, &mut buffer)?;
     let header = header::decode(Decoder::new(Bytes::from(buffer)))?;
     let parts = side_by_side(shares(readers, 1..chunks, &chunk)?, |share| {
-        let (mut part, mut buffer) = (SnapshotPart::new(&header, share.span), Vec::new());
+        let (mut part, mut buffer) = (SnapshotPart::new(&header, exempt, share.span), Vec::new());
         for number in share.chunks.start..chunks {
             chunk(number, &mut buffer)?;
             let went_past = part.push(&buffer)?;
@@ -52,7 +55,7 @@ where
 /// # Errors
 /// If the chunks hold no valid map.
 pub fn read_all(readers: u32, chunks: &[Vec<u8>]) -> Result<TtlMap, DecodeError> {
-    read(readers, chunks.len() as u32, |number, chunk| {
+    read(readers, chunks.len() as u32, &[], |number, chunk| {
         chunk.clone_from(&chunks[number as usize]);
         Ok(())
     })

@@ -35,6 +35,10 @@ fn chunks(map: &TtlMap) -> Vec<Vec<u8>> {
 /// What one reader makes of them. Several make the same map of them, or refuse them too.
 fn read(chunks: &[Vec<u8>]) -> Result<TtlMap, DecodeError> {
     let read = read_all(1, chunks);
+    let mut validator = SnapshotValidator::new(&[]);
+    let validated =
+        chunks.iter().try_for_each(|chunk| validator.push(chunk)).and_then(|()| validator.finish());
+    assert_eq!(validated.is_ok(), read.is_ok(), "the validator disagrees with the reader: {validated:?}");
     for readers in 2..6 {
         match (&read, read_all(readers, chunks)) {
             (Ok(one), Ok(map)) => {

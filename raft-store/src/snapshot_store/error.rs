@@ -8,6 +8,7 @@ use super::SnapshotId;
 use super::database::{is_damage, is_full};
 use crate::GroupId;
 use crate::codec::DecodeError;
+use crate::snapshot::InvalidSnapshot;
 
 /// The reason why a snapshot could not be stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +69,9 @@ pub enum SnapshotError {
     /// A chunk is larger than `SNAPSHOT_CHUNK_BYTES_MAX`, or the snapshot has more than `u32::MAX` chunks.
     #[error("a snapshot chunk of {0} bytes is too large, or one too many")]
     TooLarge(usize),
+    /// The chunks are intact, but the snapshot does not load.
+    #[error("the snapshot is invalid: {0}")]
+    Invalid(#[from] InvalidSnapshot),
     /// The snapshot belongs to another store, so it cannot become current in this one.
     #[error("{0} belongs to another snapshot store")]
     Foreign(SnapshotId),

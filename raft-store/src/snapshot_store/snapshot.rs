@@ -11,10 +11,12 @@ use super::frame::{self, StoreFrame};
 use super::volume::Volume;
 use super::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
 use crate::GroupId;
+use crate::key::Key;
 use crate::limits::{
     SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_KEPT_BYTES_MIN, SNAPSHOT_KEPT_PARTS, SNAPSHOT_PIECE_BYTES,
     SNAPSHOT_UNFLUSHED_BYTES_MAX,
 };
+use crate::snapshot::SnapshotValidator;
 
 /// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
 /// again.
@@ -184,6 +186,21 @@ impl StoredSnapshot {
         Ok(self.read(index)?.0)
     }
 
+    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys. Blocks on the disk.
+    pub fn validate(&self, exempt: &[Key]) -> Result<()> {
+        let (mut validator, mut chunk) = (SnapshotValidator::new(exempt), Vec::new());
+        for index in 0..self.chunks() {
+            self.read_chunk_into(index, &mut chunk)?;
+            validator.push(&chunk)?;
+        }
+        Ok(validator.finish()?)
+    }
+
+    /// Records that the snapshot must be replaced; see [`SnapshotStore::is_damaged`].
+    pub(crate) fn mark_damaged(&self) {
+        self.store.0.state.lock().damaged.insert(self.id());
+    }
+
     /// Declares that the caller reads no more for now. If no other handle uses the volume, this closes it,
     /// which blocks on the disk.
     pub(crate) fn rest(&self) {
@@ -200,7 +217,7 @@ impl StoredSnapshot {
         let read = self.try_read(index);
         read.inspect_err(|error| {
             if error.is_damage() {
-                self.store.0.state.lock().damaged.insert(self.id());
+                self.mark_damaged();
             }
         })
     }

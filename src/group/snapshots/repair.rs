@@ -20,6 +20,10 @@
 //!   entry `S`, if that is newer. That leadership was won, and a message of its leader would have raised the
 //!   vote in the same way. After the start the voter keeps its embargo (`lease`) as always.
 //!
+//! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may be the only
+//! copy of the data. So it is replaced only by a complete snapshot that has passed validation. If no peer has one, the group
+//! stays closed until an operator removes the invalid key.
+//!
 //! **Where it is not done.** If the log is damaged, acknowledged entries and votes may be gone. A voter that
 //! forgot them could help to elect a leader without them. If the snapshot has a newer format, it is not
 //! damaged. If every replica's snapshot is damaged, there is no peer to ask, and nothing is served.
@@ -27,7 +31,9 @@
 use anyhow::{Context as _, ensure};
 use raft_store::codec::Decoder;
 use raft_store::raft::recovery::{self, Gap};
+use raft_store::raft::repair::KeyAddress;
 use raft_store::raft::{LogId, SnapshotMeta, Vote, messages};
+use raft_store::snapshot::InvalidSnapshot;
 use raft_store::snapshot_store::{SnapshotError, SnapshotStore, StoredSnapshot};
 use raft_store::wal::SharedLog;
 use raft_store::{GroupId, NodeId, blocking};
@@ -35,7 +41,7 @@ use tokio::time::Instant;
 
 use super::send::SnapshotSender;
 use crate::group::wire::Offer;
-use crate::group::{Group, GroupDeps};
+use crate::group::{Group, GroupDeps, ManualRepairs};
 use crate::limits::SNAPSHOT_INSTALL_TIMEOUT;
 
 /// The error that a group cannot be opened from this disk alone, though its log and vote are whole.
@@ -47,6 +53,8 @@ pub(crate) struct NeedsSnapshot {
     pub(crate) at_least: u64,
     /// Whether there is a snapshot that is damaged. It stays until a peer has offered another one.
     pub(crate) damaged: bool,
+    /// Whether that snapshot is intact but does not load. It stays until a peer's snapshot has been received and validated.
+    pub(crate) invalid: bool,
     pub(crate) why: String,
 }
 
@@ -61,22 +69,66 @@ pub(in crate::group) fn check_snapshot_covers_purge(
         None => format!("its log begins behind entry {at_least} and there is no snapshot"),
         Some(covered) => format!("its log begins behind entry {at_least} and the snapshot ends at {covered}"),
     };
-    Err(NeedsSnapshot { group, at_least, damaged: false, why }.into())
+    Err(NeedsSnapshot { group, at_least, damaged: false, invalid: false, why }.into())
 }
 
-/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is damaged, so
-/// that it needs a peer's. If the log was never purged, a damaged snapshot is set aside instead, because the
+/// The reason why a group's current snapshot does not load.
+#[derive(Debug)]
+pub(crate) struct SnapshotFault {
+    /// The index that a replacement must cover, or `None` if the log alone has the entire state.
+    pub(crate) at_least: Option<u64>,
+    /// Whether the snapshot is intact but invalid.
+    invalid: bool,
+    pub(crate) why: String,
+}
+
+/// Reads the entire current snapshot of a group, and returns its fault if it has one. Blocks on the disk.
+pub(crate) fn inspect_snapshot(
+    group: GroupId,
+    log: &SharedLog,
+    snapshots: &SnapshotStore,
+    repairs: &ManualRepairs,
+) -> anyhow::Result<Option<SnapshotFault>> {
+    let Some(snapshot) = snapshots.current(group) else { return Ok(None) };
+    let (purged, last) = log.bounds(group)?;
+    let purged = purged.map(|id| id.index);
+    Ok(match snapshot.validate(&repairs.keys_to_remove(group, snapshots)) {
+        Err(error) if error.is_damage() => {
+            Some(SnapshotFault { at_least: purged, invalid: false, why: error.to_string() })
+        }
+        Err(SnapshotError::Invalid(invalid)) if !invalid.is_unknown_format() => {
+            let mut why = format!("{} is invalid: {invalid}", snapshot.id());
+            if let InvalidSnapshot::Value { key, .. } = invalid {
+                let address = KeyAddress { group, key };
+                why += &format!(
+                    " (if no replica can load the key, run `quorate repair --remove-key {address}` on all of them)"
+                );
+            }
+            // After a crash during an install, the snapshot has entries that the log lacks. They must not be forgotten.
+            let covered = snapshot.covers().last.map(|last| last.index);
+            let at_least = if covered > last.map(|id| id.index) { covered } else { purged };
+            Some(SnapshotFault { at_least, invalid: true, why })
+        }
+        _ => None,
+    })
+}
+
+/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is damaged or invalid, so
+/// that it needs a peer's. If the log was never purged, such a snapshot is set aside instead, because the
 /// log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
 pub(in crate::group) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<NeedsSnapshot>> {
-    let Some(damage) = deps.snapshots.check(group).err().filter(SnapshotError::is_damage) else {
-        return Ok(None);
-    };
-    let Some(purged) = deps.log.bounds(group)?.0 else {
-        tracing::error!(group, %damage, "snapshot damaged; it is set aside, since the log holds everything");
+    let fault = inspect_snapshot(group, &deps.log, &deps.snapshots, &deps.manual_repairs)?;
+    let Some(SnapshotFault { at_least, invalid, why }) = fault else { return Ok(None) };
+    let Some(at_least) = at_least else {
+        tracing::error!(
+            group,
+            damage = why,
+            "snapshot damaged; it is set aside, since the log holds everything"
+        );
         deps.snapshots.remove(group)?;
         return Ok(None);
     };
-    Ok(Some(NeedsSnapshot { group, at_least: purged.index, damaged: true, why: damage.to_string() }))
+    Ok(Some(NeedsSnapshot { group, at_least, damaged: true, invalid, why }))
 }
 
 /// The repair of one group by the snapshot of one peer.
@@ -93,12 +145,12 @@ impl Repair {
     /// Refuses an offer of another node, and one that does not cover what is needed. Otherwise sets a damaged
     /// snapshot aside to make room.
     pub(super) async fn accept(&self, offer: &Offer) -> anyhow::Result<()> {
-        let NeedsSnapshot { group, at_least, damaged, .. } = self.need;
+        let NeedsSnapshot { group, at_least, damaged, invalid, .. } = self.need;
         ensure!(offer.sender == self.from, "node {} was asked, not node {}", self.from, offer.sender);
         let covers = offer.meta.last_log_id.map(|last| last.index);
         ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
         let snapshots = self.deps.snapshots.clone();
-        if damaged {
+        if damaged && !invalid {
             blocking::run(move || snapshots.remove(group)).await??;
         }
         Ok(())
@@ -109,6 +161,10 @@ impl Repair {
     pub(super) async fn adopt(&self, stored: StoredSnapshot, meta: &SnapshotMeta) -> anyhow::Result<Vote> {
         let (log, group) = (&self.deps.log, self.need.group);
         let last = meta.last_log_id.context("the snapshot is empty")?;
+        if self.need.invalid {
+            let (snapshots, stored) = (self.deps.snapshots.clone(), stored.clone());
+            blocking::run(move || prepare_replacement(&snapshots, &stored)).await??;
+        }
         let vote = raise_vote(log, group, last).await?;
         let dropped = recovery::drop_contradicting(log, group, &last).await;
         if let Some(from) = dropped.context("truncating the log")? {
@@ -123,6 +179,15 @@ impl Repair {
         }
         Ok(vote)
     }
+}
+
+/// Validates a peer's snapshot. Removes the group's invalid one if it is newer, since the store never commits an older snapshot.
+fn prepare_replacement(snapshots: &SnapshotStore, received: &StoredSnapshot) -> Result<(), SnapshotError> {
+    received.validate(&[])?;
+    if snapshots.current(received.group()).is_some_and(|own| own.covers().last > received.covers().last) {
+        snapshots.remove(received.group())?;
+    }
+    Ok(())
 }
 
 /// Raises the stored vote to the leadership of the snapshot's last entry, if that is newer. Returns the vote.

@@ -16,11 +16,22 @@ impl Group {
         let version = self.leadership.applied.version();
         let Some(applied) = self.leadership.progress.index() else { return Ok(None) };
         let reached = |metrics: &GroupMetrics| index(metrics.snapshot) >= Some(applied);
+        let mut rejected = self.rejected_snapshots.clone();
+        rejected.mark_unchanged();
         loop {
             self.raft.trigger().snapshot().await.map_err(|error| unknown(&error))?;
             let left = deadline.saturating_duration_since(Instant::now());
             let wait = self.raft.wait(Some(left.min(SNAPSHOT_ASKED_AGAIN)));
-            match wait.metrics(reached, "a snapshot of everything applied").await {
+            let waited = tokio::select! {
+                biased;
+                waited = wait.metrics(reached, "a snapshot of everything applied") => waited,
+                Ok(()) = rejected.changed() => {
+                    let reason = rejected.borrow().as_ref().map(ToString::to_string).unwrap_or_default();
+                    let detail = format!("group {} would not load its snapshot: {reason}; delete or overwrite the key", self.id);
+                    return Err(unknown(&detail));
+                }
+            };
+            match waited {
                 Ok(metrics) => {
                     self.leadership.applied.cover(version);
                     return Ok(index(metrics.snapshot));

@@ -296,6 +296,7 @@ impl Replica {
             waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
+            manual_repairs: Arc::default(),
         };
         let group = Group::open(GROUP, &deps, None, Instant::now()).await.unwrap();
         let gate = Arc::new(Gate::new(group));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raft_store::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use raft_store::key::{Key, NamespaceId};
-use raft_store::map::{Entry, Lookup, ValuePart};
+use raft_store::map::{Entry, Lookup, TtlMap, ValuePart};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -161,6 +161,11 @@ impl Cluster {
             Err(error) => tracing::error!(%error, "the cluster's tokens do not parse"),
         }
     }
+}
+
+/// Returns the cluster metadata in a map of the meta group, if it has been written.
+pub(in crate::node) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterDoc>> {
+    if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
 }
 
 /// Encodes a value for the meta group as JSON.

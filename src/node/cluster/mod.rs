@@ -51,7 +51,7 @@ use moved::MovedNodes;
 #[cfg(test)]
 pub(in crate::node) use doc::Member;
 pub(in crate::node) use doc::{ClusterDoc, Founding, META_GROUP};
-pub(in crate::node) use meta::DocChange;
+pub(in crate::node) use meta::{DocChange, metadata_in};
 pub(in crate::node) use moved::Whereabouts;
 #[cfg(test)]
 pub(in crate::node) use operations::new_operation;

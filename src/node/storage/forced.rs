@@ -9,20 +9,16 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use raft_store::raft::recovery;
 pub use raft_store::raft::recovery::ReplicaEnd;
-use raft_store::snapshot_store::SnapshotStore;
-use raft_store::wal::{SharedLog, WalOptions};
-use raft_store::{GroupId, NodeId, blocking};
+use raft_store::{GroupId, NodeId};
 
-use super::identity::{IdentityFile, NodeIdentity, random_id};
-use super::lost::open_log;
-use crate::node::cluster::META_GROUP;
+use super::identity::{IdentityFile, random_id};
+use super::offline::OfflineNode;
+use crate::node::cluster::{META_GROUP, metadata_in};
 
 /// The data of a stopped node.
 #[derive(Debug)]
 pub struct Survivor {
-    identity: NodeIdentity,
-    log: SharedLog,
-    snapshots: SnapshotStore,
+    disk: OfflineNode,
     /// The groups that the node holds, each with its end.
     pub groups: Vec<(GroupId, ReplicaEnd)>,
 }
@@ -33,37 +29,40 @@ impl Survivor {
     /// # Errors
     /// If the folder belongs to no member of a cluster or is in use, or if its log is damaged.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
-        let identity = IdentityFile::read(data_dir)?;
-        let identity =
-            identity.with_context(|| format!("{} is no node's data folder", data_dir.display()))?;
-        if identity.cluster.is_none() {
-            bail!("node {} was in no cluster", identity.node);
-        }
-        let (log_of, snapshots_of) = (data_dir.to_owned(), data_dir.join("snapshots"));
-        let log =
-            blocking::run(move || open_log(&log_of, true, |dir| SharedLog::open(dir, WalOptions::default())));
-        let log = log.await??;
-        let snapshots = blocking::run(move || SnapshotStore::open(snapshots_of)).await??;
-        let mut held = log.groups();
-        held.extend(snapshots.groups());
-        held.sort_unstable();
-        held.dedup();
-        let mut groups = Vec::with_capacity(held.len());
-        for group in held {
-            groups.extend(recovery::end(&log, &snapshots, group).await?.map(|end| (group, end)));
+        let disk = OfflineNode::open(data_dir).await?;
+        let mut groups = Vec::new();
+        for group in disk.groups() {
+            groups.extend(recovery::end(&disk.log, &disk.snapshots, group).await?.map(|end| (group, end)));
         }
         if groups.iter().all(|(group, _)| *group == META_GROUP) {
             bail!(
                 "node {} has no keys: use the folder of another one, or found a new cluster",
-                identity.node
+                disk.identity.node
             );
         }
-        Ok(Self { identity, log, snapshots, groups })
+        Ok(Self { disk, groups })
+    }
+
+    /// Returns the groups of the cluster that will restart empty, each with the reason.
+    ///
+    /// # Errors
+    /// If this node cannot read the cluster metadata, or if the disk fails.
+    pub async fn lost_groups(&self) -> anyhow::Result<Vec<(GroupId, String)>> {
+        let metadata = metadata_in(&self.disk.replay(META_GROUP, |_, _| ()).await?)?;
+        let metadata = metadata.context("this node has no replica of the cluster metadata")?;
+        let mut lost = self.disk.unloadable_groups()?;
+        for &group in metadata.groups.keys() {
+            if self.groups.iter().all(|(stored, _)| *stored != group) {
+                lost.push((group, "this node has no replica".to_owned()));
+            }
+        }
+        lost.sort();
+        Ok(lost)
     }
 
     /// Returns the node's id.
     pub fn node(&self) -> NodeId {
-        self.identity.node
+        self.disk.identity.node
     }
 
     /// Makes the node a cluster of its own. Returns the new cluster id. If this is cut off, it can be done again.
@@ -75,10 +74,9 @@ impl Survivor {
         let cluster_id = random_id();
         IdentityFile::open(data_dir, self.node())?.found_again(cluster_id.clone())?;
         for (group, _) in &self.groups {
-            recovery::stand_alone(&self.log, &self.snapshots, *group, self.node()).await?;
+            recovery::stand_alone(&self.disk.log, &self.disk.snapshots, *group, self.node()).await?;
         }
-        let log = self.log;
-        blocking::run(move || log.close()).await?.context("closing the log")?;
+        self.disk.close().await?;
         Ok(cluster_id)
     }
 }

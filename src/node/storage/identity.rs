@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use raft_store::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::group::Floor;
+use crate::group::{Floor, ManualRepairs};
 use crate::node::cluster::Founding;
 use crate::random;
 
@@ -29,6 +29,9 @@ pub(crate) struct NodeIdentity {
     /// The ends that the logs of former groups of this node had when their data was removed from the disk.
     #[serde(default)]
     pub(crate) floors: BTreeMap<GroupId, Floor>,
+    /// The repairs that an operator has recorded.
+    #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]
+    pub(crate) repairs: ManualRepairs,
 }
 
 /// What the node remembers about its cluster.
@@ -80,8 +83,14 @@ impl IdentityFile {
             }
             return Ok(Self { path, identity });
         }
-        let identity =
-            NodeIdentity { format: FORMAT, node, store: random_id(), cluster: None, floors: BTreeMap::new() };
+        let identity = NodeIdentity {
+            format: FORMAT,
+            node,
+            store: random_id(),
+            cluster: None,
+            floors: BTreeMap::new(),
+            repairs: ManualRepairs::default(),
+        };
         let file = Self { path, identity };
         file.save(&file.identity)?;
         Ok(file)
@@ -121,6 +130,14 @@ impl IdentityFile {
     pub(crate) fn set_floor(&mut self, group: GroupId, floor: Floor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
+        self.save(&identity)?;
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// Replaces the operator's repairs. The change is durable on return.
+    pub(crate) fn set_repairs(&mut self, repairs: ManualRepairs) -> anyhow::Result<()> {
+        let identity = NodeIdentity { repairs, ..self.identity.clone() };
         self.save(&identity)?;
         self.identity = identity;
         Ok(())

@@ -4,6 +4,7 @@ mod disk;
 pub mod forced;
 mod identity;
 pub mod lost;
+pub mod offline;
 mod repair;
 mod replicas;
 pub mod snapshot_policy;

@@ -8,9 +8,9 @@ use crate::codec::Decoder;
 use crate::collection::rdb::DumpedValue;
 use crate::collection::{CollectionCall, CollectionCommand};
 use crate::command::{
-    Condition, Content, Expiry, Invalidate, Invalidation, OnCollection, Rejection, Reply, Set,
+    Condition, Content, Expiry, Invalidate, Invalidation, OnCollection, Prepare, Rejection, Reply, Set, Txn,
 };
-use crate::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
 use crate::map::{Entry, SlotSet, copied, put_copied};
 use crate::snapshot::{ChunkWriter, read_all};
 
@@ -244,4 +244,20 @@ fn invalidations_are_limited_in_bytes() {
         [0, 1, 2].map(&mut invalidate),
         [Reply::Done, Reply::Done, Reply::Rejected(Rejection::TooMany)]
     );
+}
+
+/// The header of a snapshot stores prepared transactions, and must fit into one chunk.
+#[test]
+fn collections_count_towards_the_limit_for_prepared_transactions() {
+    let mut map = TtlMap::owning_all();
+    let element = Bytes::from(vec![0; TXN_PREPARED_BYTES_MAX / 4]);
+    let mut prepare = |id: u128| {
+        let command = CollectionCommand::find(b"rpush").unwrap();
+        let call = CollectionCall { command, arguments: vec![element.clone()] };
+        let push = Command::OnCollection(OnCollection { key: key(&id.to_string()), call });
+        let txn = Txn { watched: Vec::new(), commands: vec![push] };
+        apply(&mut map, Command::Prepare(Prepare { id: TxnId(id), decider: 2, in_order: false, txn }))
+    };
+    assert!((0..3).all(|id| matches!(prepare(id), Reply::Many(_))));
+    assert_eq!(prepare(3), Reply::Rejected(Rejection::Held));
 }

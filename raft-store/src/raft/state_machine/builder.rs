@@ -4,11 +4,13 @@ use std::fmt;
 use std::io;
 
 use openraft::storage::RaftSnapshotBuilder;
+use tokio::sync::watch;
 
 use super::install::write;
 use super::{CommitGate, GroupSnapshot, SnapshotMeta, TypeConfig, blocking, whole};
 use crate::GroupId;
 use crate::map::Frozen;
+use crate::snapshot::InvalidSnapshot;
 use crate::snapshot_store::{SnapshotError, SnapshotStore, StoredSnapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
@@ -21,6 +23,7 @@ pub struct GroupSnapshotBuilder {
     gate: CommitGate,
     /// Whether openraft cannot continue without this snapshot.
     forced: bool,
+    rejected: watch::Sender<Option<InvalidSnapshot>>,
 }
 
 impl fmt::Debug for GroupSnapshotBuilder {
@@ -37,8 +40,9 @@ impl GroupSnapshotBuilder {
         snapshots: SnapshotStore,
         gate: CommitGate,
         forced: bool,
+        rejected: watch::Sender<Option<InvalidSnapshot>>,
     ) -> Self {
-        Self { group, frozen: Some(frozen), meta, snapshots, gate, forced }
+        Self { group, frozen: Some(frozen), meta, snapshots, gate, forced, rejected }
     }
 }
 
@@ -49,10 +53,17 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let built = || io::Error::other("this builder's snapshot was built already");
         let frozen = self.frozen.take().ok_or_else(built)?;
         let (group, meta, snapshots) = (self.group, self.meta.clone(), self.snapshots.clone());
-        let (gate, forced) = (self.gate.clone(), self.forced);
+        let (gate, forced, rejected) = (self.gate.clone(), self.forced, self.rejected.clone());
         let stored = blocking(move || match build(group, &snapshots, &gate, frozen, &meta) {
             Err(error) if (error.may_pass() || error.is_damage()) && !forced => {
                 put_off(group, &snapshots, &error)
+            }
+            // openraft sees no new snapshot, so the log after the current one is not purged.
+            Err(SnapshotError::Invalid(invalid)) if !forced => {
+                tracing::error!(group, %invalid, "snapshot rejected and log retained; delete or overwrite the invalid key");
+                let current = put_off(group, &snapshots, &invalid.clone().into());
+                rejected.send_replace(Some(invalid));
+                current
             }
             result => Ok(result?),
         });

@@ -8,9 +8,10 @@ use openraft::type_config::TypeConfigExt as _;
 use super::{CommitGate, SharedMap, TypeConfig, blocking};
 use crate::GroupId;
 use crate::blocking::cores;
+use crate::key::Key;
 use crate::limits::SNAPSHOT_INSTALL_TRIES_MAX;
 use crate::map::{Frozen, TtlMap};
-use crate::snapshot::{self, ChunkWriter};
+use crate::snapshot::{self, ChunkWriter, SnapshotValidator};
 use crate::snapshot_store::{Covers, SnapshotError, SnapshotStore, StoredSnapshot};
 
 /// The most threads that read a snapshot while no client is served. There is one for each core, up to this
@@ -72,7 +73,7 @@ fn own(
     }
 }
 
-/// Writes a snapshot of a frozen map. Blocks on the disk.
+/// Writes a snapshot of a frozen map, and fails if the snapshot would not load. Blocks on the disk.
 pub(super) fn write(
     group: GroupId,
     store: &SnapshotStore,
@@ -82,16 +83,21 @@ pub(super) fn write(
     #[cfg(feature = "mutants")]
     let frozen = frozen.mutated();
     let mut writer = store.begin(group)?;
+    let mut validator = SnapshotValidator::new(&[]);
     for chunk in ChunkWriter::new(frozen) {
+        validator.push(&chunk)?;
         writer.put(&chunk)?;
     }
+    validator.finish()?;
     writer.finish(covers)
 }
 
-/// Builds the map of `snapshot` with `readers` threads. Blocks on the disk.
-pub(super) fn load(snapshot: &StoredSnapshot, readers: u32) -> io::Result<TtlMap> {
-    snapshot::read(readers, snapshot.chunks(), |number, chunk| Ok(snapshot.read_chunk_into(number, chunk)?))
-        .map_err(|error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", snapshot.id())))
+/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid. Blocks on the disk.
+pub(super) fn load(snapshot: &StoredSnapshot, readers: u32, exempt: &[Key]) -> io::Result<TtlMap> {
+    snapshot::read(readers, snapshot.chunks(), exempt, |number, chunk| {
+        Ok(snapshot.read_chunk_into(number, chunk)?)
+    })
+    .map_err(|error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", snapshot.id())))
 }
 
 /// Copies a snapshot of another store or of another group.

@@ -33,7 +33,7 @@ impl Loads {
             let loading = tokio::spawn(async move {
                 let _turn = turns.acquire().await;
                 let loading = blocking::run(move || {
-                    let loaded = load(&snapshot, readers());
+                    let loaded = load(&snapshot, readers(), &[]);
                     snapshot.rest();
                     Some((snapshot.id(), loaded.ok()?))
                 });

@@ -9,6 +9,8 @@
 //! - A reader that has seen the log id of an entry published ([`GroupStateMachine::applied`]) finds the entry
 //!   in the map.
 //! - The map accepts writes while a snapshot of it is built.
+//! - A snapshot that would not load never becomes current.
+//! - A panic while a command is applied stops the replica, with an error that identifies the command.
 //! - Neither a full disk nor damaged snapshots make it fail. New snapshots are put off, and an install waits.
 
 mod builder;
@@ -16,6 +18,7 @@ mod covers;
 mod gate;
 mod install;
 mod loads;
+mod panics;
 mod pin;
 mod restore;
 mod takeover;
@@ -34,15 +37,18 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use panics::catch_apply_panic;
 use takeover::ComingMap;
 
 use super::types::*;
 use crate::command::{PackedEntry, Replies};
+use crate::key::Key;
 use crate::limits::{
     FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS,
     SNAPSHOT_MEMORY_FOR_ONE_BYTE,
 };
 use crate::map::{Dropped, KeyEvent, TtlMap, WatchedChange};
+use crate::snapshot::InvalidSnapshot;
 use crate::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::{GroupId, allocator};
 
@@ -51,6 +57,7 @@ pub use covers::snapshot_meta;
 pub use gate::CommitGate;
 pub use loads::Loads;
 pub use pin::SnapshotPin;
+pub use restore::replay_offline;
 pub use takeover::Takeover;
 
 /// The map, shared by the task that applies entries and the tasks that read.
@@ -60,7 +67,7 @@ pub type SharedMap = Arc<RwLock<TtlMap>>;
 pub type GroupSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, StoredSnapshot>;
 
 /// The group that owns every slot. It holds the cluster's own state.
-const META_GROUP: GroupId = 0;
+pub(super) const META_GROUP: GroupId = 0;
 
 /// An observer of everything that is applied. It runs in the task that applies entries, so it must be quick
 /// and must not block.
@@ -108,6 +115,8 @@ pub struct GroupStateMachine {
     observer: Arc<dyn ApplyObserver>,
     pin: SnapshotPin,
     gate: CommitGate,
+    /// The reason why the last invalid snapshot was not stored.
+    rejected: watch::Sender<Option<InvalidSnapshot>>,
     /// The map that replaces the present one, which was given up for it.
     coming: Option<ComingMap>,
     /// The last entry of the last snapshot whose state was taken over.
@@ -125,7 +134,7 @@ impl fmt::Debug for GroupStateMachine {
 impl GroupStateMachine {
     /// Creates the empty state of `group`, which is filled at the start.
     pub fn new(group: GroupId, snapshots: SnapshotStore, observer: Arc<dyn ApplyObserver>) -> Self {
-        let map = if group == META_GROUP { TtlMap::owning_all() } else { TtlMap::new() };
+        let map = initial_map(group);
         Self {
             group,
             map: Arc::new(RwLock::new(map)),
@@ -135,6 +144,7 @@ impl GroupStateMachine {
             observer,
             pin: SnapshotPin::default(),
             gate: CommitGate::default(),
+            rejected: watch::Sender::new(None),
             coming: None,
             taken_over: None,
             #[cfg(feature = "mutants")]
@@ -161,6 +171,11 @@ impl GroupStateMachine {
     /// becomes current.
     pub fn gate(&self) -> CommitGate {
         self.gate.clone()
+    }
+
+    /// Returns a channel that is updated whenever a snapshot fails validation while it is written.
+    pub fn rejected_snapshots(&self) -> watch::Receiver<Option<InvalidSnapshot>> {
+        self.rejected.subscribe()
     }
 
     fn last_applied(&self) -> Option<LogId> {
@@ -191,7 +206,10 @@ impl GroupStateMachine {
         map.note_events(self.observer.wants_events());
         map.watch(self.observer.watches());
         let moved_slots = map.moves_slots();
-        let (replies, dropped, events) = (map.apply(packed), map.take_dropped(), map.take_events());
+        let replies = catch_apply_panic(self.group, |tracker| {
+            map.apply_observed(packed, |command| tracker.note(log_id, command))
+        })?;
+        let (dropped, events) = (map.take_dropped(), map.take_events());
         if replies.is_ok() {
             // Under the lock, so that a reader of the map finds the changes and the log id that belong to its content.
             self.observer.changed(&log_id, map.version(), map.take_watched());
@@ -234,13 +252,14 @@ impl GroupStateMachine {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
         let frozen = self.map.read().freeze();
-        GroupSnapshotBuilder::new(self.group, frozen, meta, self.snapshots.clone(), self.gate.clone(), forced)
+        let (snapshots, gate, rejected) = (self.snapshots.clone(), self.gate.clone(), self.rejected.clone());
+        GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, gate, forced, rejected)
     }
 
     /// Makes the content of a snapshot the state, as fast as the machine can.
-    async fn load(&mut self, snapshot: StoredSnapshot) -> io::Result<()> {
+    async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
         let meta = covers::snapshot_meta(&snapshot)?;
-        let map = blocking(move || install::load(&snapshot, install::readers())).await?;
+        let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
         let old = self.replace(map, &meta);
         // Freeing millions of entries takes a while, so no task waits for it.
         crate::blocking::begin(move || free(old.into_dropped()));
@@ -319,7 +338,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
             return Err(self.corrupt(format_args!("a snapshot of {meta} holds {held}")));
         }
         if meta.last_log_id > self.last_applied() {
-            self.load(snapshot.clone()).await?;
+            self.load(snapshot.clone(), Vec::new()).await?;
         }
         install::commit(self.group, &self.snapshots, &self.gate, snapshot, &self.map).await
     }
@@ -331,6 +350,11 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         let (group, snapshots) = (self.group, self.snapshots.clone());
         snapshots.current(group).map(whole).transpose()
     }
+}
+
+/// Returns the state of a group before its first entry.
+fn initial_map(group: GroupId) -> TtlMap {
+    if group == META_GROUP { TtlMap::owning_all() } else { TtlMap::new() }
 }
 
 /// Returns whether applying an entry takes a good part of a millisecond.

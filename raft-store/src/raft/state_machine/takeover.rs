@@ -46,7 +46,7 @@ impl Takeover {
     /// and stops if openraft applies an entry before that.
     pub fn finish(self) -> io::Result<()> {
         free(self.old.into_dropped());
-        let map = load(&self.snapshot, READERS)?;
+        let map = load(&self.snapshot, READERS, &[])?;
         // Nobody waits for it if the replica was closed.
         let _ = self.new.send(map);
         Ok(())

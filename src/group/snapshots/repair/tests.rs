@@ -54,6 +54,7 @@ impl Disk {
             waves: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
+            manual_repairs: Arc::default(),
         };
         let terms = [1, 1, 1].iter().chain(terms);
         let entries = (0..).zip(terms).map(|(index, &term)| LogEntry {

@@ -43,3 +43,23 @@ async fn the_room_a_snapshot_may_take_is_guessed_by_the_last_one() {
     let built = build(&mut machine).await;
     assert_eq!(machine.snapshot_bytes(), built.snapshot.bytes());
 }
+
+#[tokio::test]
+async fn a_snapshot_that_would_not_load_never_becomes_current() {
+    let (_dir, store) = store();
+    let mut machine = machine(&store);
+    apply(&mut machine, [set(1)]).await.unwrap();
+    let valid = build(&mut machine).await;
+    let content = Content::Collection(crate::collection::CollectionKind::Set.empty());
+    let (expiry, condition) = (Expiry::Never, Condition::None);
+    let mut packer = Packer::new();
+    packer.push(&Command::Set(Set { key: key(3), value: Bytes::new(), content, expiry, condition }));
+    let invalid = RaftEntry { log_id: log_id(2), payload: Payload::Normal(packer.finish(2000, 2)) };
+    apply(&mut machine, [invalid]).await.unwrap();
+    assert_eq!(machine.builder(false).build_snapshot().await.unwrap().meta, valid.meta);
+    assert_eq!(current(&mut machine).await.meta, valid.meta);
+    let rejected = machine.rejected_snapshots().borrow().clone();
+    assert!(matches!(rejected, Some(InvalidSnapshot::Value { key: named, .. }) if named == key(3)));
+    apply(&mut machine, [set(3)]).await.unwrap();
+    assert_eq!(build(&mut machine).await.meta.last_log_id, Some(log_id(3)));
+}
