@@ -11,12 +11,13 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_store::command::{Command, Condition, Get, Reply, Txn};
 use raft_store::key::Key;
+use raft_store::limits::{TXN_COMMANDS_MAX, TXN_FOUND_BYTES_MAX};
 use raft_store::{GroupId, mutant};
 use tokio::time::Instant;
 
 use super::Requests;
 use super::route::millis_until;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Findings, GroupQuery};
 use crate::limits::LOOKS_TOGETHER_MAX;
 use crate::node::peer::GroupRead;
@@ -107,25 +108,28 @@ impl Requests {
         let done = self.commit(&Txn { watched: Vec::new(), commands }, deadline).await;
         let (group, time_ms, replies) = match done {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
-            Ok(_) => return self.read_many(reads, deadline).await,
+            Ok(_) => return too_large(reads),
             Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
         };
         let of = |(read, reply): (&Read, Reply)| {
             let Reply::Found(found) = reply else { return None };
-            let entry = found.map(|mut entry| {
-                entry.value = read.part.of(&entry.value).to_vec().into();
-                *entry
-            });
+            let entry = found.map(|entry| *entry);
             let (consistency, version) = (read.consistency, entry.as_ref().map_or(0, |entry| entry.version));
             Some(Ok(ReadOk { group, entry, version, parted: 0, time_ms, consistency, staleness_ms: None }))
         };
         let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
-        match found {
-            Some(found) => found,
-            // The values are too large together for one answer.
-            None => self.read_many(reads, deadline).await,
-        }
+        found.unwrap_or_else(|| too_large(reads))
     }
+}
+
+/// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
+fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
+    let detail = format!(
+        "the {} keys kept changing, and are too large to read in one transaction (per group at most {TXN_COMMANDS_MAX} keys and \
+         {TXN_FOUND_BYTES_MAX} bytes); retry, or read fewer keys at once",
+        reads.len()
+    );
+    vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]
 }
 
 #[cfg(test)]
