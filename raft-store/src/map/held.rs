@@ -72,6 +72,8 @@ pub(super) struct HeldKey {
     is_present: bool,
     /// The new entry, if the transaction changes the key. `Some(None)` removes the key.
     change: Option<Option<Entry>>,
+    /// Whether the new entry is a lock, which eviction spares.
+    is_lock: bool,
 }
 
 /// What this group decided, and the group time at that moment, ms.
@@ -135,7 +137,7 @@ impl GroupTxns {
     /// Adds a prepared transaction. Returns the keys that nobody held before.
     pub(super) fn hold(&mut self, id: TxnId, txn: PreparedTxn) -> Vec<Key> {
         let mut first = Vec::new();
-        for HeldKey { key, is_present, change } in &txn.keys {
+        for HeldKey { key, is_present, change, .. } in &txn.keys {
             let is_hidden = change.is_some() && !mutant!(SeePrepared) || txn.has_flushed(key);
             let holder =
                 Holder { id, hold: Hold { is_hidden, is_present: *is_present, since_ms: txn.since_ms } };
@@ -215,7 +217,8 @@ impl TtlMap {
             let (before, after) = (self.stored(At::of(key)), trial.stored(At::of(key)));
             let version = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.version);
             let change = (version(&after) != version(&before)).then_some(after);
-            HeldKey { key: key.detached(), is_present: self.visible(At::of(key)).is_some(), change }
+            let is_lock = change.is_some() && trial.is_lock(At::of(key));
+            HeldKey { key: key.detached(), is_present: self.visible(At::of(key)).is_some(), change, is_lock }
         };
         let keys = txn.every_key().collect::<BTreeSet<_>>().into_iter().map(held);
         let keys: Vec<_> = keys.filter(|held| !mutant!(ForgetReads) || held.change.is_some()).collect();
@@ -238,7 +241,7 @@ impl TtlMap {
         }
         self.state.head.version = trial.version();
         mutant!(SeePrepared => for held in &txn.keys {
-            held.change.iter().for_each(|change| self.replace(At::of(&held.key), change.clone()));
+            held.change.iter().for_each(|change| self.replace(At::of(&held.key), change.clone(), held.is_lock));
         });
         for key in self.txns_mut().hold(id, txn) {
             self.hide_deadline(&key);
@@ -265,19 +268,19 @@ impl TtlMap {
             deadline.into_iter().for_each(|deadline| self.due.insert(Due::new(deadline, at.slot, at.hash)));
         }
         let flushed: Vec<&Key> = free.iter().filter(|key| txn.has_flushed(key)).collect();
-        let changes = txn.keys.into_iter().filter_map(|held| Some((held.key, held.change?)));
+        let changes = txn.keys.into_iter().filter_map(|held| Some((held.key, held.change?, held.is_lock)));
         let mut changes = changes.filter(|_| commits).peekable();
         if changes.peek().is_some() {
             // Local reads may have found these keys as they were at a version above those of the new entries.
             // A new version shows that they have changed since.
             let version = self.next_version();
-            for (key, entry) in changes {
+            for (key, entry, is_lock) in changes {
                 self.state.slots.note_removed(key.slot(), version);
                 match &entry {
                     Some(entry) => self.note_content(At::of(&key), &entry.content),
                     None => self.happened(At::of(&key), EventClass::Generic, "del"),
                 }
-                self.replace(At::of(&key), entry);
+                self.replace(At::of(&key), entry, is_lock);
             }
             self.parted = version;
         }
@@ -480,13 +483,18 @@ impl TtlMap {
         self.state.slots.get(at.slot, at.hash, at.key).map(|found| found.to_entry())
     }
 
+    /// Returns whether a key is stored as a lock, even if it has expired.
+    pub(super) fn is_lock(&self, at: At<'_>) -> bool {
+        self.state.slots.get(at.slot, at.hash, at.key).is_some_and(|found| found.record.stamp.is_lock)
+    }
+
     /// Gives a key exactly this entry, with its version.
-    fn replace(&mut self, at: At<'_>, entry: Option<Entry>) {
+    fn replace(&mut self, at: At<'_>, entry: Option<Entry>, is_lock: bool) {
         let Some(Entry { value, content, version, deadline, created_ms, modified_ms, .. }) = entry else {
             return self.remove_free(at);
         };
         let is_created = self.visible(at).is_none();
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock: false };
+        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
         self.put(at, &stamp, &content, RecordValue::Own(value), is_created);
     }
 

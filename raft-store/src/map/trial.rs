@@ -25,7 +25,7 @@ impl TtlMap {
                 some.state.slots.note_removed(at.slot, removed);
             }
             if let Some(found) = self.state.slots.get(at.slot, at.hash, at.key) {
-                some.keep(at, found.to_entry());
+                some.keep(at, found.to_entry(), found.record.stamp.is_lock);
             }
         }
         some
@@ -35,12 +35,12 @@ impl TtlMap {
     fn add_read(&mut self, key: &Key, entry: &Entry) {
         let head = &mut self.state.head;
         head.version = head.version.max(entry.version);
-        self.keep(At::of(key), entry.clone());
+        self.keep(At::of(key), entry.clone(), false);
     }
 
-    fn keep(&mut self, at: At<'_>, entry: Entry) {
+    fn keep(&mut self, at: At<'_>, entry: Entry, is_lock: bool) {
         let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock: false };
+        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
         self.put(at, &stamp, &content, RecordValue::Own(value), false);
     }
 }
@@ -192,6 +192,13 @@ impl Trial {
                 commands.extend(done.and_then(|done| done.iter().find(deletes)).copied().cloned());
                 continue;
             };
+            if let Some(lock) = self.lock(key) {
+                if before.is_some() {
+                    commands.push(Command::Delete(Delete { key: key.clone(), condition: Condition::None }));
+                }
+                commands.push(lock);
+                continue;
+            }
             match done.get(key) {
                 Some(Some(done))
                     if done.iter().map(|command| command.bytes()).sum::<usize>() < value_bytes(&change)
@@ -203,6 +210,17 @@ impl Trial {
             }
         }
         commands
+    }
+
+    /// Returns the command that writes a key as a lock, if it became one here. Only a write with `Condition::Absent` marks a lock.
+    fn lock(&self, key: &Key) -> Option<Command> {
+        let at = At::of(key);
+        if !self.map.is_lock(at) {
+            return None;
+        }
+        let Entry { value, content, deadline, .. } = self.map.stored(at)?;
+        let expiry = Expiry::AfterMs(deadline?.saturating_sub(self.time_ms()));
+        Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {

@@ -11,6 +11,10 @@ use crate::map::handover::{coming, put_coming};
 use crate::map::{Entry, MapHead, entry, put_entry, put_slot_set, slot_set};
 use crate::slot::Slot;
 
+/// The flags of a locked key.
+const IS_PRESENT: u8 = 1;
+const IS_LOCK: u8 = 2;
+
 /// Appends a group's transactions.
 pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
     let none = GroupTxns::default();
@@ -21,9 +25,9 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
         put_u32(out, *decider);
         put_u64(out, *since_ms);
         put_varint(out, keys.len() as u64);
-        for HeldKey { key, is_present, change } in keys {
+        for HeldKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
-            out.push(u8::from(*is_present));
+            out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
             put_option(out, change.as_ref(), |out, entry| put_option(out, entry.as_ref(), put_entry));
         }
         put_varint(out, flushed.len() as u64);
@@ -106,7 +110,13 @@ fn held_key(input: &mut Decoder, head: &MapHead) -> Result<HeldKey, DecodeError>
     let key = Key::from_stored(input.bytes()?).ok().filter(|key| head.owned.contains(key.slot()));
     let key = key.ok_or(DecodeError::Invalid("held key"))?.detached();
     let new = |input: &mut Decoder| input.option(entry)?.map(|entry| fitting(entry, head)).transpose();
-    Ok(HeldKey { key, is_present: input.bool()?, change: input.option(new)? })
+    let (flags, change) = (input.u8()?, input.option(new)?);
+    let is_lock = flags & IS_LOCK != 0;
+    let has_deadline = change.iter().flatten().any(|entry: &Entry| entry.deadline.is_some());
+    if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_deadline {
+        return Err(DecodeError::Invalid("flags of a prepared key"));
+    }
+    Ok(HeldKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
 }
 
 /// Returns the entry if a map with this head can have made it.
