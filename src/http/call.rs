@@ -14,7 +14,7 @@ use super::query::Query;
 use super::{App, etag, fill, guard, locks, once, path};
 use crate::auth::{Caller, Verb};
 use crate::error::{Error, ErrorKind, Result};
-use crate::node::{Consistency, Fence, FillToken, FillTurn, Node, Read, ReadOk, RequestName};
+use crate::node::{Consistency, Fence, FillToken, FillTurn, LoadedKey, Node, Read, ReadOk, RequestName};
 
 /// The header that asks for a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
@@ -129,14 +129,16 @@ pub(super) async fn find(app: &App, parts: &Parts) -> Result<FoundKey> {
     }
     let mut read = Read { key: call.at.key.clone(), consistency, max_staleness, part: ValuePart::Whole };
     let wanted = fill::wanted(&call.query)?;
+    let mut loaded = LoadedKey::Unchanged;
     if wanted.is_none() && app.node.has_loader(call.at.key.namespace()) {
-        let loaded = app.node.load(std::slice::from_ref(&call.at.key), call.deadline).await;
-        if loaded.into_iter().collect::<Result<Vec<_>>>()?.contains(&true) {
+        let mut results = app.node.load(std::slice::from_ref(&call.at.key), call.deadline).await;
+        loaded = results.pop().unwrap_or(Ok(loaded))?;
+        if loaded != LoadedKey::Unchanged {
             // Another replica may not have it yet.
             (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
         }
     }
-    let (found, turn) = match wanted {
+    let (mut found, turn) = match wanted {
         None => (app.node.read(read, call.deadline).await?, FillTurn::Other),
         Some((fill, wait)) => {
             // Who gets the turn keeps others waiting.
@@ -144,6 +146,9 @@ pub(super) async fn find(app: &App, parts: &Parts) -> Result<FoundKey> {
             app.node.read_or_fill(read, fill, call.deadline + wait).await?
         }
     };
+    // All uncached values have the same version, so it cannot validate the client's copy.
+    let known = known.filter(|_| found.entry.is_some());
+    loaded.complete(&mut found);
     match &found.entry {
         None => Ok(FoundKey::Answered(answer::miss_response(&found, turn))),
         Some(entry) if known.is_some_and(|tags| tags.contain(entry.version)) => {

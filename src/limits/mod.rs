@@ -56,6 +56,8 @@ pub const INVALIDATED_AT_ONCE: usize = 512;
 /// How long an invalidation is remembered after everything that it covers is gone. It is longer than the longest turn to fetch a key,
 /// by more than clocks can differ.
 pub const INVALIDATED_KEPT: Duration = Duration::from_secs(2 * REQUEST_TIMEOUT_MAX.as_secs());
+/// How long readers fetch a key concurrently after its origin has forbidden caching it, in ms.
+pub const UNCACHEABLE_MS: u64 = 1000;
 /// Longest address of a loader, in bytes.
 pub const LOADER_URL_BYTES_MAX: usize = 1024;
 /// How long a loader may take for a key unless its settings say otherwise.

@@ -15,9 +15,13 @@ use tokio::time::Instant;
 
 use super::{Consistency, Fence, Node, Read, ReadOk, WantedLock, WriteOk};
 use crate::error::{Error, ErrorKind, Result};
+use crate::limits::UNCACHEABLE_MS;
 
 /// The owner of a turn while the key is known to be absent.
 const ABSENT: &str = "absent";
+/// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch concurrently instead of
+/// waiting for each other, like Varnish's hit-for-pass.
+const UNCACHEABLE: &str = "uncacheable";
 
 /// How a reader takes part in fetching a missing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +83,7 @@ impl Node {
             if held.owner == ABSENT {
                 return Ok((found, FillTurn::Nobody));
             }
-            if found.entry.is_some() || Instant::now() >= wanted.wait_until {
+            if found.entry.is_some() || held.owner == UNCACHEABLE || Instant::now() >= wanted.wait_until {
                 return Ok((found, FillTurn::Other));
             }
             self.await_lock(&mut watcher, &turn, held.free_by(wanted.wait_until)).await;
@@ -132,7 +136,35 @@ impl Node {
         token: Option<FillToken>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let (owner, wait_until) = (ABSENT.to_owned(), deadline);
+        self.delete_and_mark(key, ABSENT, ttl_ms, token, deadline).await
+    }
+
+    /// Deletes a key, and records for a short time that its origin forbids caching it.
+    pub(super) async fn write_uncacheable(
+        &self,
+        key: &Key,
+        token: FillToken,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        self.delete_and_mark(key, UNCACHEABLE, UNCACHEABLE_MS, Some(token), deadline).await
+    }
+
+    /// Returns whether the origin recently forbade caching a key.
+    pub(super) async fn is_uncacheable(&self, key: &Key, deadline: Instant) -> Result<bool> {
+        let (_, lease) =
+            self.look_at_lock(&key.fill_turn(), deadline).await.map_err(Error::without_outcome)?;
+        Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
+    }
+
+    async fn delete_and_mark(
+        &self,
+        key: &Key,
+        owner: &str,
+        ttl_ms: u64,
+        token: Option<FillToken>,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        let (owner, wait_until) = (owner.to_owned(), deadline);
         let absent = WantedLock { key: key.fill_turn(), owner, ttl_ms, wait_until };
         // Nobody gets this number as a token.
         let note = absent.set(0)?;

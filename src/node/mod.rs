@@ -51,6 +51,7 @@ pub use api::Served;
 pub use backup::BackupStream;
 pub use cluster::{ServedSlots, Sign, TokenRequest, Topology};
 pub use fill::{FillToken, FillTurn, WantedFill};
+pub use loader::LoadedKey;
 pub use locks::{Fence, HeldLock, LockAnswer, WantedLock, lock_key};
 pub use mirrored::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,

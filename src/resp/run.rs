@@ -10,6 +10,7 @@ mod loads;
 mod scripts;
 mod sets;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ use crate::limits::{
     REQUEST_TIMEOUT_DEFAULT, RESP_IN_PLACE_BYTES_MAX, RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_WORDS_MAX,
     RESP_SPARE_ARGUMENTS_MAX, RESP_TXNS_TOGETHER_MAX,
 };
-use crate::node::{Node, Read, ReadOk, Served};
+use crate::node::{LoadedKey, Node, Read, ReadOk, Served};
 use crate::random;
 use crate::trace::{self, Protocol, Traced};
 use crate::turn::Turn;
@@ -133,12 +134,14 @@ pub(super) async fn advance(
         let traced = traced(&frames[at], client, first);
         let request = trace::NotedRequest::new(Protocol::Resp, traced, shared.config.log_keys);
         let operation = UNKNOWN;
-        let mut runner = Runner { shared, node, context, caller, session, began, operation };
+        let mut runner =
+            Runner { shared, node, context, caller, session, began, operation, uncached: BTreeMap::new() };
         let (next, noted, key) = {
             // Pinned here, the future is not moved through all the layers around it.
             let work = pin!(runner.advance(frames, at, out));
             trace::carry_out(request, work).await
         };
+        runner.invalidate_uncached(out);
         (next, noted, key, runner.operation, None)
     };
     if let Some(tracking) = &mut session.tracking {
@@ -187,6 +190,8 @@ struct Runner<'a> {
     began: Instant,
     /// The name of the run's first command, which stands for all of them.
     operation: &'static str,
+    /// The values that a loader fetched for this run and may not cache.
+    uncached: BTreeMap<Key, LoadedKey>,
 }
 
 impl Runner<'_> {
@@ -463,7 +468,9 @@ impl Runner<'_> {
             PreparedCommand::ReadTogether(keys, part, shape) => {
                 let reads: Vec<Read> = keys.into_iter().map(|key| self.read(key, part.clone())).collect();
                 let tracked = self.tracked(&reads);
-                let found = node.read_together(reads, self.deadline()).await;
+                let uncached = self.uncached_for(&reads);
+                let mut found = node.read_together(reads, self.deadline()).await;
+                uncached.complete(&mut found);
                 self.note_versions(&tracked, &found);
                 Some(of_read(&context, found.into_iter(), shape))
             }
@@ -490,7 +497,10 @@ impl Runner<'_> {
     async fn finish(&mut self, run: CommandRun, out: &mut BytesMut) -> usize {
         let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
         let tracked = self.tracked(&reads);
-        let found = if reads.is_empty() { Vec::new() } else { self.node.read_many(reads, deadline).await };
+        let uncached = self.uncached_for(&reads);
+        let mut found =
+            if reads.is_empty() { Vec::new() } else { self.node.read_many(reads, deadline).await };
+        uncached.complete(&mut found);
         let written = self.write(&writes, !run.needs_replies).await;
         self.note_versions(&tracked, &found);
         if let Some(tracking) = &mut self.session.tracking {

@@ -19,16 +19,17 @@ use crate::namespace::LoaderSettings;
 #[derive(Debug, Default)]
 pub(super) struct Fetcher(OnceLock<HttpPeers>);
 
-/// What an origin has under a key.
+/// The response of an origin.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FetchedValue {
-    pub(super) value: Bytes,
-    pub(super) content: Content,
-    pub(super) expiry: Expiry,
+pub(super) struct OriginResponse {
+    /// The value and its content type, or `None` if the origin has no such key.
+    pub(super) value: Option<(Bytes, Content)>,
+    /// The expiry of the value, or `None` if the response must not be cached.
+    pub(super) expiry: Option<Expiry>,
 }
 
 impl Fetcher {
-    /// Fetches a key. Returns `None` if the origin says that there is no such key.
+    /// Fetches a key.
     ///
     /// # Errors
     /// A text for people.
@@ -37,13 +38,14 @@ impl Fetcher {
         settings: &LoaderSettings,
         key: &Key,
         bytes_max: usize,
-    ) -> Result<Option<FetchedValue>, String> {
+    ) -> Result<OriginResponse, String> {
         let request = Request::get(settings.url_of(&encode(key.user_key())));
         let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
         let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));
         let (head, body) = origins.send(request).await.map_err(|error| error.to_string())?.into_parts();
+        let expiry = expiry(&head.headers);
         match head.status {
-            StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(None),
+            StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(OriginResponse { value: None, expiry }),
             StatusCode::OK => {}
             other => return Err(format!("it answered {other}")),
         }
@@ -56,17 +58,39 @@ impl Fetcher {
         let value = body?.to_bytes();
         let content_type = head.headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
         let content = content_of(content_type, &value).map_err(|error| error.to_string())?;
-        Ok(Some(FetchedValue { value, content, expiry: expiry(&head.headers) }))
+        Ok(OriginResponse { value: Some((value, content)), expiry })
     }
 }
 
-/// Returns how long the value lives: as long as `max-age` says, or else by the settings of its namespace.
-fn expiry(headers: &HeaderMap) -> Expiry {
-    let directives = headers.get_all(CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
-    let mut ages =
-        directives.flat_map(|text| text.split(',')).filter_map(|one| one.trim().strip_prefix("max-age="));
-    let age_ms = ages.next().and_then(|age| age.parse::<u64>().ok()).and_then(|age| age.checked_mul(1000));
-    age_ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).map_or(Expiry::Default, Expiry::AboutMs)
+/// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it must not be cached.
+/// `no-cache` counts as that, because the loader does not revalidate.
+fn expiry(headers: &HeaderMap) -> Option<Expiry> {
+    let (mut max_age, mut shared_max_age) = (None, None);
+    for header in headers.get_all(CACHE_CONTROL) {
+        for directive in String::from_utf8_lossy(header.as_bytes()).split(',') {
+            let (name, argument) = directive.split_once('=').unwrap_or((directive, ""));
+            match name.trim().to_ascii_lowercase().as_str() {
+                "no-store" | "no-cache" | "private" => return None,
+                "max-age" => max_age = max_age.or(Some(age_ms(argument))),
+                "s-maxage" => shared_max_age = shared_max_age.or(Some(age_ms(argument))),
+                _ => {}
+            }
+        }
+    }
+    match shared_max_age.or(max_age) {
+        None => Some(Expiry::Default),
+        Some(0) => None,
+        Some(ms) => Some(Expiry::AboutMs(ms)),
+    }
+}
+
+/// Converts an age in seconds. An invalid age is 0, so that the response is stale (RFC 9111, section 4.2.1).
+fn age_ms(argument: &str) -> u64 {
+    let digits = argument.trim().trim_matches('"');
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return 0;
+    }
+    digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(1000).min(TTL_MS_MAX)
 }
 
 /// Trusts whom the system trusts.
@@ -89,9 +113,15 @@ mod tests {
             headers.insert(CACHE_CONTROL, text.parse().unwrap());
             expiry(&headers)
         };
-        assert_eq!(of("public, max-age=30"), Expiry::AboutMs(30_000));
-        for other in ["no-cache", "max-age=0", "max-age=x", "max-age=99999999999999999999"] {
-            assert_eq!(of(other), Expiry::Default, "{other}");
+        for cached in ["public, max-age=30", "Max-Age=\"30\"", "max-age=0, s-maxage=30"] {
+            assert_eq!(of(cached), Some(Expiry::AboutMs(30_000)), "{cached}");
+        }
+        assert_eq!(of("public"), Some(Expiry::Default));
+        assert_eq!(of("max-age=99999999999999999999"), Some(Expiry::AboutMs(TTL_MS_MAX)));
+        for uncached in
+            ["no-cache", "max-age=9, No-Store", "private", "max-age=0", "max-age=x", "max-age=9, s-maxage=0"]
+        {
+            assert_eq!(of(uncached), None, "{uncached}");
         }
     }
 }

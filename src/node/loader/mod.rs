@@ -9,23 +9,59 @@ mod fetch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft_store::command::{Condition, Set};
+use raft_store::command::{Condition, Content, Set};
 use raft_store::key::{Key, NamespaceId};
-use raft_store::map::ValuePart;
+use raft_store::map::{Entry, ValuePart};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::metrics::Exposition;
-use super::{Consistency, FillToken, FillTurn, Node, Read, WantedFill};
+use super::{Consistency, FillToken, FillTurn, Node, Read, ReadOk, WantedFill};
 use crate::error::{Error, ErrorKind, Result};
-use crate::limits::{LOAD_WRITE_WITHIN, LOADS_AT_ONCE_MAX};
+use crate::limits::{LOAD_WRITE_WITHIN, LOADS_AT_ONCE_MAX, READ_BATCH_BYTES_MAX};
 use crate::namespace::LoaderSettings;
 use breaker::Breaker;
-use fetch::{FetchedValue, Fetcher};
+use fetch::{Fetcher, OriginResponse};
+
+/// The result of loading one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LoadedKey {
+    /// Nothing was written: the key is cached, or absent at the origin.
+    Unchanged,
+    /// The origin's response was cached just now.
+    Stored,
+    /// The origin forbids caching this value, so only this request gets it.
+    Uncached(Bytes, Content),
+}
+
+impl LoadedKey {
+    /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients do not cache it either.
+    pub fn complete(&self, found: &mut ReadOk) {
+        if let (Self::Uncached(value, content), None) = (self, &found.entry) {
+            let (value, content, len, now_ms) =
+                (value.clone(), content.clone(), value.len() as u64, found.time_ms);
+            let deadline = Some(now_ms);
+            found.entry = Some(Entry {
+                value,
+                len,
+                content,
+                version: 0,
+                deadline,
+                created_ms: now_ms,
+                modified_ms: now_ms,
+            });
+        }
+    }
+
+    fn uncached(value: Option<(Bytes, Content)>) -> Self {
+        value.map_or(Self::Unchanged, |(value, content)| Self::Uncached(value, content))
+    }
+}
 
 /// The loaders of a node, by their namespaces.
 #[derive(Debug, Default)]
@@ -85,16 +121,36 @@ impl Node {
         doc.settings.get(&namespace)?.loader.clone()
     }
 
-    /// Fetches those of these keys that are missing. Returns for each whether it was fetched just now.
+    /// Fetches those of these keys that are missing.
     ///
     /// # Errors
     /// With `origin-failed` if it is not known whether there is such a key.
-    pub async fn load(&self, keys: &[Key], deadline: Instant) -> Vec<Result<bool>> {
-        join_all(keys.iter().map(|key| self.load_one(key, deadline))).await
+    pub async fn load(&self, keys: &[Key], deadline: Instant) -> Vec<Result<LoadedKey>> {
+        // Uncached values stay in memory until the reply is sent.
+        let uncached_bytes = AtomicUsize::new(0);
+        join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, deadline))).await
     }
 
-    async fn load_one(&self, key: &Key, deadline: Instant) -> Result<bool> {
-        let Some(settings) = self.loader_of(key.namespace()) else { return Ok(false) };
+    async fn load_within(
+        &self,
+        key: &Key,
+        uncached_bytes: &AtomicUsize,
+        deadline: Instant,
+    ) -> Result<LoadedKey> {
+        let loaded = self.load_one(key, deadline).await?;
+        if let LoadedKey::Uncached(value, _) = &loaded
+            && uncached_bytes.fetch_add(value.len(), Relaxed) >= READ_BATCH_BYTES_MAX
+        {
+            let detail = format!(
+                "the uncacheable values exceed {READ_BATCH_BYTES_MAX} bytes; read fewer keys at once"
+            );
+            return Err(Error::of_read(ErrorKind::TooLarge, detail));
+        }
+        Ok(loaded)
+    }
+
+    async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
+        let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
         let loader = self.parts.loaders.with(key.namespace(), settings);
         let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
         let read = Read { key: key.clone(), consistency, max_staleness: None, part };
@@ -102,30 +158,41 @@ impl Node {
         if let Some(rests_for) = rests_for {
             let is_there = self.read(read, deadline).await?.entry.is_some();
             let refused = failed("it failed several times").retry_after_ms(rests_for.as_millis() as u64 + 1);
-            return if is_there { Ok(false) } else { Err(refused) };
+            return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
         let (within, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
         let wanted = WantedFill { within, wait_until: deadline, refresh };
-        let (found, turn) = self.read_or_fill(read, wanted, deadline).await?;
-        match turn {
-            FillTurn::Yours(token) => {
-                let (node, key) = (self.clone(), key.clone());
-                // It goes on if its reader leaves, since others wait for it.
-                let fetched = tokio::spawn(async move { node.fetch(&loader, &key, token).await });
-                if found.entry.is_some() {
-                    // Nobody waits for this one. If it fails, the value stays.
-                    return Ok(false);
+        loop {
+            let (found, turn) = self.read_or_fill(read.clone(), wanted, deadline).await?;
+            match turn {
+                FillTurn::Yours(token) => {
+                    let (node, key) = (self.clone(), key.clone());
+                    // The fetch continues if its reader disconnects, because other readers wait for it.
+                    let fetched = tokio::spawn(async move { node.fill(&loader, &key, token).await });
+                    if found.entry.is_some() {
+                        // Nobody waits for this one. If it fails, the value stays.
+                        return Ok(LoadedKey::Unchanged);
+                    }
+                    let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
+                    return fetched.unwrap_or_else(|| Err(failed("it took too long")));
                 }
-                let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
-                fetched.unwrap_or_else(|| Err(failed("it took too long"))).map(|()| true)
+                FillTurn::Other if found.entry.is_none() => {
+                    if Instant::now() >= deadline {
+                        return Err(failed("another reader still waits for it"));
+                    }
+                    if self.is_uncacheable(key, deadline).await? {
+                        let response = timeout_at(deadline, self.fetch(&loader, key)).await;
+                        let response = response.unwrap_or_else(|_| Err(failed("it took too long")))?;
+                        return Ok(LoadedKey::uncached(response.value));
+                    }
+                }
+                FillTurn::Nobody | FillTurn::Other => return Ok(LoadedKey::Unchanged),
             }
-            FillTurn::Other if found.entry.is_none() => Err(failed("another reader still waits for it")),
-            FillTurn::Nobody | FillTurn::Other => Ok(false),
         }
     }
 
-    /// Fetches a key, and writes what is found.
-    async fn fetch(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<()> {
+    /// Requests a key from its origin.
+    async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
         let Loaders { fetcher, ended, .. } = &self.parts.loaders;
         let until = Instant::now() + loader.settings.timeout();
         let fetched = async {
@@ -134,29 +201,42 @@ impl Node {
         };
         let fetched = timeout_at(until, fetched).await.unwrap_or_else(|_| Err("it took too long".to_owned()));
         let result = match &fetched {
-            Ok(Some(_)) => 0,
-            Ok(None) => 1,
+            Ok(response) if response.value.is_some() => 0,
+            Ok(_) => 1,
             Err(_) => 2,
         };
         ended[result].fetch_add(1, Relaxed);
         loader.breaker.lock().ended(fetched.is_ok(), Instant::now());
+        fetched.map_err(|why| failed(&why))
+    }
+
+    /// Fetches a key under a fill lease, and caches the response if the origin allows it.
+    async fn fill(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<LoadedKey> {
+        let fetched = self.fetch(loader, key).await;
         let deadline = Instant::now() + LOAD_WRITE_WITHIN;
-        let written = match fetched {
-            Ok(Some(FetchedValue { value, content, expiry })) => {
-                let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
-                self.write_filled(set, token, deadline).await
+        let (written, loaded) = match fetched {
+            Ok(OriginResponse { value, expiry: None }) => {
+                (self.write_uncacheable(key, token, deadline).await, LoadedKey::uncached(value))
             }
-            Ok(None) => self.write_absent(key, loader.settings.absent_ms(), Some(token), deadline).await,
-            Err(why) => {
+            Ok(OriginResponse { value: Some((value, content)), expiry: Some(expiry) }) => {
+                let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
+                (self.write_filled(set, token, deadline).await, LoadedKey::Stored)
+            }
+            Ok(OriginResponse { value: None, .. }) => {
+                let absent_ms = loader.settings.absent_ms();
+                (self.write_absent(key, absent_ms, Some(token), deadline).await, LoadedKey::Stored)
+            }
+            Err(error) => {
                 // Others need not wait for this one any more. If that fails, they do for a while.
                 let _ = self.end_turn(key, token, deadline).await;
-                return Err(failed(&why));
+                return Err(error);
             }
         };
         match written {
+            Ok(_) => Ok(loaded),
             // It was changed meanwhile. The next reader sees that.
-            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(()),
-            written => written.map(drop).map_err(Error::without_outcome),
+            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(loaded),
+            Err(error) => Err(error.without_outcome()),
         }
     }
 }

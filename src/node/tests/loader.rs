@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::super::Node;
+use super::super::{LoadedKey, Node};
 use super::fakes::{anywhere, within};
 use super::three::{LONG, Three, until};
 use crate::error::{ErrorKind, Result};
@@ -86,7 +86,7 @@ async fn loading(settings: LoaderSettings) -> (Three, u16) {
 
 async fn load(node: &Node, namespace: u16, name: &str) -> Result<bool> {
     let key = Key::new(namespace, name.as_bytes()).unwrap();
-    node.load(&[key], within(LONG)).await.remove(0)
+    node.load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -1,10 +1,13 @@
 //! Fetches the keys that `GET` and `MGET` miss, in namespaces with a loader.
 
+use bytes::{Bytes, BytesMut};
 use raft_store::key::Key;
 
 use super::Runner;
 use crate::auth::Verb;
 use crate::limits::LOADS_AT_ONCE_MAX;
+use crate::node::{LoadedKey, Read, ReadOk};
+use crate::resp::hub::PushedMessage;
 use crate::resp::parse::Frame;
 use crate::resp::value::Value;
 use crate::resp::{errors, guard};
@@ -14,7 +17,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// The answer to the first one, if a key of it could not be fetched.
-    pub(super) async fn load_missing(&self, frames: &[Frame]) -> Result<usize, Value> {
+    pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
         if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
             return Ok(frames.len());
         }
@@ -33,6 +36,11 @@ impl Runner<'_> {
             }
         }
         let loaded = self.node.load(&keys, self.deadline()).await;
+        for (key, loaded) in keys.into_iter().zip(&loaded) {
+            if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
+                self.uncached.insert(key, uncached.clone());
+            }
+        }
         let failed = loaded.iter().position(Result::is_err);
         match failed.map(|failed| ends.partition_point(|end| *end <= failed)) {
             Some(0) => Err(loaded
@@ -41,6 +49,39 @@ impl Runner<'_> {
                 .map_or(Value::Null, |error| errors::answer(&error))),
             Some(before) => Ok(before),
             None => Ok(ends.len()),
+        }
+    }
+
+    /// Returns the uncached values for these reads, with their indexes.
+    pub(super) fn uncached_for(&self, reads: &[Read]) -> UncachedValues {
+        let mut values = Vec::new();
+        if !self.uncached.is_empty() {
+            for (index, read) in reads.iter().enumerate() {
+                values.extend(self.uncached.get(&read.key).map(|value| (index, value.clone())));
+            }
+        }
+        UncachedValues(values)
+    }
+
+    /// Invalidates the uncached values for a tracking client. No write would ever do that.
+    pub(super) fn invalidate_uncached(&mut self, out: &mut BytesMut) {
+        if self.session.tracking.is_some() && !self.uncached.is_empty() {
+            let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
+            self.session.hear(PushedMessage::Changed(Some(keys)), &self.shared.hub, out);
+        }
+    }
+}
+
+/// Values that the origin forbids caching, each with the index of its read.
+pub(super) struct UncachedValues(Vec<(usize, LoadedKey)>);
+
+impl UncachedValues {
+    /// Puts the values into the reads that missed.
+    pub(super) fn complete(self, found: &mut [crate::error::Result<ReadOk>]) {
+        for (index, value) in self.0 {
+            if let Some(Ok(found)) = found.get_mut(index) {
+                value.complete(found);
+            }
         }
     }
 }
