@@ -63,6 +63,26 @@ def check_key_life(world):
     world.nodes[1].ask("DELETE", "/v1/kv/default/life%3A1")
 
 
+def check_edits_keep_tags(world):
+    node, path = world.nodes[1], "/v1/kv/default/tagged"
+    _, person = world.open(view="keys")
+    for label, text, value in (("Expires after", "900", "old"), ("Value", "new", "new")):
+        node.ask("PUT", path, {"value": "old", "tags": ["team:7"]})
+        version = node.ask("GET", path)[1]["version"]
+        scan(person, "tagged")
+        person.clicks("tagged")
+        assert person.reads("Value") == "old"
+        person.fills(label, text)
+        person.clicks("Save")
+        person.waits_for_row("Keys", "tagged", lambda cells: int(cells[3]) > version, "a new version")
+        person.clicks("Close")
+        entry = node.ask("GET", path)[1]
+        assert (entry["value"], entry.get("tags")) == (value, ["team:7"]), entry
+        assert (entry["expires_in_ms"] is not None) == (label == "Expires after"), entry
+        node.ask("POST", "/v1/invalidate", {"tags": ["team:7"]})
+        assert node.ask("GET", path)[0] == 404
+
+
 def check_keys_change_by_themselves(world):
     """What others write is there without another scan, through whichever node."""
     _, person = world.open(view="keys")

@@ -35,10 +35,20 @@ function facts(entry) {
   return { node, count };
 }
 
-function put(path, condition, value, expiry) {
-  const { bytes, mediaType } = value.read();
-  const query = expiry.read();
-  return call('PUT', `${path}${query}`, { headers: { ...condition, 'Content-Type': mediaType }, body: bytes });
+function put(path, condition, { bytes, mediaType }, ttlMs) {
+  const query = new URLSearchParams();
+  if (ttlMs !== null) query.set('ttl', `${ttlMs}ms`);
+  if ('If-Match' in condition) query.set('keep_tags', 'true');
+  return call('PUT', `${path}?${query}`, { headers: { ...condition, 'Content-Type': mediaType }, body: bytes });
+}
+
+/** Saves an edit. If only the expiry was edited, the value is not written, so its media type and tags stay as they are. */
+function saveEdit(path, condition, value, expiry) {
+  const ttlMs = expiry.read();
+  if (value.isEdited()) return put(path, condition, value.read(), ttlMs);
+  const body = JSON.stringify(ttlMs === null ? { op: 'persist' } : { op: 'touch', ttl_ms: ttlMs });
+  const headers = { ...condition, 'Content-Type': 'application/json' };
+  return call('PATCH', path.replace('/v1/raw/', '/v1/kv/'), { headers, body });
 }
 
 /** Asks for a new key; `changed()` is called when it is there. */
@@ -46,7 +56,7 @@ export function newEntry(namespace, prefix, changed) {
   const key = el('input', { type: 'text', value: prefix, autocomplete: 'off', spellcheck: 'false' });
   const [value, expiry, said] = [valueField(), expiryField(null), el('div')];
   const save = el('button', { type: 'submit', class: 'primary' }, 'Create');
-  const send = () => put(rawPath(namespace, keyBytes({ key: key.value })), { 'If-None-Match': '*' }, value, expiry);
+  const send = () => put(rawPath(namespace, keyBytes({ key: key.value })), { 'If-None-Match': '*' }, value.read(), expiry.read());
   const submit = attempt(said, save, send, () => {
     dialog.close();
     changed();
@@ -95,7 +105,7 @@ function editor(path, entry, row, { dialog, changed, load }) {
   }));
   const reload = el('button', { type: 'button', onclick: load }, 'Read again');
   const close = el('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
-  return form(attempt(said, save, () => put(path, condition, value, expiry), saved),
+  return form(attempt(said, save, () => saveEdit(path, condition, value, expiry), saved),
     value.node, expiry.node, said, buttons(close, reload, remove, save));
 }
 

@@ -18,6 +18,7 @@ export function valueField(entry = { bytes: new Uint8Array(), mediaType: null })
   const readOnly = tooLong || Boolean(entry.type);
   const bytes = tooLong ? entry.bytes.subarray(0, SHOWN_BYTES) : entry.bytes;
   let kind = tooLong ? 'hex' : firstKind(entry.mediaType ?? KINDS.text.mediaType, bytes);
+  const shownKind = kind;
   const text = el('textarea', { rows: 8, spellcheck: 'false', autocomplete: 'off', readonly: readOnly, class: 'code' });
   const kinds = select(Object.entries(KINDS).map(([name, { label }]) => [name, label]), kind);
   const trouble = el('p', { class: 'trouble', role: 'alert' });
@@ -35,7 +36,12 @@ export function valueField(entry = { bytes: new Uint8Array(), mediaType: null })
   const parts = entry.type ? 'What it is made of. Commands such as HSET, RPUSH and ZADD change it.' : '';
   const hint = tooLong ? `Too long to edit here: the first ${format.bytes(SHOWN_BYTES)} are shown.` : parts;
   const read = () => ({ bytes: toBytes(kind, text.value), mediaType: mediaTypeFor(kind, entry.mediaType) });
-  return { node: el('div', {}, field('Notation', kinds), field('Value', text, hint), trouble), read, readOnly };
+  const isEdited = () => {
+    const edited = toBytes(kind, text.value);
+    const isRetyped = kind !== shownKind && read().mediaType !== entry.mediaType;
+    return isRetyped || edited.length !== bytes.length || edited.some((byte, at) => byte !== bytes[at]);
+  };
+  return { node: el('div', {}, field('Notation', kinds), field('Value', text, hint), trouble), read, isEdited, readOnly };
 }
 
 // Base64 and hexadecimal are only ways to look at bytes: what they are stays what it was.
@@ -53,17 +59,17 @@ function firstKind(mediaType, bytes) {
   }
 }
 
-/** A time to live. `read()` gives the query that asks for it; empty for never. */
+/** A time to live. `read()` returns it in milliseconds, or null for never. */
 export function expiryField(endsMs) {
   const leftS = endsMs === null ? null : Math.max(1, Math.round((endsMs - Date.now()) / 1000));
   const amount = el('input', { type: 'number', min: 1, step: 1, inputmode: 'numeric', value: leftS });
   const unit = select(UNITS_MS, '1000', { 'aria-label': 'Unit of the time to live' });
   const hint = leftS === null ? 'Left empty it never expires.' : 'What is left now. Saving counts from then; left empty it never expires.';
   const read = () => {
-    if (amount.value === '' && !amount.validity.badInput) return '';
+    if (amount.value === '' && !amount.validity.badInput) return null;
     const ms = Number(amount.value) * Number(unit.value);
     if (amount.validity.badInput || !Number.isInteger(ms) || ms < 1) throw new Error('The time to live is a whole number from 1.');
-    return `?ttl=${ms}ms`;
+    return ms;
   };
   return { node: field('Expires after', amount, hint, unit), read };
 }

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use raft_store::command::{Content, Expiry};
-use raft_store::map::Entry;
+use raft_store::command::{Condition, Content, Expiry, Tags};
+use raft_store::map::{Entry, ValuePart};
 
 use super::answer::{ascii, hit_headers, left_ms};
 use super::call::{FoundKey, HttpCall, find};
@@ -14,8 +14,8 @@ use super::parts::PartsView;
 use super::query::Query;
 use super::value::{HttpValue, content_type};
 use super::{App, body, etag, ttl};
-use crate::error::{Error, ErrorKind, Result};
-use crate::node::{FillTurn, ReadOk};
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::node::{Consistency, FillTurn, Read, ReadOk};
 
 /// What the key holds, if it is a collection.
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
@@ -35,7 +35,7 @@ pub(super) async fn get(State(app): State<App>, request: Request) -> Result<Resp
 /// `PUT`: set.
 pub(super) async fn put(State(app): State<App>, request: Request) -> Result<Response> {
     let (parts, body) = request.into_parts();
-    let call = HttpCall::parse(&app.node, &parts, &["ttl"])?;
+    let call = HttpCall::parse(&app.node, &parts, &["ttl", "keep_tags"])?;
     let condition = etag::put_condition(&parts.headers)?;
     refuse_encoded(&parts.headers)?;
     let expiry = expiry(&call.query, &parts.headers)?;
@@ -43,8 +43,25 @@ pub(super) async fn put(State(app): State<App>, request: Request) -> Result<Resp
         return Ok(redirect);
     }
     let bytes = body::read(body, app.value_bytes_max(), call.deadline).await?;
-    let value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
+    let mut value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
+    if call.query.flag("keep_tags")? {
+        value.content = value.content.tagged(current_tags(&app, &call, condition).await?);
+    }
     call.change(&app, FieldEdit::Set(value, expiry), condition).await
+}
+
+/// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before the write.
+async fn current_tags(app: &App, call: &HttpCall, condition: Condition) -> Result<Tags> {
+    let Condition::Version(version) = condition else {
+        let detail = "keep_tags requires If-Match with the version that is replaced";
+        return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
+    };
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+    let read = Read { key: call.at.key.clone(), consistency, max_staleness: None, part };
+    let found = app.node.read(read, call.deadline).await;
+    let found = found.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })?;
+    let entry = found.entry.filter(|entry| entry.version == version);
+    Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
 
 /// Refuses encoded bodies. The encoding is not stored, so the bytes would come back without their

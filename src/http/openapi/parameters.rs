@@ -64,6 +64,8 @@ pub(super) const CONSISTENCY: Parameter = query(
 pub(super) const MAX_STALENESS: Parameter =
     query("max_staleness", "With `consistency=local`: refuse (`too-stale`) to show anything older", duration);
 pub(super) const TTL: Parameter = query("ttl", "Time to live; beats `Cache-Control: max-age`", duration);
+pub(super) const KEEP_TAGS: Parameter =
+    query("keep_tags", "Keep the tags of the replaced value; 412 without `If-Match: <version>`", flag);
 pub(super) const PREFIX: Parameter =
     query("prefix", "Only keys that begin so", || json!({ "type": "string" }));
 pub(super) const LIMIT: Parameter = query(

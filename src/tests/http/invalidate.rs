@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, Redis, eventually};
 
 const NAME: &str = "Idempotency-Key";
 
@@ -92,4 +92,45 @@ async fn a_key_is_known_to_be_absent_for_a_while() {
     }
     assert_eq!(client.get(path).await.json(200)["value"], 1);
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
+    let cluster = Cluster::single().await;
+    let (client, mut redis) = (cluster.client(0), Redis::connect(cluster.servers[0].resp).await);
+    let path = "/v1/kv/default/k";
+    let write = async || client.put(path, r#"{"value":"1","tags":["t"]}"#).await.header("etag").to_owned();
+    let tags = async || client.get(path).await.json(200)["tags"].clone();
+    for command in [
+        "expire k 100",
+        "getex k ex 100",
+        "getex k persist",
+        "incr k",
+        "incrbyfloat k 1.5",
+        "append k 0",
+        "setrange k 0 2",
+        "setbit k 1 1",
+        "bitfield k incrby u8 0 1",
+        "eval redis.call('expire',KEYS[1],100) 1 k",
+        "eval redis.call('append',KEYS[1],0)redis.call('expire',KEYS[1],100) 1 k",
+    ] {
+        write().await;
+        let reply = redis.ask(command).await;
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        assert_eq!(tags().await, json!(["t"]), "{command}");
+    }
+    for patch in [r#"{"op":"touch","ttl_ms":90000}"#, r#"{"op":"persist"}"#, r#"{"op":"append","value":"0"}"#]
+    {
+        write().await;
+        client.patch(path, patch).await.json(200);
+        assert_eq!(tags().await, json!(["t"]), "{patch}");
+    }
+    // This is the request that the console sends for an edited value.
+    let (version, raw) = (write().await, "/v1/raw/default/k?ttl=90s&keep_tags=true");
+    client.send("PUT", raw, &[], "2").await.refused(412, "version-mismatch");
+    client.send("PUT", raw, &[("If-Match", &version)], "2").await.json(200);
+    assert_eq!(tags().await, json!(["t"]));
+    client.send("PUT", raw, &[("If-Match", &version)], "3").await.refused(412, "version-mismatch");
+    client.post("/v1/invalidate", r#"{"tags":["t"]}"#).await.json(200);
+    client.get(path).await.problem(404, "miss");
 }

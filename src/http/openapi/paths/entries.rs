@@ -11,7 +11,7 @@ use crate::http::openapi::headers::{
 };
 use crate::http::openapi::parameters::{
     CACHE_CONTROL, CONSISTENCY, FENCE, FILL_TOKEN, FILLING, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH,
-    IF_NONE_MATCH, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT,
+    IF_NONE_MATCH, KEEP_TAGS, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT,
 };
 use crate::http::openapi::problems::{BODY, CHANGE, FAULTS, KEY};
 use crate::http::openapi::schemas::reference;
@@ -116,7 +116,7 @@ fn delete(id: &'static str) -> DescribedCall {
 fn put_raw() -> DescribedCall {
     let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
     set("setBytes", "Set an entry to bytes with their content type")
-        .with(&[&TTL, &CACHE_CONTROL])
+        .with(&[&TTL, &KEEP_TAGS, &CACHE_CONTROL])
         .may_take(json!({ "application/octet-stream": bytes }))
         .text("The body may have any Content-Type, which is kept; it has no Content-Encoding. Without a body: no bytes.")
         .fails(&[MediaType, TooLarge])
