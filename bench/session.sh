@@ -6,7 +6,6 @@
 #   start_node I N [FLAG…]  node I of a cluster of N, not awaited
 #   start_quorate N [FLAG…] a cluster of N nodes, ready: http 17071…, resp 17271…, cluster 17371…
 #   start_redis [FLAG…]     a Redis on port 16379, listening
-#   start_cache_cat         three nodes of the program that CACHE_CAT names; the leader listens on 16381
 #   stop                    everything, and its data
 #
 # Sets data (a folder that is removed in the end) and pids. QUORATE and BENCH name the programs; unless told otherwise those of
@@ -87,21 +86,4 @@ start_redis() {
     mkdir -p "$data/redis"
     start redis redis-server --bind "$host" --port 16379 --dir "$data/redis" --save '' "$@"
     await redis listens 16379
-}
-
-has_two_followers() { [[ $(redis-cli -p 16381 sentinel slaves cat | grep -c '^name$') == 2 ]]; }
-
-# With the settings of its own examples (github.com/nasuiyile/cache-cat, `cache_cat/conf`).
-start_cache_cat() {
-    local id single=true join=
-    for id in 1 2 3; do
-        printf '%s\n' "node-id = $id" '[redis]' "redis-port = 1638$id" 'sentinel-master-name = "cat"' \
-            'cleaning-interval = 100' 'databases = 16' '[raft]' "address = '$host:1648$id'" "advertise-host = '$host'" \
-            "log-path = '$data/cache-cat-$id'" "single = $single" "join = [$join]" 'election-timeout = 799' \
-            'snapshot-policy = 5000000' 'replication-lag-threshold = 500000000' >"$data/cache-cat-$id.toml"
-        start "cache-cat-$id" "$CACHE_CAT" --conf "$data/cache-cat-$id.toml"
-        await "Cache-Cat $id" listens "1638$id"
-        single=false join="'$host:16481'"
-    done
-    await Cache-Cat has_two_followers
 }
