@@ -38,6 +38,7 @@ mod placement;
 pub mod random;
 #[cfg(feature = "server")]
 mod rate;
+mod redact;
 #[cfg(feature = "server")]
 pub mod resp;
 #[cfg(feature = "server")]

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use key_events::KeyEventLetters;
 
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
+use crate::redact::has_credentials;
 
 /// How keys are chosen that have to make room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -232,6 +233,12 @@ impl LoaderSettings {
     }
 
     fn check(&self) -> Result<(), String> {
+        if has_credentials(&self.url) {
+            return Err(
+                "the url of a loader must not contain a user or password: they are not sent to the origin"
+                    .into(),
+            );
+        }
         let uri: Option<hyper::Uri> = self.url_of("key").parse().ok();
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));

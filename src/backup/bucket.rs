@@ -27,7 +27,8 @@ pub(super) struct BucketReader(BoxStream<'static, object_store::Result<Bytes>>);
 
 impl From<object_store::Error> for BackupFailure {
     fn from(error: object_store::Error) -> Self {
-        Self::Place(error.to_string())
+        // The error may quote AWS_ENDPOINT or a proxy URL, and it is shown in the list of operations.
+        Self::Place(crate::redact::redact_urls_in(&error.to_string()))
     }
 }
 

@@ -9,6 +9,7 @@ use raft_store::backup::{BackupFrame, BackupReader};
 use super::bucket::{Bucket, BucketReader, BucketWriter};
 use super::folder::{self, FolderReader, FolderWriter};
 use super::{BackupFailure, BackupHead, BackupResult};
+use crate::redact::{has_credentials, redact_url};
 
 /// The ending of a backup's name.
 const ENDING: &str = ".quorate";
@@ -56,6 +57,12 @@ impl BackupPlace {
     /// # Errors
     /// If this program cannot use buckets, or if the environment does not say how.
     pub fn new(address: &str) -> BackupResult<Self> {
+        if has_credentials(address) {
+            return Err(BackupFailure::Place(format!(
+                "{}: credentials in the URL are not supported; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                redact_url(address)
+            )));
+        }
         if !address.starts_with(BUCKET) {
             return Ok(Self::Folder(address.strip_prefix("file://").unwrap_or(address).into()));
         }

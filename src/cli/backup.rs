@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use hyper::Method;
-use raft_store::backup::BackupKey;
 use raft_store::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use raft_store::map::CopiedKey;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -203,7 +203,7 @@ async fn create(mut session: ApiSession, place: &BackupPlace, changes: bool) -> 
 }
 
 /// Writes a backup of a cluster to a place.
-async fn take(
+pub(super) async fn take(
     client: &Client,
     place: &BackupPlace,
     since: Option<StoredBackup>,
@@ -256,19 +256,6 @@ async fn verify(mut session: ApiSession, place: &BackupPlace, name: Option<Strin
     Ok(session.output.line(&format!("{name} is whole: {count} keys"))?)
 }
 
-/// Copies the keys of another cluster, as they are at one moment.
-pub(super) async fn copy_from(
-    session: &ApiSession,
-    endpoints: Vec<String>,
-    how: &RestoreArgs,
-) -> Result<SentCounts, Failure> {
-    // The other cluster need not wait for this one.
-    let folder = tempfile::tempdir()?;
-    let place = BackupPlace::Folder(folder.path().to_owned());
-    take(&session.client.at(endpoints), &place, None).await?;
-    restore(session, &place, None, how).await
-}
-
 async fn restore(
     session: &ApiSession,
     place: &BackupPlace,
@@ -279,27 +266,48 @@ async fn restore(
     let (name, head, keys) = open(place, name).await?;
     keys.check().await?;
     note(&format!("{name} is whole; writing its keys"));
-    let names = make_namespaces(session, &head, how.ns.as_deref()).await?;
+    let names = namespace_names(&head, how.ns.as_deref())?;
+    make_namespaces(session, &head, how.ns.as_deref()).await?;
     let later_ms = if how.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
     let mut sender = KeySender::new(session, how.replace, how.rate);
-    let turns: &[Option<bool>] = if how.hot_first { &[Some(true), Some(false)] } else { &[None] };
-    for wanted in turns {
-        let (_, _, mut keys) = open(place, Some(name.clone())).await?;
-        while let Some(some) = keys.next().await? {
-            for BackupKey { mut copied, is_hot } in some {
-                let Some(namespace) = names.get(&copied.key.namespace()) else { continue };
-                if wanted.is_some_and(|wanted| wanted != is_hot) {
-                    continue;
-                }
+    let passes: &[Option<bool>] = if how.hot_first { &[Some(true), Some(false)] } else { &[None] };
+    let result = async {
+        for is_hot in passes {
+            each_key(place, &name, &names, *is_hot, async |namespace, mut copied| {
                 if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
                     *deadline += later_ms;
                 }
-                sender.put(namespace, copied).await?;
+                sender.put(namespace, copied).await
+            })
+            .await?;
+            sender.flush().await?;
+        }
+        Ok(())
+    }
+    .await;
+    sender.finish(result).await.map(|((), counts)| counts)
+}
+
+/// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the recently read keys, or only
+/// the others.
+pub(super) async fn each_key(
+    place: &BackupPlace,
+    name: &str,
+    names: &BTreeMap<NamespaceId, String>,
+    is_hot: Option<bool>,
+    mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (_, _, mut keys) = open(place, Some(name.to_owned())).await?;
+    while let Some(some) = keys.next().await? {
+        for key in some {
+            if let Some(namespace) = names.get(&key.copied.key.namespace())
+                && is_hot.is_none_or(|is_hot| is_hot == key.is_hot)
+            {
+                take(namespace, key.copied).await?;
             }
         }
-        sender.flush().await?;
     }
-    sender.flush().await
+    Ok(())
 }
 
 /// Returns whether a namespace is as a new cluster has it.
@@ -308,20 +316,34 @@ fn is_untouched(namespace: &NamespaceView) -> bool {
     namespace.keys == 0 && [founded, NamespaceSettings::default()].contains(&namespace.settings)
 }
 
-/// Gives the namespaces of a backup their settings, unless they are in use here. Returns the names of those that are wanted.
-async fn make_namespaces(
-    session: &ApiSession,
+/// Returns the names of the namespaces of a backup, or `only` one of them.
+pub(super) fn namespace_names(
     head: &BackupHead,
     only: Option<&str>,
 ) -> Result<BTreeMap<NamespaceId, String>, Failure> {
-    let client = session.client.plain();
     let mut names: BTreeMap<NamespaceId, String> =
         (DEFAULT_NAMESPACE..NUMBERED_NAMESPACES).map(|number| (number, number.to_string())).collect();
     names.insert(DEFAULT_NAMESPACE, "default".to_owned());
-    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", About::Cluster)).await?;
-    let there: Vec<NamespaceView> = listed.rows("namespaces")?;
     for (id, saved) in &head.namespaces {
         names.insert(*id, saved.name.clone());
+    }
+    names.retain(|_, name| only.is_none_or(|only| only == name));
+    match (names.is_empty(), only) {
+        (true, Some(only)) => Err(Failure::new(Exit::NotFound, "The backup has no such namespace", only)),
+        _ => Ok(names),
+    }
+}
+
+/// Gives the namespaces of a backup their settings, unless they are in use here.
+pub(super) async fn make_namespaces(
+    session: &ApiSession,
+    head: &BackupHead,
+    only: Option<&str>,
+) -> Result<(), Failure> {
+    let client = session.client.plain();
+    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", About::Cluster)).await?;
+    let there: Vec<NamespaceView> = listed.rows("namespaces")?;
+    for saved in head.namespaces.values() {
         if only.is_some_and(|only| only != saved.name) {
             continue;
         }
@@ -333,9 +355,5 @@ async fn make_namespaces(
             client.call(&make).await.map_err(failed)?;
         }
     }
-    names.retain(|_, name| only.is_none_or(|only| only == name));
-    match (names.is_empty(), only) {
-        (true, Some(only)) => Err(Failure::new(Exit::NotFound, "The backup has no such namespace", only)),
-        _ => Ok(names),
-    }
+    Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) enum Exit {
     Conflict = 4,
     /// There is no leader, or no endpoint answers.
     Unavailable = 5,
-    /// The write may have been applied.
+    /// The write may have been applied, or a bulk command was applied in part.
     Unknown = 6,
 }
 
@@ -46,6 +46,8 @@ pub(super) struct Failure {
     pub(super) detail: String,
     /// What happened to the write, if the command was one.
     pub(super) outcome: Option<Outcome>,
+    /// The number of keys that a bulk command had written before it failed, if any. It takes precedence over `outcome`.
+    pub(super) partial: Option<u64>,
     /// The suggestion what to type next.
     pub(super) hint: Option<Hint>,
 }
@@ -87,7 +89,7 @@ impl fmt::Display for Hint {
 impl Failure {
     /// Creates a failure that applied nothing.
     pub(super) fn new(exit: Exit, title: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { exit, title: title.into(), detail: detail.into(), outcome: None, hint: None }
+        Self { exit, title: title.into(), detail: detail.into(), outcome: None, partial: None, hint: None }
     }
 
     /// Creates the failure of an invalid command line.

@@ -15,6 +15,7 @@ use super::fail::{About, Failure, NAMESPACE_DEFAULT};
 use super::output::note;
 use super::session::ApiSession;
 use crate::client::{Mirror, MirrorFigures, parse_endpoint};
+use crate::redact::redact_url;
 
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -48,6 +49,10 @@ pub(super) struct MirrorArgs {
 pub(super) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Failure> {
     let failed = |error| failure(error, false, &About::Cluster);
     let from = session.client.at(args.from).namespace(&args.ns);
+    if args.to.contains('@') {
+        let detail = format!("{}: credentials in the URL are not supported", redact_url(&args.to));
+        return Err(Failure::usage("Invalid --to", detail).hint("the same command with --token-file FILE"));
+    }
     #[cfg(feature = "kafka")]
     if args.to.starts_with(kafka::SCHEME) {
         if args.metrics.is_some() {

@@ -44,13 +44,17 @@ mod ttl;
 mod version;
 mod watch;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use fail::{Exit, Failure};
 use output::Output;
 use session::{ApiSession, Global};
+
+use crate::redact::redact_url;
 
 /// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
 #[derive(Debug, Parser)]
@@ -142,8 +146,8 @@ enum Subcommands {
 
 /// Runs the program with the process's arguments and environment.
 pub fn main() -> ExitCode {
-    // On usage errors `parse` ends the process, with exit code 2.
-    let cli = Cli::parse();
+    // A usage error ends the process, with exit code 2.
+    let cli = Cli::try_parse().unwrap_or_else(|error| without_credentials(error).exit());
     let result = run(cli);
     if let Err(failure) = &result {
         output::complain(failure);
@@ -152,6 +156,25 @@ pub fn main() -> ExitCode {
         Ok(()) => Exit::Done.into(),
         Err(failure) => failure.exit.into(),
     }
+}
+
+/// Masks the credentials in a usage error, which quotes arguments and environment variables.
+fn without_credentials(error: clap::Error) -> clap::Error {
+    let redact = |argument: OsString| {
+        let argument = argument.to_string_lossy();
+        match argument.split_once('=') {
+            Some((flag, value)) if flag.starts_with("--") => format!("{flag}={}", redact_url(value)),
+            _ => redact_url(&argument),
+        }
+    };
+    // Parsing the masked arguments also covers the messages of value parsers, and values that a comma splits.
+    let masked = Cli::try_parse_from(std::env::args_os().map(redact)).err();
+    let mut error = masked.filter(|masked| masked.kind() == error.kind()).unwrap_or(error);
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
+        let value = ContextValue::String(redact_url(value));
+        error.insert(ContextKind::InvalidValue, value);
+    }
+    error
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ use super::session::ApiSession;
 use super::table::{Table, human};
 use crate::config::units;
 use crate::namespace::{Eviction, KeyEventLetters, LoaderSettings, NamespaceSettings, Replication};
+use crate::redact::redact_url;
 use crate::views::NamespaceView;
 
 const NAMESPACES: &str = "/v1/namespaces";
@@ -178,7 +179,7 @@ fn others(settings: &NamespaceSettings) -> String {
         settings.idle_ttl_ms.map(|ms| format!("unused at most {}", units::duration_text(ms))),
         settings.operations_per_second.map(|rate| format!("{rate} operations/s")),
         settings.compress_min_bytes.map(|bytes| format!("compressed from {}", human(bytes))),
-        settings.loader.as_ref().map(|loader| format!("from {}", loader.url)),
+        settings.loader.as_ref().map(|loader| format!("from {}", redact_url(&loader.url))),
     ];
     let given: Vec<String> = all.into_iter().flatten().collect();
     if given.is_empty() { "no other bounds".to_owned() } else { given.join(", ") }

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 
 use super::fail::Failure;
 use crate::error::Outcome;
+use crate::redact::redact_urls_in;
 
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -72,8 +73,9 @@ pub(super) fn note(text: &str) {
 }
 
 /// Writes to stderr, whether it is a terminal or not. Errors are ignored, because there is no other place to
-/// report them.
+/// report them. The credentials of URLs are masked here, so that no message can forget to do it.
 pub(super) fn stderr(text: &str) {
+    let text = redact_urls_in(text);
     let mut err = io::stderr().lock();
     let _ = err.write_all(text.as_bytes()).and_then(|()| err.flush());
 }
@@ -89,10 +91,13 @@ fn complaint(failure: &Failure) -> String {
         text += &format!(": {}", failure.detail);
     }
     text += "\n";
-    match failure.outcome {
-        Some(Outcome::NotApplied) => text += "outcome: not_applied (nothing was changed)\n",
-        Some(Outcome::Unknown) => text += "outcome: unknown (it may have been carried out, once)\n",
-        None => {}
+    match (failure.partial, failure.outcome) {
+        (Some(keys), _) => {
+            text += &format!("outcome: partial (at least {keys} keys were written, and they remain)\n")
+        }
+        (None, Some(Outcome::NotApplied)) => text += "outcome: not_applied (nothing was changed)\n",
+        (None, Some(Outcome::Unknown)) => text += "outcome: unknown (it may have been carried out, once)\n",
+        (None, None) => {}
     }
     if let Some(hint) = &failure.hint {
         text += &format!("next: {hint}\n");

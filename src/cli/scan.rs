@@ -2,17 +2,15 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::client::{CliRequest, failure};
+use super::client::CliRequest;
 use super::fail::{About, Exit, Failure, NAMESPACE_DEFAULT};
 use super::kv::encode;
 use super::output::{Format, note};
 use super::session::ApiSession;
-use crate::client::{ApiRequest, Client, ClientError};
 use crate::limits::SCAN_LIMIT_MAX;
 
 #[derive(Debug, clap::Args)]
@@ -61,24 +59,6 @@ fn path(session: &ApiSession, args: &ScanArgs, cursor: Option<&str>) -> String {
     let (ns, prefix, consistency) = (encode(&args.ns), encode(&args.prefix), session.consistency_query());
     let cursor = cursor.map(|cursor| format!("&cursor={}", encode(cursor))).unwrap_or_default();
     format!("/v1/kv/{ns}?values=false&limit={SCAN_LIMIT_MAX}&prefix={prefix}&{consistency}{cursor}")
-}
-
-/// Returns the next keys of a namespace, and the cursor behind them.
-pub(super) async fn keys_of(
-    client: &Client,
-    namespace: &str,
-    cursor: Option<&str>,
-) -> Result<(Vec<Bytes>, Option<String>), Failure> {
-    let cursor = cursor.map(|cursor| format!("&cursor={}", encode(cursor))).unwrap_or_default();
-    let path = format!("/v1/kv/{}?values=false&limit={SCAN_LIMIT_MAX}{cursor}", encode(namespace));
-    let answer = client.call(&ApiRequest::new(Method::GET, path)).await;
-    let page: Result<PrintedPage, ClientError> = answer.and_then(|answer| answer.parse());
-    let page = page.map_err(|error| failure(error, false, &About::Cluster))?;
-    let keys = page.entries.into_iter().map(|row| match (row.key, row.key_b64) {
-        (Some(key), _) => Ok(key.into()),
-        (None, encoded) => STANDARD.decode(encoded.unwrap_or_default()).map(Bytes::from).map_err(nonsense),
-    });
-    Ok((keys.collect::<Result<_, _>>()?, page.cursor))
 }
 
 fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {

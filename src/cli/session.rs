@@ -28,6 +28,7 @@ pub(super) struct Global {
         value_name = "URL",
         global = true,
         env = "QUORATE_ENDPOINT",
+        hide_env_values = true,
         value_delimiter = ',',
         value_parser = parse_endpoint
     )]

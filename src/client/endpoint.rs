@@ -1,5 +1,7 @@
 //! Parses the addresses of a node's HTTP API, as users write them.
 
+use crate::redact::redact_url;
+
 /// The address where a node listens by default.
 pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";
 const PORT_DEFAULT: u16 = 7070;
@@ -15,7 +17,8 @@ pub fn parse(text: &str) -> Result<String, String> {
         None => ("http", text.strip_prefix("http://").unwrap_or(text)),
     };
     let authority = authority.strip_suffix('/').unwrap_or(authority);
-    let wrong = || format!("`{text}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070");
+    let wrong =
+        || format!("`{}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070", redact_url(text));
     let parsed: hyper::http::uri::Authority = authority.parse().map_err(|_| wrong())?;
     let bad_port = parsed.port().is_none() && has_port(authority);
     if parsed.host().is_empty() || authority.contains('@') || bad_port || parsed.port_u16() == Some(0) {

@@ -50,8 +50,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 pub use self::call::{ApiAnswer, ApiRequest};
+#[cfg(feature = "kafka")]
+pub(crate) use self::changes::ReceivedEvent;
 pub use self::changes::{ChangeEvent, ChangeStream, ChangesOf, GoneCause};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
+#[cfg(feature = "server")]
+pub(crate) use self::entry::key_of;
 pub use self::entry::{EntryValue, FetchedEntry, Put, WrittenKey};
 pub use self::error::{ClientError, ReceivedProblem};
 pub use self::load::{OriginAnswer, OriginError};
@@ -60,8 +64,6 @@ pub use self::mirror::{Mirror, MirrorFigures};
 pub use self::near::{NearCache, NearOptions, NearRead};
 pub use self::peer::{AnswerBody, HttpPeers, PeerClient, PeerError};
 pub use self::router::{Router, SlotRouter};
-#[cfg(feature = "kafka")]
-pub(crate) use self::{changes::ReceivedEvent, entry::key_of};
 use crate::outcome::Outcome;
 
 /// All characters except the unreserved ones of RFC 3986.

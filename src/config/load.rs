@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::settings::{SETTINGS, Setting, Settings};
+use crate::redact::redact_url;
 
 /// The reason why the settings could not be loaded. Every message names the flag, variable or key at fault.
 #[derive(Debug, thiserror::Error)]
@@ -138,7 +139,11 @@ fn apply(
     text: &str,
     from: impl FnOnce() -> String,
 ) -> Result<(), LoadError> {
-    setting.apply(settings, text).map_err(|why| LoadError::Value { from: from(), why })
+    setting.apply(settings, text).map_err(|why| {
+        // The message quotes the value, or a part of it. The masked value is invalid for the same reason.
+        let masked = setting.apply(&mut Settings::default(), &redact_url(text));
+        LoadError::Value { from: from(), why: masked.err().unwrap_or(why) }
+    })
 }
 
 fn read_file(settings: &mut Settings, all: &mut [Given], path: &Path) -> Result<(), LoadError> {

@@ -15,8 +15,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Consistency, FillTurn, ReadOk, WriteOk};
 use entry::{EntryBody, Name};
 
-pub(crate) use entry::write_exported;
 pub(super) use entry::{Details, EntryRow};
+pub(crate) use entry::{entry_json, write_exported};
 
 const GROUP: HeaderName = HeaderName::from_static("x-quorate-group");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-quorate-consistency");

@@ -30,6 +30,8 @@ pub(super) struct ImportedView {
     written: u64,
     /// Keys that were there already and stayed.
     kept: u64,
+    /// The size limit for string values on this node, in bytes.
+    value_bytes_max: u64,
 }
 
 /// Sends a backup. The body may be the head of a whole one; then only what differs from that is sent.
@@ -99,7 +101,8 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> Result<R
     };
     let keys: Vec<CopiedKey> = keys.into_iter().map(moved).collect::<Result<_>>()?;
     let done = app.node.import(keys, replaces, deadline).await?;
-    Ok(json(&ImportedView { written: done.written, kept: done.kept })?.into_response())
+    Ok(json(&ImportedView { written: done.written, kept: done.kept, value_bytes_max: values_max as u64 })?
+        .into_response())
 }
 
 fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {

@@ -67,7 +67,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post, put};
 
-pub(crate) use answer::write_exported;
+pub(crate) use answer::{entry_json, write_exported};
 pub use guard::{ENDPOINTS, Endpoint, RouteAccess};
 pub use listen::{serve, serve_within};
 pub use openapi::openapi;

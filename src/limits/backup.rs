@@ -28,3 +28,21 @@ pub const TXNS_PAUSE_MAX: Duration = Duration::from_millis(500);
 pub const IMPORT_BODY_BYTES_MAX: usize = raft_store::limits::VALUE_BYTES_CEILING + (2 << 20);
 /// About how many bytes of entries from elsewhere are in one log entry.
 pub const IMPORT_PART_BYTES: usize = 512 << 10;
+/// The number of keys that an import fetches from a running Redis in one pipeline.
+pub const IMPORT_FETCH_KEYS: usize = 500;
+/// The most invalid, conflicting or differing keys that an import prints. The others are only counted.
+pub const IMPORT_REPORTED_KEYS_MAX: usize = 20;
+/// How long an import waits for more of the replication stream when it knows that it is behind.
+pub const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a cut-over tries to get close to the source before it stops the writes there regardless.
+pub const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
+/// The number of keys of each namespace whose values a cut-over compares.
+pub const IMPORT_SAMPLE_KEYS: usize = 1000;
+/// The largest difference between two TTLs that a cut-over accepts.
+pub const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
+/// The largest chunk of an import's ledger, in bytes.
+pub const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
+/// Loading one chunk of a ledger takes about as long as loading this many key ids.
+pub const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
+/// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
+pub const IMPORT_LEDGER_SLACK: usize = 256 << 10;

@@ -87,12 +87,10 @@ pub(super) fn called(words: &[Bytes]) -> Option<&'static Facts> {
     if is_container { of(&(container + &lower(words.get(1)?))) } else { of(&name) }
 }
 
-/// Returns the keys that a command of Redis may change, or `None` if they are not known.
+/// Returns the keys that a replicated Redis command may change, or `None` if they are not at fixed positions or the command is
+/// unknown. Read-only commands count too: Redis replicates `PFCOUNT` because it updates a cache inside the value.
 pub(crate) fn changed_keys(words: &[Bytes]) -> Option<Vec<Bytes>> {
-    let facts = called(words)?;
-    if !facts.flags.contains(&"write") && !facts.flags.contains(&"no_mandatory_keys") {
-        return Some(Vec::new());
-    }
+    let facts = called(words).filter(|facts| !facts.flags.contains(&"movablekeys"))?;
     Some(facts.keys(words)?.into_iter().map(|(key, _)| key.clone()).collect())
 }
 

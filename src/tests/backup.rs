@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::support::{Cluster, Redis, eventually};
 
 /// Runs `quorate` on a cluster, with this on its stdin.
-fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let endpoint = format!("--endpoint={}", cluster.servers[0].http);
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args([endpoint.as_str(), "--timeout=30s"])
@@ -26,7 +26,7 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
 }
 
 /// Returns what a command printed. It must succeed.
-fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> String {
+pub(crate) fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> String {
     let output = run(cluster, arguments, input);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

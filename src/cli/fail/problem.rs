@@ -22,7 +22,7 @@ pub(in crate::cli) fn failure_of(problem: ReceivedProblem, is_write: bool, about
     };
     // A server error that does not say `not_applied` may have applied the write.
     let outcome = problem.outcome.or((exit == Exit::Unknown).then_some(Outcome::Unknown));
-    Failure { exit, title, detail: problem.detail, outcome, hint: Some(hint) }
+    Failure { exit, title, detail: problem.detail, outcome, partial: None, hint: Some(hint) }
 }
 
 /// Returns the exit code of a failed request.

@@ -1,6 +1,5 @@
 //! Reads keys from a dump of Redis or Valkey.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -13,25 +12,14 @@ use raft_store::key::{DEFAULT_NAMESPACE, Key};
 use raft_store::map::{CopiedKey, Entry};
 
 use super::FieldTtl;
-use super::sender::KeySender;
+use super::check::describe;
 use crate::cli::fail::{Exit, Failure};
 use crate::clock::wall_ms;
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What a dump has that needs attention.
-#[derive(Debug, Default)]
-pub(super) struct DumpCheck {
-    /// The number of keys.
-    pub(super) keys: u64,
-    /// How often each thing is there that is left out.
-    pub(super) left_out: BTreeMap<&'static str, u64>,
-    /// The first hash whose fields have deadlines of their own.
-    pub(super) field_deadlines: Option<Bytes>,
-}
-
 /// Reads a file from its beginning to its end.
-fn each(
+pub(super) fn each(
     path: &Path,
     mut take: impl AsyncFnMut(DumpItem) -> Result<(), Failure>,
 ) -> impl Future<Output = Result<(), Failure>> {
@@ -43,12 +31,6 @@ fn each(
         };
         loop {
             while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
-                if let DumpItem::Invalid { database, key, error } = &item {
-                    return Err(damaged(format!(
-                        "key \"{}\" in database {database}: {error}",
-                        key.escape_ascii()
-                    )));
-                }
                 let is_end = item == DumpItem::End;
                 take(item).await?;
                 if is_end {
@@ -66,55 +48,17 @@ fn each(
     }
 }
 
-/// Reads all of a dump, and changes nothing.
-pub(super) async fn check(path: &Path) -> Result<DumpCheck, Failure> {
-    let mut check = DumpCheck::default();
-    each(path, async |item| {
-        check.note(&item);
-        Ok(())
-    })
-    .await?;
-    Ok(check)
-}
-
-/// Sends all keys of a dump.
-pub(super) async fn send(
-    path: &Path,
-    sender: &mut KeySender,
-    into: Option<&str>,
-    field_ttl: Option<FieldTtl>,
-) -> Result<(), Failure> {
-    each(path, async |item| match item {
-        DumpItem::Key(dumped) => {
-            let namespace = into.map_or_else(|| dumped.database.to_string(), str::to_owned);
-            match copied(*dumped, field_ttl)? {
-                Some(key) => sender.put(&namespace, key).await,
-                None => Ok(()),
-            }
-        }
-        DumpItem::Invalid { .. } | DumpItem::LeftOut(_) | DumpItem::End => Ok(()),
-    })
-    .await
-}
-
-impl DumpCheck {
-    pub(super) fn note(&mut self, item: &DumpItem) {
-        match item {
-            DumpItem::Key(dumped) => {
-                self.keys += 1;
-                if !dumped.field_deadlines.is_empty() && self.field_deadlines.is_none() {
-                    self.field_deadlines = Some(dumped.key.clone());
-                }
-            }
-            DumpItem::LeftOut(what) => *self.left_out.entry(what).or_default() += 1,
-            DumpItem::Invalid { .. } | DumpItem::End => {}
-        }
-    }
-}
-
-/// Returns a key as a cluster takes it, or `None` if nothing of it is left.
-pub(super) fn copied(dumped: DumpedKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, Failure> {
+/// Converts a key of a dump. Returns `None` if all its fields have expired.
+///
+/// # Errors
+/// The reason why the key cannot be imported.
+pub(super) fn copied(dumped: DumpedKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, String> {
     let DumpedKey { key, mut value, mut deadline_ms, field_deadlines, .. } = dumped;
+    if !field_deadlines.is_empty() && field_ttl.is_none() {
+        let reason = "Quorate has no TTLs for hash fields; use --field-ttl first (the hash expires with its first field) \
+                      or --field-ttl never";
+        return Err(describe(&key, reason));
+    }
     let now_ms = wall_ms();
     if let DumpedValue::Collection(Collection::Hash(fields)) = &mut value {
         for (field, _) in field_deadlines.iter().filter(|(_, deadline_ms)| *deadline_ms <= now_ms) {
@@ -142,10 +86,8 @@ pub(super) fn entry(
     value: Bytes,
     content: Content,
     deadline: Option<u64>,
-) -> Result<CopiedKey, Failure> {
-    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|error| {
-        Failure::new(Exit::Error, "A key cannot be taken", format!("{}: {error}", key.escape_ascii()))
-    })?;
+) -> Result<CopiedKey, String> {
+    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|error| describe(key, &error.to_string()))?;
     let (len, now_ms) = (value.len() as u64, wall_ms());
     let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };
     Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
@@ -153,7 +95,7 @@ pub(super) fn entry(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use serde_json::{Value, json};
 

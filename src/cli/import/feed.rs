@@ -1,6 +1,7 @@
 //! What a Redis sends to its replicas: a dump, and then every command that changes something. Of the commands, only the keys matter here.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io::{self, Seek, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::redis::{RedisAddress, RedisConnection};
+use super::redis::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 use crate::cli::fail::{Exit, Failure};
 use crate::cli::output::note;
 use crate::resp::changed_keys;
@@ -44,18 +45,35 @@ pub(super) type DatabaseKey = (u32, Bytes);
 #[derive(Debug, Default)]
 pub(super) struct ChangedAt {
     pub(super) keys: BTreeSet<DatabaseKey>,
-    /// Whether many keys went at once.
-    pub(super) is_flushed: bool,
+    /// The databases that were flushed or swapped.
+    pub(super) databases: BTreeSet<u32>,
+    /// Whether all databases were flushed.
+    pub(super) is_all_flushed: bool,
     /// Up to where this goes.
     pub(super) offset: u64,
     /// The database that was selected there.
     pub(super) database: u32,
 }
 
+/// The reason why a replication stream ended.
+#[derive(Debug, Clone)]
+enum StreamEnd {
+    /// The connection failed. The import can resume.
+    Disconnected(String),
+    /// The keys of a command cannot be determined. Only a full copy gets its effects.
+    UnknownKeys(String),
+}
+
+impl From<io::Error> for StreamEnd {
+    fn from(error: io::Error) -> Self {
+        Self::Disconnected(error.to_string())
+    }
+}
+
 #[derive(Debug, Default)]
 struct Shared {
     changed: Mutex<ChangedAt>,
-    ended: Mutex<Option<String>>,
+    ended: Mutex<Option<StreamEnd>>,
     more: Notify,
 }
 
@@ -100,7 +118,8 @@ impl RedisFeed {
         let shared = Arc::new(Shared::default());
         let database = if dump.is_none() { from.map_or(0, |place| place.database) } else { 0 };
         *shared.changed.lock() = ChangedAt { offset, database, ..ChangedAt::default() };
-        let reader = FeedReader { redis, shared: shared.clone(), database, offset };
+        let (lookups, unknown) = (RedisSession::new(address), Vec::new());
+        let reader = FeedReader { redis, lookups, unknown, shared: shared.clone(), database, offset };
         tokio::spawn(reader.run());
         Ok(Self { shared, history, dump })
     }
@@ -110,13 +129,25 @@ impl RedisFeed {
     /// # Errors
     /// If the feed has ended.
     pub(super) fn take(&self) -> Result<ChangedAt, Failure> {
-        if let Some(why) = self.shared.ended.lock().clone() {
-            let hint = "the same command again goes on from here";
-            return Err(Failure::new(Exit::Unavailable, "The Redis sends no more", why).hint(hint));
+        match self.shared.ended.lock().clone() {
+            Some(StreamEnd::Disconnected(detail)) => {
+                return Err(Failure::new(Exit::Unavailable, "The replication stream ended", detail)
+                    .hint("the same command resumes from here"));
+            }
+            Some(StreamEnd::UnknownKeys(detail)) => {
+                return Err(Failure::new(Exit::Error, "A write cannot be followed", detail)
+                    .hint("the same command copies everything again, including this write"));
+            }
+            None => {}
         }
         let mut changed = self.shared.changed.lock();
         let ChangedAt { offset, database, .. } = *changed;
         Ok(std::mem::replace(&mut *changed, ChangedAt { offset, database, ..ChangedAt::default() }))
+    }
+
+    /// Returns whether the stream ended at a command that cannot be followed.
+    pub(super) fn needs_full_copy(&self) -> bool {
+        matches!(*self.shared.ended.lock(), Some(StreamEnd::UnknownKeys(_)))
     }
 
     /// Returns the place up to which these changes go.
@@ -181,83 +212,133 @@ async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Fail
 
 struct FeedReader {
     redis: RedisConnection,
+    /// The connection for `COMMAND GETKEYS`.
+    lookups: RedisSession,
+    /// The commands of the last read whose keys only the Redis knows, each with its database.
+    unknown: Vec<(u32, Vec<Bytes>)>,
     shared: Arc<Shared>,
     database: u32,
+    /// The offset after the last complete command.
     offset: u64,
 }
 
 impl FeedReader {
     async fn run(mut self) {
-        let why = self.read().await.err().map_or_else(String::new, |error| error.to_string());
-        *self.shared.ended.lock() = Some(why);
+        let Err(end) = self.read().await;
+        *self.shared.ended.lock() = Some(end);
         self.shared.more.notify_one();
     }
 
-    async fn read(&mut self) -> io::Result<()> {
+    async fn read(&mut self) -> Result<Infallible, StreamEnd> {
         let mut parser = Parser::new(Limits::for_values(VALUE_BYTES_MAX));
-        let mut acknowledged = Instant::now();
+        // After a diskless sync the Redis sends nothing until the first acknowledgement.
+        let (mut acknowledge_at, mut consumed) = (Instant::now(), self.offset);
         loop {
             let before = self.redis.buffer.len();
             let next = parser.next(&mut self.redis.buffer);
-            let next = next.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
-            self.offset += (before - self.redis.buffer.len()) as u64;
-            if let Some(words) = next {
-                self.note(&words)?;
+            let next =
+                next.map_err(|error| StreamEnd::UnknownKeys(format!("a command cannot be parsed: {error}")))?;
+            consumed += (before - self.redis.buffer.len()) as u64;
+            if next.is_some() || !parser.is_within_command() {
+                self.offset = consumed;
+            }
+            if let Some(arguments) = next {
+                self.record(&arguments)?;
                 continue;
             }
-            if !parser.is_within_command() {
-                let mut changed = self.shared.changed.lock();
-                (changed.offset, changed.database) = (self.offset, self.database);
-                drop(changed);
-                self.shared.more.notify_one();
+            self.look_up_keys().await?;
+            self.publish_offset();
+            if Instant::now() >= acknowledge_at {
+                acknowledge_at = Instant::now() + ACKNOWLEDGE_EVERY;
+                self.redis.send(&[command(&["REPLCONF", "ACK", &self.offset.to_string()])]).await?;
             }
-            if acknowledged.elapsed() >= ACKNOWLEDGE_EVERY {
-                acknowledged = Instant::now();
-                let offset = self.shared.changed.lock().offset.to_string();
-                self.redis.send(&[vec!["REPLCONF".into(), "ACK".into(), offset.into()]]).await?;
-            }
-            if let Ok(received) = timeout_at(acknowledged + ACKNOWLEDGE_EVERY, self.redis.receive()).await {
+            if let Ok(received) = timeout_at(acknowledge_at, self.redis.receive()).await {
                 received?;
             }
         }
     }
 
-    /// Notes which keys a command changes.
-    fn note(&mut self, words: &[Bytes]) -> io::Result<()> {
-        let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
-        let number = |word: Option<&Bytes>| std::str::from_utf8(word?).ok()?.parse::<u32>().ok();
+    /// Publishes the offset. The keys of all commands before it must have been recorded.
+    fn publish_offset(&self) {
         let mut changed = self.shared.changed.lock();
-        match (&name[..], words) {
-            (b"SELECT", [_, database]) => self.database = number(Some(database)).unwrap_or(0),
-            (b"FLUSHALL" | b"FLUSHDB", _) => changed.is_flushed = true,
-            (b"SWAPDB", _) => {
-                return Err(io::Error::other(
-                    "it swapped databases; the same command again copies everything",
-                ));
+        if changed.offset != self.offset {
+            (changed.offset, changed.database) = (self.offset, self.database);
+            self.shared.more.notify_one();
+        }
+    }
+
+    /// Records the keys that a command may change.
+    fn record(&mut self, arguments: &[Bytes]) -> Result<(), StreamEnd> {
+        let name = name_of(arguments);
+        let database = |argument: Option<&Bytes>| {
+            let number =
+                argument.and_then(|argument| std::str::from_utf8(argument).ok()?.parse::<u32>().ok());
+            number.ok_or_else(|| StreamEnd::UnknownKeys(format!("{name} has an invalid database number")))
+        };
+        let mut changed = self.shared.changed.lock();
+        match (name.as_str(), arguments) {
+            ("SELECT", _) => self.database = database(arguments.get(1))?,
+            ("FLUSHALL", _) => changed.is_all_flushed = true,
+            ("FLUSHDB", _) => changed.databases.extend([self.database]),
+            ("SWAPDB", _) => {
+                changed.databases.extend([database(arguments.get(1))?, database(arguments.get(2))?])
             }
-            (b"MOVE", [_, key, database]) => {
-                changed.keys.insert((number(Some(database)).unwrap_or(0), key.clone()));
+            ("MOVE", [_, key, to, ..]) => {
+                changed.keys.insert((database(Some(to))?, key.clone()));
                 changed.keys.insert((self.database, key.clone()));
             }
-            (b"COPY", [_, _, to, ..]) => {
-                let at = words.iter().position(|word| word.eq_ignore_ascii_case(b"db"));
-                let database = at.and_then(|at| number(words.get(at + 1))).unwrap_or(self.database);
-                changed.keys.insert((database, to.clone()));
+            ("COPY", [_, _, to, options @ ..]) => {
+                let destination = match options.iter().rposition(|option| option.eq_ignore_ascii_case(b"db"))
+                {
+                    Some(index) => database(options.get(index + 1))?,
+                    None => self.database,
+                };
+                changed.keys.insert((destination, to.clone()));
             }
-            _ => match changed_keys(words) {
+            ("EVAL" | "EVALSHA" | "FCALL", _) => {
+                return Err(StreamEnd::UnknownKeys(format!(
+                    "the Redis replicated {name} verbatim, and a script can write keys that it does not declare; \
+                     Redis 5 and later replicate the effects of scripts by default"
+                )));
+            }
+            _ => match changed_keys(arguments) {
                 Some(keys) => changed.keys.extend(keys.into_iter().map(|key| (self.database, key))),
-                // A command of a newer Redis is about its first word.
-                None if !name.contains(&b'.') => {
-                    changed.keys.extend(words.get(1).map(|key| (self.database, key.clone())));
-                }
-                None => {
-                    let name = String::from_utf8_lossy(&name).into_owned();
-                    return Err(io::Error::other(format!(
-                        "it carried out {name}, whose keys are not known here"
-                    )));
-                }
+                None => self.unknown.push((self.database, arguments.to_vec())),
             },
         }
         Ok(())
     }
+
+    /// Gets the keys of unknown commands from the Redis.
+    async fn look_up_keys(&mut self) -> Result<(), StreamEnd> {
+        let unknown = std::mem::take(&mut self.unknown);
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let requests: Vec<Vec<Bytes>> = unknown
+            .iter()
+            .map(|(_, arguments)| [command(&["COMMAND", "GETKEYS"]), arguments.clone()].concat())
+            .collect();
+        let replies = self
+            .lookups
+            .pipeline(&requests)
+            .await
+            .map_err(|failure| StreamEnd::Disconnected(failure.detail))?;
+        for ((database, arguments), reply) in unknown.iter().zip(replies) {
+            // An unknown write without keys could have changed anything.
+            let Some(keys) = reply.strings().filter(|keys| !keys.is_empty()) else {
+                let reason = if let RedisReply::Error(error) = &reply { error.as_str() } else { "no keys" };
+                let name = name_of(arguments);
+                return Err(StreamEnd::UnknownKeys(format!(
+                    "the Redis executed {name}, and COMMAND GETKEYS returned: {reason}"
+                )));
+            };
+            self.shared.changed.lock().keys.extend(keys.into_iter().map(|key| (*database, key)));
+        }
+        Ok(())
+    }
+}
+
+fn name_of(arguments: &[Bytes]) -> String {
+    arguments.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()).unwrap_or_default()
 }

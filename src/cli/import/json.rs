@@ -1,7 +1,6 @@
 //! Reads keys from lines of JSON, in the form that `quorate export` writes and `GET /v1/kv/{ns}` shows.
 
 use std::collections::BTreeMap;
-use std::io::BufRead;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -15,8 +14,6 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::dump::entry;
-use super::sender::KeySender;
-use crate::cli::fail::{Exit, Failure};
 use crate::clock::wall_ms;
 use crate::http::json_value;
 
@@ -41,43 +38,23 @@ struct Line<'a> {
     ttl_ms: Option<u64>,
 }
 
-/// Sends the keys of all lines. Nothing is sent of a line that makes no sense, and of those behind it.
-pub(super) async fn send(
-    lines: &mut dyn BufRead,
-    sender: &mut KeySender,
-    namespace: &str,
-) -> Result<(), Failure> {
-    let (mut line, mut number) = (String::new(), 0);
-    loop {
-        line.clear();
-        number += 1;
-        if lines.read_line(&mut line)? == 0 {
-            return Ok(());
-        }
-        if line.trim().is_empty() {
-            continue;
-        }
-        let wrong = |why: String| {
-            Failure::new(Exit::Error, "A line cannot be taken", format!("line {number}: {why}"))
-        };
-        sender.put(namespace, key_of(&line).map_err(wrong)?).await?;
-    }
-}
-
 /// Returns the key of a line. The error is a sentence.
-fn key_of(line: &str) -> Result<CopiedKey, String> {
-    let line: Line<'_> = serde_json::from_str(line).map_err(|error| error.to_string())?;
+pub(super) fn key_of(line: &[u8]) -> Result<CopiedKey, String> {
+    let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     let key = match (&line.key, &line.key_b64) {
         (Some(key), _) => key.clone().into_bytes(),
         (None, Some(encoded)) => bytes(encoded)?,
         (None, None) => return Err("`key` is missing".into()),
     };
     let left_ms = line.expires_in_ms.or(line.ttl_ms);
-    let deadline = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms() + left_ms));
+    let deadline = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
     let (value, content) = value(&line)?;
     let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())
         .map_err(|error| error.to_string())?;
-    entry(&key, value, content.tagged(tags), deadline).map_err(|failure| failure.detail)
+    if !tags.is_empty() && matches!(content, Content::Collection(_)) {
+        return Err("only strings can have `tags`".into());
+    }
+    entry(&key, value, content.tagged(tags), deadline)
 }
 
 fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {

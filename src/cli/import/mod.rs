@@ -1,25 +1,49 @@
-//! `quorate import`: takes over keys from a dump of Redis, from a running Redis, or from lines of JSON.
+//! `quorate import`: copies keys from a Redis dump, a running Redis, another cluster, or JSON lines.
+//!
+//! | Part | File |
+//! |---|---|
+//! | Sources that are read twice: once to validate, once to write | `source.rs`, `dump.rs`, `json.rs` |
+//! | Validation, and `--skip-invalid` | `check.rs` |
+//! | Writes to this cluster, and reads from it | `sender.rs`, `target.rs` |
+//! | A running Redis: full copy and replication stream | `replica.rs`, `feed.rs`, `live.rs`, `redis.rs` |
+//! | The record of the keys that an import may overwrite and delete | `ledger.rs` |
+//! | `--hand-over` | `cutover.rs` |
 
+mod check;
+mod cutover;
 mod dump;
 mod feed;
 mod json;
+mod ledger;
+mod live;
 mod redis;
 mod replica;
 mod sender;
+mod source;
+mod target;
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::path::Path;
 
+use serde_json::json;
+use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
-use self::dump::DumpCheck;
+use self::check::KeyChecker;
+use self::cutover::CutOverReport;
+use self::ledger::key_id;
 pub(super) use self::sender::{KeySender, SentCounts};
-use super::backup::{self, RestoreArgs};
+use self::source::{DatabaseMapping, KeySource};
+use self::target::ImportTarget;
+use super::backup;
 use super::fail::{Exit, Failure, NAMESPACE_DEFAULT};
-use super::output::{Format, note};
+use super::output::Format;
 use super::session::ApiSession;
+use crate::backup::BackupPlace;
 use crate::client::parse_endpoint;
+use crate::error::Outcome;
+use crate::redact::redact_url;
 
 /// What becomes of fields of hashes that have deadlines of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -30,10 +54,10 @@ enum FieldTtl {
     Never,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args, Debug)]
 pub(super) struct ImportArgs {
-    /// A dump of Redis or Valkey (dump.rdb), redis://[USER:PASSWORD@]HOST[:PORT], another cluster (http://HOST:PORT), a file with a key in each line (JSON), or - for such
-    /// lines on stdin
+    /// A Redis or Valkey dump (dump.rdb), redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], another cluster
+    /// (http://HOST:PORT), a file with one JSON object per key and line, or - for such lines on stdin
     #[arg(value_name = "SOURCE")]
     source: String,
     /// The namespace for all keys [default: each database goes to the one with its number, as SELECT does]
@@ -42,6 +66,12 @@ pub(super) struct ImportArgs {
     /// Replace keys that are there already; otherwise they stay
     #[arg(long)]
     replace: bool,
+    /// Validate the source and report what would be written, without changing anything
+    #[arg(long, conflicts_with_all = ["follow", "hand_over"])]
+    dry_run: bool,
+    /// Skip and report keys that cannot be imported, such as values above --value-max; otherwise they are an error
+    #[arg(long)]
+    skip_invalid: bool,
     /// Most keys a second
     #[arg(long, value_name = "N")]
     rate: Option<u64>,
@@ -51,7 +81,7 @@ pub(super) struct ImportArgs {
     /// Go on with what changes in the running Redis, until this is ended
     #[arg(long)]
     follow: bool,
-    /// Let the running Redis refuse writes once everything is here, so that clients can change over
+    /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this cluster
     #[arg(long, conflicts_with = "follow")]
     hand_over: bool,
     /// What becomes of fields of hashes that have deadlines of their own, which Quorate does not know
@@ -59,100 +89,197 @@ pub(super) struct ImportArgs {
     field_ttl: Option<FieldTtl>,
 }
 
-/// Takes over keys, and says how many.
+/// The state that all kinds of import share.
+struct Importer<'a> {
+    args: &'a ImportArgs,
+    target: ImportTarget,
+    checker: KeyChecker,
+    sender: KeySender,
+}
+
+/// Imports keys and prints the result.
 pub(super) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
     let began = Instant::now();
-    if let Some(namespace) = &args.ns {
-        // Who may not make one can still write to one that is there.
-        let _ = session.client.plain().make_namespace(namespace).await;
-    }
-    let counts = if args.source.starts_with("redis://") || args.source.starts_with("rediss://") {
-        replica::run(&session, &args).await?
-    } else if args.source.starts_with("http://") || args.source.starts_with("https://") {
-        let endpoints: Result<Vec<_>, _> = args.source.split(',').map(parse_endpoint).collect();
-        let endpoints = endpoints.map_err(|error| Failure::usage("No address of a cluster", error))?;
-        let (replace, ns, hot_first, rate) = (args.replace, args.ns.clone(), args.hot_first, args.rate);
-        let how = RestoreArgs { replace, ns, keep_ttl: false, hot_first, rate };
-        backup::copy_from(&session, endpoints, &how).await?
-    } else {
-        if args.follow || args.hand_over {
-            return Err(Failure::usage("Nothing to follow", "only a running Redis, redis://HOST, changes"));
-        }
-        from_file(&session, &args).await?
-    };
-    say(&mut session, counts, began)
+    let target = ImportTarget::new(session.client.plain());
+    let checker = KeyChecker::new(target.clone(), args.skip_invalid);
+    let sender = KeySender::new(&session, args.replace, args.rate);
+    let mut importer = Importer { args: &args, target, checker, sender };
+    let result = importer.import(&session).await;
+    let (cut_over, mut counts) = importer.sender.finish(result).await?;
+    counts.skipped = importer.checker.invalid_keys();
+    print_result(&mut session, counts, args.dry_run, cut_over, began)
 }
 
-/// Says what became of keys that were sent since `began`.
+/// Prints the result of a restore that started at `began`.
 pub(super) fn say(session: &mut ApiSession, counts: SentCounts, began: Instant) -> Result<(), Failure> {
-    let SentCounts { written, kept, expired } = counts;
+    print_result(session, counts, false, None, began)
+}
+
+fn print_result(
+    session: &mut ApiSession,
+    counts: SentCounts,
+    is_dry_run: bool,
+    cut_over: Option<CutOverReport>,
+    began: Instant,
+) -> Result<(), Failure> {
     if session.output.format == Format::Json {
-        return Ok(session.output.json(&serde_json::to_vec(&counts).map_err(entry_error)?)?);
+        let mut result = json!(counts);
+        if is_dry_run {
+            result["dry_run"] = true.into();
+        }
+        if let Some(report) = cut_over {
+            result["cut_over"] = json!(report);
+        }
+        return Ok(session.output.json(result.to_string().as_bytes())?);
     }
-    let others = [(kept, "were there already"), (expired, "had expired")];
-    let others =
-        others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
-    let others: String = others.collect();
-    Ok(session
-        .output
-        .line(&format!("{written} keys written{others}, in {:.1} s", began.elapsed().as_secs_f64()))?)
+    let SentCounts { written, kept, expired, skipped } = counts;
+    let mut text = if is_dry_run {
+        format!("dry run: {written} keys would be written")
+    } else {
+        format!("{written} keys written")
+    };
+    for (count, label) in
+        [(kept, "were there already"), (expired, "had expired"), (skipped, "skipped as invalid")]
+    {
+        if count > 0 {
+            text += &format!(", {count} {label}");
+        }
+    }
+    text += &format!(", in {:.1} s", began.elapsed().as_secs_f64());
+    if let Some(report) = cut_over {
+        text += &format!("\n{report}");
+    }
+    Ok(session.output.line(&text)?)
 }
 
-async fn from_file(session: &ApiSession, args: &ImportArgs) -> Result<SentCounts, Failure> {
-    let mut sender = KeySender::new(session, args.replace, args.rate);
-    let namespace = args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT);
-    if args.source == "-" {
-        json::send(&mut io::stdin().lock(), &mut sender, namespace).await?;
-        return sender.flush().await;
+impl Importer<'_> {
+    async fn import(&mut self, session: &ApiSession) -> Result<Option<CutOverReport>, Failure> {
+        let args = self.args;
+        let scheme = args.source.split_once("://").map(|(scheme, _)| scheme);
+        if matches!(scheme, Some("redis" | "rediss")) {
+            return replica::run(session, self).await;
+        }
+        if args.follow || args.hand_over {
+            let detail = "--follow and --hand-over need a running Redis, redis://HOST";
+            return Err(Failure::usage("Nothing to follow", detail));
+        }
+        if matches!(scheme, Some("http" | "https")) {
+            self.import_cluster(session).await?;
+        } else {
+            self.import_file().await?;
+        }
+        Ok(None)
     }
-    let path = Path::new(&args.source);
-    let mut file = BufReader::new(File::open(path).map_err(|error| {
-        Failure::new(Exit::NotFound, "The source cannot be opened", format!("{}: {error}", path.display()))
-    })?);
-    match file.fill_buf()?.first() {
-        Some(b'R' | b'V') => {
-            // Nothing is sent of a dump that is damaged somewhere.
-            let check = dump::check(path).await?;
-            check.complain(args)?;
-            dump::send(path, &mut sender, args.ns.as_deref(), args.field_ttl).await?;
-        }
-        Some(b'Q') => {
-            return Err(Failure::usage("This is a backup", "its folder or bucket has to be named")
-                .hint("quorate backup restore --help"));
-        }
-        Some(b'*') => {
-            return Err(Failure::usage("These are commands of Redis", "redis-cli sends them")
-                .hint(format!("redis-cli -p 7270 --pipe < {}", path.display())));
-        }
-        _ => json::send(&mut file, &mut sender, namespace).await?,
-    }
-    sender.flush().await
-}
 
-impl DumpCheck {
-    /// Says what is not imported. Fails if the user has to decide something first.
-    fn complain(&self, args: &ImportArgs) -> Result<(), Failure> {
-        if let (Some(key), None) = (&self.field_deadlines, args.field_ttl) {
-            return Err(field_deadlines(key));
+    /// Copies a point-in-time backup of another cluster.
+    async fn import_cluster(&mut self, session: &ApiSession) -> Result<(), Failure> {
+        let args = self.args;
+        // Credentials are rejected anyway. Masking them first keeps a comma in a password from splitting it.
+        let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
+        let endpoints = endpoints.map_err(|error| Failure::usage("Invalid cluster address", error))?;
+        // With a local copy, the other cluster does not wait for this one.
+        let directory = tempfile::tempdir()?;
+        let place = BackupPlace::Folder(directory.path().to_owned());
+        let saved = backup::take(&session.client.at(endpoints), &place, None).await?;
+        let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
+        let source = |is_hot| KeySource::Backup { place: &place, name: &saved.name, names: &names, is_hot };
+        if !self.validate(&source(None)).await? {
+            return Ok(());
         }
-        for (what, count) in &self.left_out {
-            super::output::stderr(&format!("left out: {what} ({count})\n"));
+        backup::make_namespaces(session, &saved.head, args.ns.as_deref()).await?;
+        if args.hot_first {
+            self.write(&source(Some(true))).await?;
+            self.write(&source(Some(false))).await
+        } else {
+            self.write(&source(None)).await
         }
-        note(&format!("{} keys in the dump", self.keys));
+    }
+
+    async fn import_file(&mut self) -> Result<(), Failure> {
+        let args = self.args;
+        let mut spool = None;
+        let path = if args.source == "-" {
+            // The input is read twice, and a pipe can be read only once.
+            let file = spool.insert(NamedTempFile::new()?);
+            io::copy(&mut io::stdin().lock(), file)?;
+            file.path()
+        } else {
+            let mut file = File::open(&args.source).map_err(|error| {
+                let detail = format!("{}: {error}", redact_url(&args.source));
+                Failure::new(Exit::NotFound, "The source cannot be opened", detail)
+            })?;
+            if file.metadata()?.is_file() {
+                Path::new(&args.source)
+            } else {
+                let copy = spool.insert(NamedTempFile::new()?);
+                io::copy(&mut file, copy)?;
+                copy.path()
+            }
+        };
+        let mut first = Vec::new();
+        File::open(path)?.take(1).read_to_end(&mut first)?;
+        let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
+        let source = match first.first() {
+            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl },
+            Some(b'Q') => {
+                return Err(Failure::usage("This is a backup", "restore it from its directory or bucket")
+                    .hint("quorate backup restore --help"));
+            }
+            Some(b'*') => {
+                return Err(Failure::usage("These are commands of Redis", "redis-cli sends them")
+                    .hint(format!("redis-cli -p 7270 --pipe < {}", args.source)));
+            }
+            _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
+        };
+        if self.validate(&source).await? {
+            self.create_namespace().await;
+            self.write(&source).await?;
+        }
         Ok(())
     }
+
+    async fn create_namespace(&self) {
+        if let Some(namespace) = &self.args.ns {
+            // A token that may not create a namespace can still write to an existing one.
+            let _ = self.target.client.make_namespace(namespace).await;
+        }
+    }
+
+    /// Reads the whole source without writing. Returns whether to write it, which a dry run does not.
+    async fn validate(&mut self, source: &KeySource<'_>) -> Result<bool, Failure> {
+        let survey = source.survey(&mut self.checker, self.args.dry_run).await?;
+        if !self.args.dry_run {
+            return Ok(true);
+        }
+        let mut kept = 0;
+        if !self.args.replace {
+            for (namespace, ids) in &survey.ids {
+                let mut scan = self.target.scan(namespace);
+                while let Some(keys) = scan.next_page().await? {
+                    kept += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
+                }
+            }
+        }
+        let written = survey.keys.saturating_sub(kept);
+        self.sender.count(SentCounts { written, kept, expired: survey.expired, skipped: 0 });
+        Ok(false)
+    }
+
+    async fn write(&mut self, source: &KeySource<'_>) -> Result<(), Failure> {
+        let Self { checker, sender, .. } = self;
+        source.each_valid(checker, async |namespace, key| sender.put(namespace, key).await).await?;
+        self.sender.flush().await.map(drop)
+    }
 }
 
-/// Returns the failure for fields with deadlines of their own.
-fn field_deadlines(key: &[u8]) -> Failure {
-    let detail = format!(
-        "fields of the hash {} have deadlines of their own, which Quorate does not know",
-        key.escape_ascii()
-    );
-    Failure::new(Exit::Usage, "Nothing was imported", detail)
-        .hint("--field-ttl first (the hash expires with the first of them) or --field-ttl never")
-}
-
-fn entry_error(error: impl ToString) -> Failure {
-    Failure::new(Exit::Error, "A key makes no sense", error.to_string())
+/// Returns the failure for keys that cannot be imported. `first` describes one of them.
+fn invalid_keys(count: u64, first: &str) -> Failure {
+    let title = if count == 1 {
+        "A key cannot be imported".to_owned()
+    } else {
+        format!("{count} keys cannot be imported")
+    };
+    Failure::new(Exit::Error, title, first)
+        .outcome(Outcome::NotApplied)
+        .hint("the same command with --skip-invalid imports all other keys")
 }

@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::cli::fail::{Exit, Failure};
+use crate::redact::{MASK, redact_url};
 use crate::tls::Dialer;
 
 /// The variable from which `redis-cli` takes a password.
@@ -17,10 +18,14 @@ const PORT_DEFAULT: u16 = 6379;
 const READ_BYTES: usize = 64 << 10;
 
 /// Where a Redis is, and who asks.
-#[derive(Debug, Clone)]
+///
+/// It does not implement `Debug`, because it contains the password.
+#[derive(Clone)]
 pub(super) struct RedisAddress {
     host: String,
     port: u16,
+    /// The only database to import.
+    pub(super) database: Option<u32>,
     user: Option<String>,
     password: Option<String>,
     tls: Option<Dialer>,
@@ -53,9 +58,9 @@ impl std::fmt::Display for RedisAddress {
 }
 
 impl RedisAddress {
-    /// Reads `redis://[USER:PASSWORD@]HOST[:PORT]`, or `rediss://` for TLS.
+    /// Reads `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
     pub(super) fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
-        let wrong = |why: &str| Failure::usage("No address of a Redis", format!("{url}: {why}"));
+        let wrong = |why: &str| Failure::usage("Invalid Redis URL", format!("{}: {why}", redact_url(url)));
         let (is_tls, rest) = match (url.strip_prefix("rediss://"), url.strip_prefix("redis://")) {
             (Some(rest), _) => (true, rest),
             (None, Some(rest)) => (false, rest),
@@ -64,17 +69,30 @@ impl RedisAddress {
         if is_tls && tls.is_none() {
             return Err(wrong("--ca-file names who signed its certificate"));
         }
-        let (who, place) =
-            rest.trim_end_matches('/').rsplit_once('@').unwrap_or(("", rest.trim_end_matches('/')));
+        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if rest.contains(['?', '#']) {
+            return Err(wrong("query parameters are not supported"));
+        }
+        let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let database = match database.trim_end_matches('/') {
+            "" => None,
+            number => {
+                Some(number.parse().map_err(|_| wrong("the path must be a database number, such as /0"))?)
+            }
+        };
         let authority: hyper::http::uri::Authority =
-            place.parse().map_err(|_| wrong("HOST[:PORT] is missing"))?;
+            place.parse().map_err(|_| wrong("expected HOST[:PORT]"))?;
+        if authority.host().is_empty() || (authority.port_u16().is_none() && authority.host() != place) {
+            return Err(wrong("expected HOST[:PORT]"));
+        }
         let plain = |text: &str| {
             Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
         };
-        let (user, password) = who.split_once(':').unwrap_or((who, ""));
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         Ok(Self {
             host: authority.host().to_owned(),
             port: authority.port_u16().unwrap_or(PORT_DEFAULT),
+            database,
             user: plain(user),
             password: plain(password).or_else(|| std::env::var(PASSWORD).ok()),
             tls: tls.filter(|_| is_tls),
@@ -97,7 +115,13 @@ impl RedisAddress {
         if let Some(password) = &self.password {
             let user = self.user.iter().map(String::as_str);
             let words: Vec<&str> = std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
-            redis.ask(&words).await?;
+            // A Redis that does not know AUTH repeats the arguments in its error.
+            redis.ask(&words).await.map_err(|failure| {
+                let detail = failure.detail.split(", with args").next().unwrap_or_default();
+                let detail =
+                    if password.is_empty() { detail.to_owned() } else { detail.replace(password, MASK) };
+                Failure { detail, ..failure }
+            })?;
         }
         Ok(redis)
     }
@@ -106,11 +130,7 @@ impl RedisAddress {
 impl RedisConnection {
     /// Sends one command, and returns its answer. An error is a failure.
     pub(super) async fn ask(&mut self, words: &[&str]) -> Result<RedisReply, Failure> {
-        let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        match self.pipeline(&[words]).await?.pop() {
-            Some(RedisReply::Error(error)) => Err(Failure::new(Exit::Error, "The Redis refuses", error)),
-            answer => Ok(answer.unwrap_or(RedisReply::Nothing)),
-        }
+        only_reply(self.pipeline(&[command(words)]).await?)
     }
 
     /// Sends commands together, and returns their answers.
@@ -194,7 +214,67 @@ impl RedisConnection {
     }
 }
 
+/// A connection for idempotent commands. It reconnects if the Redis has closed it, as it does with idle clients.
+pub(super) struct RedisSession {
+    address: RedisAddress,
+    connection: Option<RedisConnection>,
+}
+
+impl RedisSession {
+    /// Creates a session that connects with its first command.
+    pub(super) fn new(address: &RedisAddress) -> Self {
+        Self { address: address.clone(), connection: None }
+    }
+
+    /// Creates a session and connects.
+    pub(super) async fn connect(address: &RedisAddress) -> Result<Self, Failure> {
+        Ok(Self { address: address.clone(), connection: Some(address.connect().await?) })
+    }
+
+    /// Sends one command. An error reply is a failure.
+    pub(super) async fn request(&mut self, arguments: &[&str]) -> Result<RedisReply, Failure> {
+        only_reply(self.pipeline(&[command(arguments)]).await?)
+    }
+
+    /// Sends a pipeline and returns its replies. If the future is dropped, so is the connection with its unread replies.
+    pub(super) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
+        if let Some(mut connection) = self.connection.take()
+            && let Ok(replies) = connection.pipeline(commands).await
+        {
+            self.connection = Some(connection);
+            return Ok(replies);
+        }
+        let mut connection = self.address.connect().await?;
+        let replies = connection.pipeline(commands).await?;
+        self.connection = Some(connection);
+        Ok(replies)
+    }
+}
+
+/// Converts text arguments to a command.
+pub(super) fn command(arguments: &[&str]) -> Vec<Bytes> {
+    arguments.iter().map(|argument| Bytes::copy_from_slice(argument.as_bytes())).collect()
+}
+
+/// Returns the failure for an error reply.
+pub(super) fn refused_by_redis(error: &str) -> Failure {
+    Failure::new(Exit::Error, "The Redis returned an error", error)
+}
+
+fn only_reply(mut replies: Vec<RedisReply>) -> Result<RedisReply, Failure> {
+    match replies.pop() {
+        Some(RedisReply::Error(error)) => Err(refused_by_redis(&error)),
+        reply => Ok(reply.unwrap_or(RedisReply::Nothing)),
+    }
+}
+
 impl RedisReply {
+    /// Returns the elements of an array of strings.
+    pub(super) fn strings(&self) -> Option<Vec<Bytes>> {
+        let Self::List(items) = self else { return None };
+        items.iter().map(|item| if let Self::Text(text) = item { Some(text.clone()) } else { None }).collect()
+    }
+
     /// Returns the text of an answer, if it is one.
     pub(super) fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { std::str::from_utf8(text).ok() } else { None }

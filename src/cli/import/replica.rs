@@ -1,328 +1,361 @@
-//! Takes a running Redis over: copies its keys, follows what changes, and hands over when told.
+//! Imports from a running Redis: copies its keys, then follows its replication stream.
 //!
-//! Of a key that has changed, its present value is fetched. So nothing is applied twice, and it does no harm to fetch a key again: an
-//! import that was killed goes on with the same command.
+//! For each key that changes, the current value is fetched. Fetching a key twice is harmless, so an import that was killed resumes with
+//! the same command. Only keys in the ledger (`ledger.rs`) are overwritten or deleted.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_store::collection::rdb::{DumpedKey, DumpedValue};
 use raft_store::key::{DEFAULT_NAMESPACE, Key};
 use raft_store::map::CopiedKey;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::feed::{ChangedAt, DatabaseKey, HistoryPlace, RedisFeed};
-use super::redis::{RedisAddress, RedisConnection, RedisReply};
-use super::sender::{KeySender, SentCounts};
-use super::{ImportArgs, dump, entry_error};
-use crate::cli::client::failure;
-use crate::cli::fail::{About, Exit, Failure};
-use crate::cli::output::note;
-use crate::cli::scan::keys_of;
+use super::Importer;
+use super::check::describe;
+use super::cutover::CutOverReport;
+use super::feed::{ChangedAt, HistoryPlace, RedisFeed};
+use super::ledger::{ImportLedger, KeyId, key_id};
+use super::live::LiveSource;
+use super::redis::{RedisAddress, RedisSession};
+use super::sender::SentCounts;
+use super::source::{DatabaseMapping, KeySource};
+use crate::cli::fail::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::cli::output::{note, stderr};
 use crate::cli::session::ApiSession;
-use crate::client::{Client, Put};
-use crate::clock::wall_ms;
+use crate::cli::signals::Signals;
+use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 
-/// The namespace that remembers how far imports are.
-const IMPORTS: &str = "imports";
-/// Most keys whose values are fetched together.
-const FETCHED_TOGETHER: usize = 500;
-/// So many changed keys are sent within a fraction of a second.
-const FEW: usize = 4 * FETCHED_TOGETHER;
-/// How often it is remembered how far the import is.
+/// How often the offset is saved while following.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
-/// How often a follower says how far it is.
-const SAYS_EVERY: Duration = Duration::from_secs(10);
-/// How long the last changes may take to come, once no more are made.
-const LAST_WITHIN: Duration = Duration::from_secs(10);
-/// More replicas than any Redis has. One that wants so many takes no writes.
-const REPLICAS_NEVER: &str = "1000000";
-const REPLICAS_WANTED: &str = "min-slaves-to-write";
-const REPLICAS_LAG: &str = "min-slaves-max-lag";
-
-/// What a cluster remembers of an import.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct SavedImport {
-    /// Up to where everything is there. `None` while the first copy is under way.
-    place: Option<HistoryPlace>,
-}
+/// How often progress is shown while following.
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// An import from a running Redis.
-struct RunningImport<'a> {
-    args: &'a ImportArgs,
-    address: RedisAddress,
-    redis: RedisConnection,
-    sender: KeySender,
-    /// Where it is remembered how far the import is, and under which key.
-    saved: (Client, String),
-    client: Client,
+pub(super) struct RunningImport<'a, 'b> {
+    pub(super) importer: &'a mut Importer<'b>,
+    pub(super) address: RedisAddress,
+    pub(super) source: LiveSource,
+    pub(super) ledger: ImportLedger,
+    /// The keys that were not imported because the cluster has its own key of that name.
+    conflicts: BTreeSet<(String, KeyId)>,
 }
 
-/// Copies, follows and hands over, as far as the arguments say.
-pub(super) async fn run(session: &ApiSession, args: &ImportArgs) -> Result<SentCounts, Failure> {
+/// Copies, follows and cuts over, as the arguments request.
+pub(super) async fn run(
+    session: &ApiSession,
+    importer: &mut Importer<'_>,
+) -> Result<Option<CutOverReport>, Failure> {
+    let args = importer.args;
     let address = RedisAddress::parse(&args.source, session.client.tls())?;
-    let redis = address.connect().await?;
-    let client = session.client.plain();
-    let saved = (client.namespace(IMPORTS), format!("{address}/{}", args.ns.as_deref().unwrap_or("*")));
-    let sender = KeySender::new(session, true, args.rate);
-    RunningImport { args, address, redis, sender, saved, client }.run().await
+    let redis = RedisSession::connect(&address).await?;
+    let mapping = DatabaseMapping { namespace: args.ns.clone(), only: address.database };
+    // Imports of different databases into one namespace must not delete each other's keys.
+    let name = match (&args.ns, address.database) {
+        (None, _) => format!("{address}/*"),
+        (Some(namespace), None) => format!("{address}/{namespace}"),
+        (Some(namespace), Some(database)) => format!("{address}/{namespace}:{database}"),
+    };
+    let ledger = ImportLedger::load(&importer.target.client, &name).await?;
+    let source = LiveSource { session: redis, mapping, field_ttl: args.field_ttl };
+    RunningImport { importer, address, source, ledger, conflicts: BTreeSet::new() }.run().await
 }
 
-impl RunningImport<'_> {
-    async fn run(mut self) -> Result<SentCounts, Failure> {
-        let before = self.resume().await?;
-        let from = before.as_ref().and_then(|saved| saved.place.as_ref());
-        let mut feed = RedisFeed::attach(&self.address, from).await?;
-        if let Some(file) = feed.dump.take() {
-            self.save(None).await?;
-            let check = dump::check(file.path()).await?;
-            check.complain(self.args)?;
-            dump::send(file.path(), &mut self.sender, self.args.ns.as_deref(), self.args.field_ttl).await?;
-            self.sender.flush().await?;
-            if before.is_some() {
-                // Keys may be here that have gone there since the import before this one.
-                self.remove_gone().await?;
+impl RunningImport<'_, '_> {
+    async fn run(&mut self) -> Result<Option<CutOverReport>, Failure> {
+        let args = self.importer.args;
+        if args.hand_over {
+            self.require_primary().await?;
+        }
+        for (database, keys) in self.source.key_counts().await? {
+            if self.source.mapping.namespace_of(database).is_none() {
+                stderr(&format!(
+                    "left out: database {database} ({keys} keys), because the URL names another one\n"
+                ));
             }
         }
-        self.catch_up(&feed).await?;
-        if self.args.follow {
-            note(
-                "Everything is there. Following what changes; Ctrl-C ends this, and --hand-over goes on from here.",
-            );
-            self.follow(&feed).await?;
+        let offset = self.resume_offset().await?;
+        let mut feed = RedisFeed::attach(&self.address, offset.as_ref()).await?;
+        match feed.dump.take() {
+            Some(file) => self.copy_dump(file.path()).await?,
+            None => self.open_ledger().await?,
         }
-        if self.args.hand_over {
-            self.hand_over(&feed).await?;
-        }
-        self.sender.flush().await
-    }
-
-    /// Returns how far an earlier import came. A namespace with keys of others is not touched.
-    async fn resume(&self) -> Result<Option<SavedImport>, Failure> {
-        let failed = |error| failure(error, false, &About::Cluster);
-        self.client.make_namespace(IMPORTS).await.map_err(failed)?;
-        let (saved, key) = &self.saved;
-        if let Some(entry) = saved.get(key).await.map_err(failed)? {
-            return Ok(Some(entry.value.json().map_err(entry_error)?));
-        }
-        let namespace = self.args.ns.as_deref().unwrap_or("default");
-        let (keys, _) = keys_of(&self.client, namespace, None).await?;
-        if keys.is_empty() || self.args.replace {
+        if args.dry_run {
             return Ok(None);
         }
-        let detail = format!("the namespace {namespace} has keys already");
-        Err(Failure::new(Exit::Conflict, "Nothing was imported", detail)
-            .hint("--ns NAME takes another namespace; --replace lets keys of the same name be replaced"))
+        let result = self.replicate(&feed).await;
+        if result.is_err() && feed.needs_full_copy() {
+            // Resuming would stop at the same command again.
+            self.save_offset(None).await?;
+        }
+        result
     }
 
-    async fn save(&self, place: Option<HistoryPlace>) -> Result<(), Failure> {
-        let (saved, key) = &self.saved;
-        let put = Put::json(&SavedImport { place }).map_err(entry_error)?;
-        saved.put(key, put).await.map(drop).map_err(|error| failure(error, true, &About::Cluster))
+    async fn replicate(&mut self, feed: &RedisFeed) -> Result<Option<CutOverReport>, Failure> {
+        self.catch_up(feed).await?;
+        if self.importer.args.follow {
+            self.follow(feed).await?;
+        }
+        if self.importer.args.hand_over {
+            return self.cut_over(feed).await.map(Some);
+        }
+        Ok(None)
     }
 
-    /// Sends what changes until so few keys are left that they take only a moment. They are sent too.
-    async fn catch_up(&mut self, feed: &RedisFeed) -> Result<u64, Failure> {
+    /// Returns the offset to resume from, or `None` if everything must be copied.
+    async fn resume_offset(&self) -> Result<Option<HistoryPlace>, Failure> {
+        let args = self.importer.args;
+        let offset = self.ledger.offset(self.address.database);
+        if offset.is_none() || args.dry_run {
+            return Ok(None);
+        }
+        let namespaces = self.importer.target.namespaces().await?;
+        for namespace in self.imported_namespaces() {
+            let keys = namespaces.get(&namespace).map_or(0, |view| view.keys);
+            // Keys are missing here if they were flushed or evicted, but also if they just expired. That is normal in a cache, and
+            // a cut-over finds out which it was, so --follow and --hand-over start again only if all keys are missing.
+            let expected = if args.follow || args.hand_over { 1 } else { self.ledger.count(&namespace) };
+            if keys < expected {
+                return Ok(None);
+            }
+        }
+        Ok(offset)
+    }
+
+    /// Returns the namespaces of this import that have imported keys.
+    pub(super) fn imported_namespaces(&self) -> BTreeSet<String> {
+        self.ledger
+            .namespaces()
+            .filter(|namespace| self.source.mapping.includes(namespace))
+            .cloned()
+            .collect()
+    }
+
+    async fn open_ledger(&mut self) -> Result<(), Failure> {
+        self.importer.create_namespace().await;
+        let value_bytes_max = self.importer.target.value_bytes_max(NAMESPACE_DEFAULT).await?;
+        self.ledger.open_for_writing(value_bytes_max).await
+    }
+
+    /// Saves the offset. After a run that left keys out, the next run copies everything, and so tries those keys again.
+    pub(super) async fn save_offset(&mut self, offset: Option<HistoryPlace>) -> Result<(), Failure> {
+        let is_complete = self.conflicts.is_empty() && self.importer.checker.invalid_keys() == 0;
+        self.ledger.save_offset(offset.filter(|_| is_complete), self.address.database).await
+    }
+
+    /// Writes the keys of a full resync, and deletes the previously imported keys that it lacks.
+    async fn copy_dump(&mut self, path: &Path) -> Result<(), Failure> {
+        let args = self.importer.args;
+        let mapping = self.source.mapping.clone();
+        let source = KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl };
+        let mut survey = source.survey(&mut self.importer.checker, true).await?;
+        if !args.dry_run {
+            self.open_ledger().await?;
+            self.save_offset(None).await?;
+        }
+        for namespace in self.imported_namespaces() {
+            survey.ids.entry(namespace).or_default();
+        }
+        for (namespace, ids) in &mut survey.ids {
+            let deleted = self.reconcile(namespace, ids).await?;
+            if args.dry_run {
+                self.importer
+                    .sender
+                    .count(SentCounts { written: ids.len() as u64 + deleted, ..SentCounts::default() });
+                continue;
+            }
+            self.ledger.retain(namespace, ids).await?;
+            ids.retain(|id| !self.ledger.contains(namespace, *id));
+            self.ledger.add(namespace, &ids.iter().copied().collect::<Vec<_>>()).await?;
+        }
+        self.importer.sender.count(SentCounts { expired: survey.expired, ..SentCounts::default() });
+        if args.dry_run {
+            return Ok(());
+        }
+        let (Importer { checker, sender, .. }, ledger, new_ids) =
+            (&mut *self.importer, &self.ledger, &survey.ids);
+        source
+            .each_valid(checker, async |namespace, key| {
+                let id = key_id(key.key.user_key());
+                if !ledger.contains(namespace, id) {
+                    return Ok(());
+                }
+                // A client of this cluster may have created the key since the scan.
+                let is_new = new_ids.get(namespace).is_some_and(|ids| ids.contains(&id));
+                sender.put_as(namespace, key, args.replace || !is_new).await
+            })
+            .await?;
+        sender.flush().await.map(drop)
+    }
+
+    /// Compares a namespace with the ids in a dump. Removes the cluster's own keys from `ids`, and deletes the imported keys that
+    /// are not in the dump. Returns the number of those.
+    async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
+        let args = self.importer.args;
+        let (mut scan, mut deleted) = (self.importer.target.scan(namespace), 0);
+        while let Some(keys) = scan.next_page().await? {
+            for key in keys {
+                let id = key_id(&key);
+                if !self.ledger.contains(namespace, id) {
+                    if !args.replace && ids.remove(&id) {
+                        self.report_conflict(namespace, &key);
+                    }
+                } else if !ids.contains(&id) {
+                    deleted += 1;
+                    if !args.dry_run {
+                        self.delete(namespace, &key).await?;
+                    }
+                }
+            }
+        }
+        self.importer.sender.flush().await?;
+        Ok(deleted)
+    }
+
+    fn report_conflict(&mut self, namespace: &str, key: &[u8]) {
+        if !self.conflicts.insert((namespace.to_owned(), key_id(key))) {
+            return;
+        }
+        self.importer.sender.count(SentCounts { kept: 1, ..SentCounts::default() });
+        if self.conflicts.len() <= IMPORT_REPORTED_KEYS_MAX {
+            let reason = format!("it already exists in namespace {namespace}; --replace overwrites it");
+            stderr(&format!("not imported: {}\n", describe(key, &reason)));
+        }
+    }
+
+    async fn delete(&mut self, namespace: &str, key: &[u8]) -> Result<(), Failure> {
+        // An invalid name was never written.
+        let Ok(key) = Key::new(DEFAULT_NAMESPACE, key) else { return Ok(()) };
+        self.importer.sender.put_as(namespace, CopiedKey { key, entry: None, is_lock: false }, true).await
+    }
+
+    /// Imports every write that the Redis has executed so far. Returns the number of changed keys.
+    pub(super) async fn catch_up(&mut self, feed: &RedisFeed) -> Result<usize, Failure> {
+        let (last, mut count) = (self.source.offset().await?, 0);
         loop {
             let changed = feed.take()?;
-            let (is_last, place) = (changed.keys.len() <= FEW && !changed.is_flushed, feed.place(&changed));
-            self.send(changed).await?;
-            if is_last {
-                let offset = place.offset;
-                return self.save(Some(place)).await.map(|()| offset);
+            let offset = feed.place(&changed);
+            count += changed.keys.len();
+            self.apply(changed).await?;
+            if offset.offset >= last {
+                self.save_offset(Some(offset)).await?;
+                return Ok(count);
             }
+            timeout(IMPORT_STREAM_TIMEOUT, feed.more()).await.map_err(|_| {
+                let seconds = IMPORT_STREAM_TIMEOUT.as_secs();
+                let detail = format!("it stayed at offset {} of {last} for {seconds} s", offset.offset);
+                Failure::new(Exit::Unavailable, "The replication stream stalled", detail)
+                    .hint("run the same command again")
+            })?;
         }
     }
 
     async fn follow(&mut self, feed: &RedisFeed) -> Result<(), Failure> {
-        let (mut saved, mut said) = (Instant::now(), Instant::now());
-        let mut ended = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut signals = Signals::new()?;
+        let written = self.importer.sender.flush().await?.written;
+        stderr(&format!(
+            "Caught up after {written} keys. Following changes; Ctrl-C stops, and --hand-over resumes from here.\n"
+        ));
+        let (mut saved, mut shown) = (Instant::now(), Instant::now());
         loop {
             tokio::select! {
-                _ = &mut ended => return self.catch_up(feed).await.map(drop),
+                () = signals.next() => return self.catch_up(feed).await.map(drop),
                 () = feed.more() => {}
             }
             let changed = feed.take()?;
-            let (count, place) = (changed.keys.len(), feed.place(&changed));
-            self.send(changed).await?;
+            let offset = feed.place(&changed);
+            self.apply(changed).await?;
             if saved.elapsed() >= SAVE_EVERY {
                 saved = Instant::now();
-                self.save(Some(place)).await?;
+                self.save_offset(Some(offset)).await?;
             }
-            if said.elapsed() >= SAYS_EVERY {
-                said = Instant::now();
-                note(&format!(
-                    "{} changes taken, {count} of them just now",
-                    self.sender.flush().await?.written
-                ));
+            if shown.elapsed() >= PROGRESS_EVERY {
+                shown = Instant::now();
+                note(&format!("{} keys written", self.importer.sender.flush().await?.written));
             }
         }
     }
 
-    /// Sends the present values of keys.
-    async fn send(&mut self, changed: ChangedAt) -> Result<(), Failure> {
-        if changed.is_flushed {
-            self.remove_gone().await?;
+    /// Imports a part of the replication stream.
+    async fn apply(&mut self, changed: ChangedAt) -> Result<(), Failure> {
+        let mapping = &self.source.mapping;
+        let mut replaced: BTreeSet<String> =
+            changed.databases.iter().filter_map(|database| mapping.namespace_of(*database)).collect();
+        if changed.is_all_flushed {
+            replaced.extend(self.imported_namespaces());
         }
-        let keys: Vec<DatabaseKey> = changed.keys.into_iter().collect();
-        for some in keys.chunks(FETCHED_TOGETHER) {
-            for (database, copied) in self.fetch(some).await? {
-                let namespace = self.args.ns.clone().unwrap_or_else(|| database.to_string());
-                self.sender.put(&namespace, copied).await?;
+        let mut keys: BTreeMap<String, BTreeSet<Bytes>> = BTreeMap::new();
+        for (database, key) in changed.keys {
+            if let Some(namespace) = mapping.namespace_of(database) {
+                keys.entry(namespace).or_default().insert(key);
             }
         }
-        self.sender.flush().await.map(drop)
-    }
-
-    /// Fetches keys as they are now. One that is gone has no entry.
-    async fn fetch(&mut self, keys: &[DatabaseKey]) -> Result<Vec<(u32, CopiedKey)>, Failure> {
-        let (mut commands, mut database) = (Vec::new(), None);
-        for (of, key) in keys {
-            if database != Some(*of) {
-                database = Some(*of);
-                commands.push(vec!["SELECT".into(), of.to_string().into()]);
-            }
-            commands.push(vec!["PTTL".into(), key.clone()]);
-            commands.push(vec!["DUMP".into(), key.clone()]);
+        for namespace in &replaced {
+            self.copy_namespace(namespace).await?;
         }
-        let now_ms = wall_ms();
-        let replies = self.redis.pipeline(&commands).await?;
-        let mut answers = commands.iter().zip(replies).filter(|(words, _)| &words[0][..] != b"SELECT");
-        let mut found = Vec::with_capacity(keys.len());
-        for (of, key) in keys {
-            let (ttl, dumped) = (answers.next(), answers.next());
-            let deadline_ms = match ttl {
-                Some((_, RedisReply::Number(left_ms @ 0..))) => Some(now_ms + left_ms as u64),
-                _ => None,
-            };
-            let copied = match dumped {
-                Some((_, RedisReply::Text(dumped))) => value_of(*of, key, &dumped, deadline_ms, self.args)?,
-                Some((_, RedisReply::Nothing)) => None,
-                other => return Err(Failure::new(Exit::Error, "The Redis refuses", format!("{other:?}"))),
-            };
-            found.push((*of, copied.map_or_else(|| gone(key), Ok)?));
+        for (namespace, keys) in keys {
+            self.copy_keys(&namespace, &keys.into_iter().collect::<Vec<_>>()).await?;
         }
-        Ok(found)
-    }
-
-    /// Removes the keys here that the Redis does not have.
-    async fn remove_gone(&mut self) -> Result<(), Failure> {
-        let databases: Vec<u32> = match &self.args.ns {
-            Some(_) => vec![0],
-            None => self.databases().await?,
-        };
-        for database in databases {
-            let namespace = self.args.ns.clone().unwrap_or_else(|| database.to_string());
-            let mut cursor = None;
-            loop {
-                let (keys, next) = keys_of(&self.client, &namespace, cursor.as_deref()).await?;
-                for key in self.missing(database, keys).await? {
-                    self.sender.put(&namespace, gone(&key)?).await?;
-                }
-                cursor = next;
-                if cursor.is_none() {
-                    break;
-                }
-            }
-        }
-        self.sender.flush().await.map(drop)
-    }
-
-    /// Returns those of the keys that the Redis does not have.
-    async fn missing(&mut self, database: u32, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
-        let exists = keys.iter().map(|key| vec!["EXISTS".into(), key.clone()]);
-        let select = vec!["SELECT".into(), database.to_string().into()];
-        let replies = self.redis.pipeline(&std::iter::once(select).chain(exists).collect::<Vec<_>>()).await?;
-        let are_gone = replies.into_iter().skip(1).map(|reply| reply == RedisReply::Number(0));
-        Ok(keys.into_iter().zip(are_gone).filter_map(|(key, is_gone)| is_gone.then_some(key)).collect())
-    }
-
-    /// Returns the databases that the Redis may have.
-    async fn databases(&mut self) -> Result<Vec<u32>, Failure> {
-        let count = self.setting("databases").await?.and_then(|count| count.parse().ok());
-        Ok((0..count.unwrap_or(1)).collect())
-    }
-
-    async fn setting(&mut self, name: &str) -> Result<Option<String>, Failure> {
-        match self.redis.ask(&["CONFIG", "GET", name]).await? {
-            RedisReply::List(pair) => Ok(pair.get(1).and_then(RedisReply::text).map(str::to_owned)),
-            _ => Ok(None),
-        }
-    }
-
-    /// Lets the Redis take no more writes, and waits until the last ones are here.
-    async fn hand_over(&mut self, feed: &RedisFeed) -> Result<(), Failure> {
-        let (wanted, lag) = (self.setting(REPLICAS_WANTED).await?, self.setting(REPLICAS_LAG).await?);
-        let began = Instant::now();
-        if lag.as_deref() == Some("0") {
-            // Without this, the other setting means nothing.
-            self.redis.ask(&["CONFIG", "SET", REPLICAS_LAG, "10"]).await?;
-        }
-        self.redis.ask(&["CONFIG", "SET", REPLICAS_WANTED, REPLICAS_NEVER]).await?;
-        let last = self.take_last(feed).await;
-        let wanted = wanted.unwrap_or_else(|| "0".to_owned());
-        if let Err(failure) = last {
-            self.redis.ask(&["CONFIG", "SET", REPLICAS_WANTED, &wanted]).await?;
-            return Err(failure);
-        }
-        note(&format!(
-            "Everything is here, {} ms after the last write. Point your clients to this cluster.\n\
-             {} refuses writes until: CONFIG SET {REPLICAS_WANTED} {wanted}",
-            began.elapsed().as_millis(),
-            self.address
-        ));
         Ok(())
     }
 
-    async fn take_last(&mut self, feed: &RedisFeed) -> Result<(), Failure> {
-        let about = self.redis.ask(&["INFO", "replication"]).await?;
-        let offset = about
-            .text()
-            .unwrap_or_default()
-            .lines()
-            .find_map(|line| line.strip_prefix("master_repl_offset:"));
-        let last: u64 = offset.and_then(|offset| offset.trim().parse().ok()).ok_or_else(|| {
-            Failure::new(
-                Exit::Error,
-                "The Redis does not say how far it is",
-                "INFO replication has no offset",
-            )
-        })?;
-        let late = || {
-            Failure::new(Exit::Unavailable, "The last changes did not come", "the Redis takes writes again")
-        };
-        timeout(LAST_WITHIN, async {
-            // What was taken up to an offset is there once `catch_up` returns it.
-            while self.catch_up(feed).await? < last {
-                feed.more().await;
+    /// Copies all keys of a namespace again, after a flush or a `SWAPDB`.
+    async fn copy_namespace(&mut self, namespace: &str) -> Result<(), Failure> {
+        let mut seen = BTreeSet::new();
+        let mut scan = self.source.scan(namespace).await?;
+        while let Some(mut keys) = self.source.next_page(&mut scan).await? {
+            keys.retain(|key| seen.insert(key_id(key)));
+            self.copy_keys(namespace, &keys).await?;
+        }
+        let mut scan = self.importer.target.scan(namespace);
+        while let Some(mut keys) = scan.next_page().await? {
+            keys.retain(|key| self.ledger.contains(namespace, key_id(key)) && seen.insert(key_id(key)));
+            self.copy_keys(namespace, &keys).await?;
+        }
+        self.ledger.retain(namespace, &seen).await
+    }
+
+    /// Gives distinct keys their current value at the source.
+    async fn copy_keys(&mut self, namespace: &str, keys: &[Bytes]) -> Result<(), Failure> {
+        let replaces = self.importer.args.replace;
+        for keys in keys.chunks(IMPORT_FETCH_KEYS) {
+            let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
+            let (mut new_keys, mut new_values, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+            for (key, value) in keys.iter().zip(values) {
+                let id = key_id(key);
+                match (value, self.ledger.contains(namespace, id)) {
+                    (Some(value), true) => self.importer.sender.put_as(namespace, value, true).await?,
+                    (Some(value), false) => {
+                        new_keys.push(key.clone());
+                        new_values.push(value);
+                    }
+                    (None, true) => {
+                        self.delete(namespace, key).await?;
+                        deleted.push(id);
+                    }
+                    (None, false) => {}
+                }
             }
-            Ok(())
-        })
-        .await
-        .map_err(|_| late())?
+            if !replaces {
+                let existing = self.importer.target.entries(namespace, &new_keys).await?;
+                let mut absent = Vec::new();
+                for (value, existing) in new_values.into_iter().zip(existing) {
+                    match existing {
+                        Some(_) => self.report_conflict(namespace, value.key.user_key()),
+                        None => absent.push(value),
+                    }
+                }
+                new_values = absent;
+            }
+            let added: Vec<KeyId> = new_values.iter().map(|value| key_id(value.key.user_key())).collect();
+            self.ledger.add(namespace, &added).await?;
+            for value in new_values {
+                self.importer.sender.put_as(namespace, value, replaces).await?;
+            }
+            self.importer.sender.flush().await?;
+            self.ledger.remove(namespace, &deleted).await?;
+        }
+        Ok(())
     }
-}
-
-/// Returns a key with what `DUMP` answered.
-fn value_of(
-    database: u32,
-    key: &Bytes,
-    dumped: &Bytes,
-    deadline_ms: Option<u64>,
-    args: &ImportArgs,
-) -> Result<Option<CopiedKey>, Failure> {
-    let (value, field_deadlines) = DumpedValue::load_with_fields(dumped).map_err(|error| {
-        Failure::new(Exit::Error, "A value cannot be taken", format!("{}: {error}", key.escape_ascii()))
-    })?;
-    let dumped = DumpedKey { database, key: key.clone(), value, deadline_ms, field_deadlines };
-    if !dumped.field_deadlines.is_empty() && args.field_ttl.is_none() {
-        return Err(super::field_deadlines(key));
-    }
-    dump::copied(dumped, args.field_ttl)
-}
-
-fn gone(key: &[u8]) -> Result<CopiedKey, Failure> {
-    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(entry_error)?;
-    Ok(CopiedKey { key, entry: None, is_lock: false })
 }

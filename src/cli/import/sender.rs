@@ -14,9 +14,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cli::client::failure;
-use crate::cli::fail::{About, Failure};
+use crate::cli::fail::{About, Exit, Failure};
 use crate::cli::session::ApiSession;
-use crate::client::{ApiRequest, Client, ClientError};
+use crate::client::{ApiAnswer, ApiRequest, Client, ClientError};
+use crate::error::Outcome;
 
 /// So many bytes of keys are put in order of slot before they are sent. A cluster takes neighbours faster.
 const SORTED_BYTES: usize = 256 << 20;
@@ -40,6 +41,9 @@ pub(in crate::cli) struct SentCounts {
     /// Keys that had expired.
     #[serde(default)]
     pub(in crate::cli) expired: u64,
+    /// Invalid keys that were skipped.
+    #[serde(default)]
+    pub(in crate::cli) skipped: u64,
 }
 
 /// Keys that wait to be sent to one namespace, encoded as they will be.
@@ -89,10 +93,14 @@ pub(in crate::cli) struct KeySender {
     rate: Option<u64>,
     began: Instant,
     sent: u64,
-    waiting: BTreeMap<String, WaitingKeys>,
+    /// By namespace: the keys that are written only if they are absent, and those that replace existing ones.
+    waiting: BTreeMap<String, [WaitingKeys; 2]>,
     waiting_bytes: usize,
-    under_way: JoinSet<Result<SentCounts, ClientError>>,
+    /// Each request returns its result, and whether one of its attempts had an unknown outcome.
+    under_way: JoinSet<(Result<SentCounts, ClientError>, bool)>,
     counts: SentCounts,
+    /// Whether keys may have been written that `counts` does not include.
+    is_uncertain: bool,
 }
 
 impl KeySender {
@@ -108,20 +116,32 @@ impl KeySender {
             waiting_bytes: 0,
             under_way: JoinSet::new(),
             counts: SentCounts::default(),
+            is_uncertain: false,
         }
     }
 
     /// Adds a key. Waits if many are under way.
     pub(in crate::cli) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
+        self.put_as(namespace, key, self.replaces).await
+    }
+
+    /// Adds a key, and chooses for this key alone whether it replaces an existing one.
+    pub(super) async fn put_as(
+        &mut self,
+        namespace: &str,
+        key: CopiedKey,
+        replaces: bool,
+    ) -> Result<(), Failure> {
         if !self.waiting.contains_key(namespace) {
-            self.waiting.insert(namespace.to_owned(), WaitingKeys::default());
+            self.waiting.insert(namespace.to_owned(), Default::default());
         }
         let Some(waiting) = self.waiting.get_mut(namespace) else { return Ok(()) };
+        let waiting = &mut waiting[usize::from(replaces)];
         self.waiting_bytes += waiting.push(&key);
         // The keys of a backup come in order, so they need not wait for others.
         if !waiting.needs_sorting && waiting.encoded.len() >= TOGETHER_BYTES {
             let keys = std::mem::take(waiting);
-            self.send_sorted(namespace, keys).await?;
+            self.send_sorted(namespace, keys, replaces).await?;
         } else if self.waiting_bytes >= SORTED_BYTES {
             self.send_all().await?;
         }
@@ -135,31 +155,70 @@ impl KeySender {
         Ok(self.counts)
     }
 
+    /// Adds to the counts.
+    pub(super) fn count(&mut self, more: SentCounts) {
+        self.counts.written += more.written;
+        self.counts.kept += more.kept;
+        self.counts.expired += more.expired;
+    }
+
+    /// Ends a command that had this result. A failure gets the outcome of the whole command, not that of the last request.
+    pub(in crate::cli) async fn finish<T>(
+        &mut self,
+        result: Result<T, Failure>,
+    ) -> Result<(T, SentCounts), Failure> {
+        let mut failure = match result {
+            Ok(value) => match self.flush().await {
+                Ok(counts) => return Ok((value, counts)),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
+        };
+        while !self.under_way.is_empty() {
+            // The requests in flight are needed for the count. Only the first failure is reported.
+            let _ = self.settle(0).await;
+        }
+        if self.counts.written > 0 {
+            failure.partial = Some(self.counts.written);
+        } else if self.is_uncertain {
+            failure.outcome = Some(Outcome::Unknown);
+        }
+        if failure.partial.is_some() || failure.outcome == Some(Outcome::Unknown) {
+            failure.exit = Exit::Unknown;
+        }
+        Err(failure)
+    }
+
     async fn send_all(&mut self) -> Result<(), Failure> {
-        for (namespace, keys) in std::mem::take(&mut self.waiting) {
-            self.send_sorted(&namespace, keys).await?;
+        for (namespace, [if_absent, replacing]) in std::mem::take(&mut self.waiting) {
+            self.send_sorted(&namespace, if_absent, false).await?;
+            self.send_sorted(&namespace, replacing, true).await?;
         }
         Ok(())
     }
 
-    async fn send_sorted(&mut self, namespace: &str, mut keys: WaitingKeys) -> Result<(), Failure> {
+    async fn send_sorted(
+        &mut self,
+        namespace: &str,
+        mut keys: WaitingKeys,
+        replaces: bool,
+    ) -> Result<(), Failure> {
         self.waiting_bytes -= keys.encoded.len();
         let keys_max =
             self.rate.map_or(usize::MAX, |rate| (rate / PACED_REQUESTS_PER_SECOND).max(1) as usize);
         for (body, count) in keys.bodies(keys_max) {
-            self.send(namespace, body, count).await?;
+            self.send(namespace, body, count, replaces).await?;
         }
         Ok(())
     }
 
-    async fn send(&mut self, namespace: &str, body: Bytes, keys: u64) -> Result<(), Failure> {
+    async fn send(&mut self, namespace: &str, body: Bytes, keys: u64, replaces: bool) -> Result<(), Failure> {
         self.settle(AT_ONCE - 1).await?;
         self.sent += keys;
         if let Some(rate) = self.rate {
             sleep_until(self.began + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
         }
-        let path =
-            format!("/v1/import/{}?replace={}", crate::client::encode(namespace.as_bytes()), self.replaces);
+        let path = format!("/v1/import/{}?replace={replaces}", crate::client::encode(namespace.as_bytes()));
         let request = ApiRequest::new(Method::POST, path).bytes(body).repeatable().timeout(PATIENCE);
         self.under_way.spawn(sent(self.client.clone(), request, keys));
         Ok(())
@@ -169,29 +228,41 @@ impl KeySender {
     async fn settle(&mut self, at_most: usize) -> Result<(), Failure> {
         while self.under_way.len() > at_most {
             let Some(done) = self.under_way.join_next().await else { return Ok(()) };
-            let done = done
-                .map_err(std::io::Error::other)?
-                .map_err(|error| failure(error, true, &About::Cluster))?;
-            self.counts.written += done.written;
-            self.counts.kept += done.kept;
-            self.counts.expired += done.expired;
+            let (done, is_uncertain) = done.map_err(std::io::Error::other)?;
+            self.is_uncertain |= is_uncertain;
+            self.count(done.map_err(|error| failure(error, true, &About::Cluster))?);
         }
         Ok(())
     }
 }
 
-/// Sends a request until it is answered, or until the cluster has refused it for a while.
-async fn sent(client: Client, request: ApiRequest, keys: u64) -> Result<SentCounts, ClientError> {
-    let until = Instant::now() + PATIENCE;
+/// Sends a request with this many keys. Also returns whether an attempt had an unknown outcome.
+async fn sent(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCounts, ClientError>, bool) {
+    let (response, is_uncertain) = call_with_retries(&client, &request).await;
+    let done = response.and_then(|response| response.parse::<SentCounts>());
+    (
+        done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.kept), ..done }),
+        is_uncertain,
+    )
+}
+
+/// Sends an idempotent request, and retries temporary failures for [`PATIENCE`]. Also returns whether an attempt had an unknown
+/// outcome.
+pub(super) async fn call_with_retries(
+    client: &Client,
+    request: &ApiRequest,
+) -> (Result<ApiAnswer, ClientError>, bool) {
+    let (until, mut is_uncertain) = (Instant::now() + PATIENCE, false);
     loop {
-        match client.call(&request).await {
-            Ok(answer) => {
-                let done: SentCounts = answer.parse()?;
-                return Ok(SentCounts { expired: keys.saturating_sub(done.written + done.kept), ..done });
-            }
-            Err(error) if error.is_temporary() && Instant::now() < until => sleep(PAUSE).await,
-            Err(error) => return Err(error),
+        let error = match client.call(request).await {
+            Ok(response) => return (Ok(response), is_uncertain),
+            Err(error) => error,
+        };
+        is_uncertain |= error.outcome() == Outcome::Unknown;
+        if !error.is_temporary() || Instant::now() >= until {
+            return (Err(error), is_uncertain);
         }
+        sleep(PAUSE).await;
     }
 }
 

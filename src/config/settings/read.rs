@@ -58,7 +58,7 @@ pub(super) fn names(text: &str) -> Result<Vec<String>, String> {
 pub(super) fn host_port(text: &str) -> Result<String, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
     match port.and_then(|port| port.parse::<u16>().ok()) {
-        Some(port) if port > 0 => Ok(text.to_owned()),
+        Some(port) if port > 0 && !text.contains('@') => Ok(text.to_owned()),
         _ => Err(format!("`{text}` is not an address like 127.0.0.1:7170 or node-1:7170")),
     }
 }

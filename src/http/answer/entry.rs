@@ -85,6 +85,11 @@ fn key_name<S: Serializer>(key: &&[u8], to: S) -> Result<S::Ok, S::Error> {
     }
 }
 
+/// Returns an entry as a client parses it from a response, so that `quorate import` can compare the two.
+pub(crate) fn entry_json(entry: &Entry) -> serde_json::Result<serde_json::Value> {
+    serde_json::from_slice(&serde_json::to_vec(&Details::of(entry, 0))?)
+}
+
 /// One key of an export. Its times are absolute, and nothing is lost that an import could write again.
 #[derive(Debug, Serialize)]
 struct Exported<'a> {

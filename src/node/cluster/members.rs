@@ -406,9 +406,9 @@ pub(in crate::node) fn change_error(group: GroupId, error: ChangeError) -> Error
 }
 
 fn is_host_port(address: &str) -> bool {
-    address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0))
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains('@') && port.parse::<u16>().is_ok_and(|p| p > 0)
+    })
 }
 
 pub(super) fn conflict(detail: String) -> Error {

@@ -170,7 +170,7 @@ impl Node {
                     // The fetch continues if its reader disconnects, because other readers wait for it.
                     let fetched = tokio::spawn(async move { node.fill(&loader, &key, token).await });
                     if found.entry.is_some() {
-                        // Nobody waits for this one. If it fails, the value stays.
+                        // A refresh runs in the background. If it fails, the cached value stays.
                         return Ok(LoadedKey::Unchanged);
                     }
                     let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);

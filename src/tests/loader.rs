@@ -1,0 +1,69 @@
+//! A namespace's loader obeys the origin's `Cache-Control`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use axum::Router;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::routing::get;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use crate::support::{Cluster, Redis, eventually};
+
+/// Starts an origin that sends the key as `Cache-Control` and the number of the request as the value, and makes it the loader.
+async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
+    let respond = move |Path(key): Path<String>| async move {
+        let status = if key.starts_with("missing") { StatusCode::NOT_FOUND } else { StatusCode::OK };
+        (status, [("cache-control", key)], (counter.fetch_add(1, SeqCst) + 1).to_string())
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, Router::new().route("/{key}", get(respond))).await });
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let settings = json!({ "loader": { "url": url, "absent_ttl_ms": 600_000 } });
+    cluster.client(0).put("/v1/namespaces/default", &settings.to_string()).await.json(200);
+    eventually("the loader is active", async || cluster.servers[0].node.has_loader(0).then_some(())).await;
+    (cluster, requests)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uncacheable_responses_are_served_but_not_stored() {
+    let (cluster, requests) = cluster_with_origin().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.ask("get max-age=600").await, "\"1\"");
+    for key in ["no-store", "no-cache", "max-age=0", "private,max-age=600"] {
+        let next = requests.load(SeqCst) + 1;
+        assert_eq!(redis.ask(&format!("get {key}")).await, format!("\"{next}\""));
+        assert_eq!(redis.ask(&format!("mget max-age=600 {key}")).await, format!("[\"1\", \"{}\"]", next + 1));
+        let path = format!("/v1/raw/default/{key}");
+        let response = cluster.client(0).send("GET", &path, &[("If-None-Match", "\"0\"")], "").await;
+        assert_eq!((response.status, response.header("cache-control")), (200, "max-age=0"));
+        assert_eq!(response.body, (next + 2).to_string());
+        assert_eq!(redis.ask(&format!("exists {key}")).await, ":0");
+    }
+    for (key, fetches) in [("missing,no-store", 2), ("missing", 1)] {
+        let before = requests.load(SeqCst);
+        for _ in 0..2 {
+            assert_eq!(redis.ask(&format!("get {key}")).await, "nil");
+        }
+        assert_eq!(requests.load(SeqCst) - before, fetches, "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_uncacheable_value_is_invalidated_for_a_tracking_client() {
+    let (cluster, _) = cluster_with_origin().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    redis.ask("hello 3").await;
+    assert_eq!(redis.ask("client tracking on").await, "+OK");
+    let mut reply = redis.ask("get no-store").await;
+    while reply.starts_with("push") {
+        reply = redis.answer().await;
+    }
+    assert_eq!(reply, "\"1\"");
+    assert_eq!(redis.ask("ping").await, "push [\"invalidate\", [\"no-store\"]]");
+}
