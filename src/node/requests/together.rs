@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_store::command::{Command, Condition, Get, Reply, Txn};
 use raft_store::key::Key;
-use raft_store::limits::{TXN_COMMANDS_MAX, TXN_FOUND_BYTES_MAX};
+use raft_store::limits::{REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
 use raft_store::{GroupId, mutant};
 use tokio::time::Instant;
 
@@ -100,7 +100,11 @@ impl Requests {
     }
 
     /// Reads keys that change all the time by a transaction, which holds them for a moment.
-    async fn read_by_transaction(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+    pub(in crate::node) async fn read_by_transaction(
+        &self,
+        reads: &[Read],
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
         let commands = reads
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
@@ -125,8 +129,8 @@ impl Requests {
 /// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
 fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
     let detail = format!(
-        "the {} keys kept changing, and are too large to read in one transaction (per group at most {TXN_COMMANDS_MAX} keys and \
-         {TXN_FOUND_BYTES_MAX} bytes); retry, or read fewer keys at once",
+        "the {} keys kept changing, and are too large to read in one transaction (at most {TXN_COMMANDS_MAX} keys per group, \
+         and {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
         reads.len()
     );
     vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]

@@ -185,3 +185,19 @@ async fn what_nobody_ends_is_ended_by_the_groups() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() {
+    let alone = Alone::start().await;
+    let keys = one_of_each_group(&alone.node);
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+    let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
+    let mut reads = vec![read(&keys[0]); raft_store::limits::TXN_COMMANDS_MAX + 1];
+    reads.push(read(&keys[1]));
+    // This is the last step of a read whose keys keep changing.
+    let results = alone.parts().requests.read_by_transaction(&reads, within(LONG)).await;
+    assert_eq!(results.len(), reads.len());
+    for result in results {
+        assert_eq!(result.unwrap_err().kind, crate::error::ErrorKind::TooLarge);
+    }
+}

@@ -153,3 +153,50 @@ fn who_asks_too_early_ends_the_transaction() {
     let begun_ms = bench.0.time_ms() - TXN_DECIDED_WITHIN_MS + 1_000;
     assert!(matches!(bench.run(decide(begun_ms)), Reply::Many(_)));
 }
+
+fn acquire_lock() -> Command {
+    let (value, content) = ("owner".into(), Content::Octets);
+    Command::Set(Set {
+        key: k(),
+        value,
+        content,
+        expiry: Expiry::AfterMs(30_000),
+        condition: Condition::Absent,
+    })
+}
+
+fn locks(map: &TtlMap) -> usize {
+    map.residents(crate::map::Position::default(), None).filter(|resident| resident.is_lock).count()
+}
+
+#[test]
+fn a_lock_written_or_extended_by_a_cross_group_transaction_stays_a_lock() {
+    let extend = Command::Touch(Touch { key: k(), ttl_ms: 60_000, condition: Condition::None });
+    let mut bench = Bench::new();
+    for (command, expected) in [(acquire_lock(), 1), (extend, 1), (set("no lock"), 0)] {
+        bench.run(prepare(vec![command]));
+        // The flag must also survive a snapshot that is taken while the transaction is prepared.
+        let chunks: Vec<Vec<u8>> = crate::snapshot::ChunkWriter::new(bench.0.freeze()).collect();
+        bench.0 = crate::snapshot::read_all(1, &chunks).unwrap();
+        bench.run(finish(true));
+        assert_eq!(locks(&bench.0), expected);
+    }
+}
+
+#[test]
+fn a_lock_acquired_by_a_script_stays_a_lock() {
+    for replaces in [false, true] {
+        let mut bench = Bench::new();
+        let mut trial = crate::map::Trial::new(0, &Default::default());
+        if replaces {
+            bench.run(set("previous owner"));
+            trial.add(&k(), Some(bench.entry()), 0);
+            trial.run(&delete(Condition::None));
+        } else {
+            trial.add(&k(), None, 0);
+        }
+        trial.run(&acquire_lock());
+        bench.run(Command::Txn(txn(trial.commands())));
+        assert_eq!((locks(&bench.0), &bench.entry().value[..]), (1, &b"owner"[..]));
+    }
+}
