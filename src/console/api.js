@@ -57,7 +57,7 @@ async function refusal(response) {
 }
 
 // Numbers that JavaScript cannot hold stay as they were written, where the browser can do that.
-function exact(_name, value, context) {
+export function exact(_name, value, context) {
   const inexact = typeof value === 'number' && context && String(value) !== context.source;
   return inexact && JSON.rawJSON ? JSON.rawJSON(context.source) : value;
 }

@@ -1,6 +1,6 @@
 // What changes in keys, as the node tells it while it happens.
 
-import { openText } from './api.js';
+import { exact, openText } from './api.js';
 
 /** Pause before a lost connection is opened again. */
 const RETRY_MS = 2000;
@@ -8,7 +8,7 @@ const RETRY_MS = 2000;
 function parsed(event) {
   const fields = event.split('\n').map((line) => line.split(/: (.*)/s, 2));
   const { event: name, id, data } = Object.fromEntries(fields);
-  return { name, id, data: JSON.parse(data) };
+  return { name, id, data: JSON.parse(data, exact) };
 }
 
 /** Calls `tell(name, data)` for each event of a watch, until `signal` aborts. A lost connection loses no event. */
