@@ -253,6 +253,11 @@ pub const RESP_SERVER_WORDS_MAX: usize = 1024;
 pub const RESP_NAME_BYTES_MAX: usize = 256;
 /// Most keys that one connection may watch.
 pub const RESP_WATCHED_MAX: usize = 10_000;
+/// Most wildcards (`*`, `?` and `[…]`) in a glob pattern. No pattern that can match a key has more.
+pub const GLOB_WILDCARDS_MAX: usize = 4 * raft_store::limits::KEY_BYTES_MAX;
+/// Most bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching for such a piece
+/// takes up to this many steps for each byte of the string.
+pub const GLOB_SEARCHED_BYTES_MAX: usize = raft_store::limits::KEY_BYTES_MAX;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_KEPT: Duration = Duration::from_millis(20);
 /// Longest script, in bytes.

@@ -33,7 +33,7 @@ use super::server::{self, Call, Server};
 use super::session::{Face, ReplyMode, Session};
 use super::table::{self, Known, What};
 use super::value::Value;
-use super::{encode, errors, guard, keyspace, route};
+use super::{encode, errors, guard, keyspace, route, transaction};
 use crate::auth::{Caller, Denied};
 use crate::error::Result;
 use crate::limits::{
@@ -276,6 +276,13 @@ impl Runner<'_> {
         if matches!(self.caller, Err(Denied::Unsure | Denied::Throttled { .. })) {
             self.session.refuse_for_now(known.map(|known| known.what));
         }
+        if frame.len() > 1 && known.is_some_and(|known| matches!(known.what, What::Server(Server::Exec))) {
+            return PreparedCommand::Step(
+                Step::Refused(transaction::abort(self.session)),
+                Few::new(),
+                Few::new(),
+            );
+        }
         let is_carried_out = is_admitted && self.session.queue.is_none();
         self.session.spoil_transaction();
         let step = if is_carried_out { Step::Ready(answer) } else { Step::Refused(answer) };
@@ -285,8 +292,14 @@ impl Runner<'_> {
     /// Checks whether a command may be carried out here and now, whatever its arguments mean.
     fn admit(&self, known: Option<&'static Known>, frame: &Frame) -> Result<&'static Known, Value> {
         let known = known.ok_or_else(|| unknown(frame))?;
-        if !known.spec.takes(frame.len()) {
-            let name = known.spec.name;
+        let called = match known.spec.resolve(&frame[1..]) {
+            Some(called) => called,
+            // Outside a transaction the command itself replies, and may say why it lacks the subcommand.
+            None if self.session.queue.is_none() => known.spec,
+            None => return Err(server::no_subcommand(&known.spec.name.to_ascii_uppercase(), &frame[1])),
+        };
+        if !called.takes(frame.len()) {
+            let name = called.name;
             return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
         }
         if frame.len() > RESP_SERVER_WORDS_MAX

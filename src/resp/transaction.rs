@@ -20,7 +20,7 @@ use super::plan::{Applied, Context, Found, Plan, ReadShape, WriteShape};
 use super::script::commands as script;
 use super::server::greet::chosen;
 use super::server::{self, Call, Server};
-use super::session::Face;
+use super::session::{Face, Session};
 use super::table::{self, What};
 use super::value::Value;
 use crate::config::Consistency;
@@ -60,6 +60,13 @@ pub(super) fn discard(call: &mut Call<'_>) -> Value {
         Some(_) => Value::OK,
         None => Value::err("DISCARD without MULTI"),
     }
+}
+
+/// Ends the transaction because `EXEC` was called with arguments.
+pub(super) fn abort(session: &mut Session) -> Value {
+    session.end_transaction();
+    let reason = "wrong number of arguments for 'exec' command";
+    Value::Error(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
 pub(super) async fn watch(call: &mut Call<'_>) -> Value {

@@ -52,13 +52,24 @@ pub(super) fn positive(argument: &[u8]) -> Result<usize, Rejection> {
     count.ok_or_else(|| refused("value is out of range, must be positive"))
 }
 
-/// Reads a score or another double, which may be infinite.
-pub(super) fn double(argument: &[u8]) -> Option<f64> {
+/// Parses a score or another double, which may be infinite. A number that overflows or underflows a double is invalid.
+pub fn double(argument: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(argument).ok()?;
     let number: f64 = text.parse().ok()?;
-    // What is only too large to be a double is not one.
-    let is_meant = number.is_finite() || text.trim_start_matches(['+', '-']).starts_with(['i', 'I']);
-    (is_meant && !number.is_nan()).then_some(number)
+    let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
+    let is_out_of_range =
+        (number.is_infinite() || number == 0.0) && mantissa.contains(|digit| matches!(digit, '1'..='9'));
+    (!is_out_of_range && !number.is_nan()).then_some(number)
+}
+
+/// Parses the end of a range of scores. Redis uses C's `strtod` without further checks here, so leading blanks and numbers
+/// out of range are accepted, and an empty string is 0.
+pub(super) fn parse_score_bound(argument: &[u8]) -> Option<f64> {
+    if argument.is_empty() {
+        return Some(0.0);
+    }
+    let number: f64 = std::str::from_utf8(argument).ok()?.trim_ascii_start().parse().ok()?;
+    (!number.is_nan()).then_some(number)
 }
 
 /// Returns the index that a client means: a negative one counts from the end.
@@ -76,6 +87,21 @@ pub(super) fn range_of(first: &[u8], last: &[u8], len: usize) -> Result<Range<us
     let (first, last) = (place(first)?.max(0) as usize, place(last)?);
     let end = usize::try_from(last).map_or(0, |last| last.saturating_add(1).min(len));
     Ok(if first < end { first..end } else { 0..0 })
+}
+
+/// Parses `[count [option]]` of `HRANDFIELD` and `ZRANDMEMBER`. Returns the count, and whether the option is present.
+pub(super) fn count_and_option<'a>(
+    arguments: &'a [Bytes],
+    option: &str,
+) -> Result<(Option<&'a Bytes>, bool), Rejection> {
+    let Some((count, rest)) = arguments.split_first() else { return Ok((None, false)) };
+    let number = negatable(count)?;
+    match rest {
+        [] => Ok((Some(count), false)),
+        [word] if is(word, option) && number.abs() > i64::MAX / 2 => Err(refused("value is out of range")),
+        [word] if is(word, option) => Ok((Some(count), true)),
+        _ => Err(syntax()),
+    }
 }
 
 /// Random numbers that follow from the last argument, which the node adds.
@@ -151,7 +177,7 @@ mod tests {
         {
             assert_eq!(double(text.as_bytes()), Some(number), "{text}");
         }
-        for wrong in ["", "nan", "1e999", " 1", "1 ", "x", "--1"] {
+        for wrong in ["", "nan", "1e999", "1e-999", " 1", "1 ", "x", "--1"] {
             assert_eq!(double(wrong.as_bytes()), None, "{wrong}");
         }
     }

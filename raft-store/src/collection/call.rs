@@ -141,9 +141,21 @@ impl CollectionCall {
     /// If the arguments are wrong.
     pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
         let call = Self { command, arguments };
+        if call.checks_type_first() {
+            return Ok(call);
+        }
         match call.edit(&mut command.kind().empty(), &mut ReplyBudget::default()) {
             Ok(_) | Err(Rejection::Missing | Rejection::Unfit(_)) => Ok(call),
             Err(wrong) => Err(wrong),
+        }
+    }
+
+    /// Returns whether Redis reports `WRONGTYPE` before an argument error that it also reports for a missing key.
+    fn checks_type_first(&self) -> bool {
+        match self.command.name {
+            "geosearch" | "geoquery" | "xread" => true,
+            "xgroup" => stream_groups::has_valid_options(&self.arguments),
+            _ => false,
         }
     }
 

@@ -12,13 +12,14 @@ use super::{CollectionReply, SortedSet};
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
-/// The commands of this file. `geoscores` is `geosearch` for those who keep what was found: it answers members with scores.
+/// The commands of this file. `geoquery` executes all other searches, whose name is its first argument. If the search
+/// stores its result, the reply is the members with their new scores, and the caller writes them.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("geodist", Run::LookAtSorted(geodist)),
     CollectionCommand::new("geohash", Run::LookAtSorted(geohash)),
     CollectionCommand::new("geopos", Run::LookAtSorted(geopos)),
     CollectionCommand::new("geosearch", Run::LookAtSorted(geosearch)),
-    CollectionCommand::new("geoscores", Run::LookAtSorted(geoscores)),
+    CollectionCommand::new("geoquery", Run::LookAtSorted(geoquery)),
 ];
 
 const LONGITUDE_MAX: f64 = 180.0;
@@ -235,11 +236,12 @@ impl PlaceFinder<'_> {
     }
 }
 
-/// What `GEOSEARCH` asks for.
+/// The arguments of a search.
 #[derive(Default)]
-struct PlaceQuery<'a> {
-    of_member: Option<&'a Bytes>,
+struct PlaceQuery {
+    /// `None` if the center is a member of a key that does not exist.
     center: Option<GeoPosition>,
+    is_from_member: bool,
     /// The form of the area, and the length of its unit in metres.
     shape: Option<(AreaShape, f64)>,
     is_farthest_first: Option<bool>,
@@ -248,48 +250,92 @@ struct PlaceQuery<'a> {
     with_distance: bool,
     with_score: bool,
     with_position: bool,
+    is_stored: bool,
+    stores_distance: bool,
 }
 
-impl<'a> PlaceQuery<'a> {
-    fn read(mut rest: &'a [Bytes]) -> Result<Self, Rejection> {
-        let mut query = Self::default();
+impl PlaceQuery {
+    /// Parses the arguments after the source key of the command with this name, in lower case.
+    fn read(set: &SortedSet, name: &[u8], arguments: &[Bytes]) -> Result<Self, Rejection> {
+        let is_geosearch = name.starts_with(b"geosearch");
+        let mut query = Self { is_stored: name == b"geosearchstore", ..Self::default() };
+        let mut rest = match arguments {
+            _ if is_geosearch => arguments,
+            [member, radius, unit, rest @ ..] if name.starts_with(b"georadiusbymember") => {
+                query.center = position_of(set, member)?;
+                // Redis does not parse the radius if the key does not exist.
+                query.shape = query.center.map(|_| circle(radius, unit)).transpose()?;
+                rest
+            }
+            [longitude, latitude, radius, unit, rest @ ..] => {
+                query.center = Some(GeoPosition::read(longitude, latitude)?);
+                query.shape = Some(circle(radius, unit)?);
+                rest
+            }
+            _ => return Err(syntax()),
+        };
         while let [word, after @ ..] = rest {
-            rest = query.take(word, after)?;
+            rest = match after {
+                _ if name == b"geosearchstore" && is(word, "storedist") => {
+                    query.stores_distance = true;
+                    after
+                }
+                [_target, after @ ..]
+                    if !is_geosearch
+                        && !name.ends_with(b"_ro")
+                        && (is(word, "store") || is(word, "storedist")) =>
+                {
+                    (query.is_stored, query.stores_distance) = (true, is(word, "storedist"));
+                    after
+                }
+                _ if is_geosearch => query.take_area_option(set, word, after)?,
+                _ => query.take_option(word, after)?,
+            };
         }
-        if query.of_member.is_none() && query.center.is_none() {
-            return Err(refused("exactly one of FROMMEMBER or FROMLONLAT can be specified for GEOSEARCH"));
-        }
-        if query.shape.is_none() {
-            return Err(refused("exactly one of BYRADIUS and BYBOX can be specified for GEOSEARCH"));
-        }
-        if query.is_any_enough && query.count.is_none() {
-            return Err(refused("the ANY argument requires COUNT argument"));
-        }
-        Ok(query)
+        query.check(is_geosearch).map(|()| query)
     }
 
-    /// Reads an option. Returns what is behind it.
-    fn take(&mut self, word: &[u8], after: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
-        let (has_center, has_shape) =
-            (self.of_member.is_some() || self.center.is_some(), self.shape.is_some());
-        match (word, after) {
-            (word, [member, after @ ..]) if is(word, "frommember") && !has_center => {
-                self.of_member = Some(member);
-                return Ok(after);
+    fn check(&self, is_geosearch: bool) -> Result<(), Rejection> {
+        let name = if self.is_stored { "GEOSEARCHSTORE" } else { "GEOSEARCH" };
+        let message = if self.is_stored && (self.with_distance || self.with_score || self.with_position) {
+            let name = if is_geosearch { name } else { "STORE option in GEORADIUS" };
+            format!("{name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        } else if is_geosearch && !self.is_from_member && self.center.is_none() {
+            format!("exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
+        } else if is_geosearch && self.shape.is_none() {
+            format!("exactly one of BYRADIUS and BYBOX can be specified for {name}")
+        } else if self.is_any_enough && self.count.is_none() {
+            "the ANY argument requires COUNT argument".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Rejection::Refused(message.into()))
+    }
+
+    /// Parses an option of `GEOSEARCH`. Returns the remaining arguments.
+    fn take_area_option<'a>(
+        &mut self,
+        set: &SortedSet,
+        word: &[u8],
+        after: &'a [Bytes],
+    ) -> Result<&'a [Bytes], Rejection> {
+        let is_from_position = self.center.is_some() && !self.is_from_member;
+        let is_circle = matches!(self.shape, Some((AreaShape::Circle { .. }, _)));
+        let is_box = self.shape.is_some() && !is_circle;
+        match after {
+            [member, after @ ..] if is(word, "frommember") && !is_from_position => {
+                (self.center, self.is_from_member) = (position_of(set, member)?, true);
+                Ok(after)
             }
-            (word, [longitude, latitude, after @ ..]) if is(word, "fromlonlat") && !has_center => {
+            [longitude, latitude, after @ ..] if is(word, "fromlonlat") && !self.is_from_member => {
                 self.center = Some(GeoPosition::read(longitude, latitude)?);
-                return Ok(after);
+                Ok(after)
             }
-            (word, [radius, unit, after @ ..]) if is(word, "byradius") && !has_shape => {
-                let (radius, unit) = (length(radius, "need numeric radius")?, metres(unit)?);
-                if radius < 0.0 {
-                    return Err(refused("radius cannot be negative"));
-                }
-                self.shape = Some((AreaShape::Circle { radius: radius * unit }, unit));
-                return Ok(after);
+            [radius, unit, after @ ..] if is(word, "byradius") && !is_box => {
+                self.shape = Some(circle(radius, unit)?);
+                Ok(after)
             }
-            (word, [width, height, unit, after @ ..]) if is(word, "bybox") && !has_shape => {
+            [width, height, unit, after @ ..] if is(word, "bybox") && !is_circle => {
                 let (width, height) =
                     (length(width, "need numeric width")?, length(height, "need numeric height")?);
                 if width < 0.0 || height < 0.0 {
@@ -297,8 +343,15 @@ impl<'a> PlaceQuery<'a> {
                 }
                 let unit = metres(unit)?;
                 self.shape = Some((AreaShape::Box { width: width * unit, height: height * unit }, unit));
-                return Ok(after);
+                Ok(after)
             }
+            _ => self.take_option(word, after),
+        }
+    }
+
+    /// Parses an option that all searches have. Returns the remaining arguments.
+    fn take_option<'a>(&mut self, word: &[u8], after: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
+        match (word, after) {
             (word, [count, after @ ..]) if is(word, "count") => {
                 let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
                 self.count = Some(count.ok_or_else(|| refused("COUNT must be > 0"))?);
@@ -316,11 +369,8 @@ impl<'a> PlaceQuery<'a> {
     }
 
     /// Returns the places, with distances in the unit that was asked for.
-    fn find<'s>(&self, set: &'s SortedSet) -> Result<Vec<GeoPlace<'s>>, Rejection> {
-        let (Some((shape, unit)), false) = (self.shape, set.is_empty()) else { return Ok(Vec::new()) };
-        let of_member = self.of_member.and_then(|member| set.score(member)).map(GeoPosition::of_score);
-        let center = self.center.or(of_member);
-        let center = center.ok_or_else(|| refused("could not decode requested zset member"))?;
+    fn find<'s>(&self, set: &'s SortedSet) -> Vec<GeoPlace<'s>> {
+        let (Some(center), Some((shape, unit))) = (self.center, self.shape) else { return Vec::new() };
         let limit = self.count.filter(|_| self.is_any_enough).unwrap_or(usize::MAX);
         let mut finder = PlaceFinder { set, area: Area::new(center, shape), limit, found: Vec::new() };
         finder.look(0, 0);
@@ -335,7 +385,7 @@ impl<'a> PlaceQuery<'a> {
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
         found.iter_mut().for_each(|place| place.distance /= unit);
-        Ok(found)
+        found
     }
 
     /// Returns a place with what was asked for about it.
@@ -352,6 +402,24 @@ impl<'a> PlaceQuery<'a> {
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { CollectionReply::List(parts) })
     }
+}
+
+/// Returns the position of a member, or `None` if the key does not exist.
+fn position_of(set: &SortedSet, member: &[u8]) -> Result<Option<GeoPosition>, Rejection> {
+    match set.score(member) {
+        None if !set.is_empty() => Err(refused("could not decode requested zset member")),
+        score => Ok(score.map(GeoPosition::of_score)),
+    }
+}
+
+/// Parses a radius and its unit. Returns the circle, and the length of the unit in metres.
+fn circle(radius: &[u8], unit: &[u8]) -> Result<(AreaShape, f64), Rejection> {
+    let radius = length(radius, "need numeric radius")?;
+    if radius < 0.0 {
+        return Err(refused("radius cannot be negative"));
+    }
+    let unit = metres(unit)?;
+    Ok((AreaShape::Circle { radius: radius * unit }, unit))
 }
 
 fn length(text: &[u8], refusal: &'static str) -> Result<f64, Rejection> {
@@ -377,17 +445,24 @@ fn pair(position: GeoPosition) -> CollectionReply {
 }
 
 fn geosearch(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let query = PlaceQuery::read(arguments)?;
-    let places = query.find(set)?.into_iter().map(|place| query.show(&place, budget));
-    Ok(CollectionReply::List(places.collect::<Result<_, _>>()?))
+    search(set, b"geosearch", arguments, budget)
 }
 
-fn geoscores(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let (by, arguments) = arguments.split_first().ok_or_else(syntax)?;
-    let score = |place: &GeoPlace<'_>| if is(by, "storedist") { place.distance } else { place.score };
+fn geoquery(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let (name, arguments) = arguments.split_first().ok_or_else(syntax)?;
+    search(set, name, arguments, budget)
+}
+
+fn search(set: &SortedSet, name: &[u8], arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+    let query = PlaceQuery::read(set, name, arguments)?;
+    if !query.is_stored {
+        let places = query.find(set).into_iter().map(|place| query.show(&place, budget));
+        return Ok(CollectionReply::List(places.collect::<Result<_, _>>()?));
+    }
     let mut pairs = Vec::new();
-    for place in PlaceQuery::read(arguments)?.find(set)? {
-        pairs.push((CollectionReply::copy(place.member, budget)?, CollectionReply::Double(score(&place))));
+    for place in query.find(set) {
+        let score = if query.stores_distance { place.distance } else { place.score };
+        pairs.push((CollectionReply::copy(place.member, budget)?, CollectionReply::Double(score)));
     }
     Ok(CollectionReply::Pairs(pairs))
 }

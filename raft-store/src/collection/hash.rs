@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::arguments::{Drawer, exactly, integer, is, refused, syntax, wrong_number};
+use super::arguments::{Drawer, count_and_option, exactly, integer, refused, syntax, wrong_number};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::{CollectionReply, Dict, NameAndValue};
 use crate::budget::ReplyBudget;
@@ -131,12 +131,7 @@ fn hexists(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnsw
 
 fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (mut drawer, arguments) = Drawer::take(arguments)?;
-    let (count, with_values) = match arguments {
-        [] => (None, false),
-        [count] => (Some(count), false),
-        [count, word] if is(word, "withvalues") => (Some(count), true),
-        _ => return Err(syntax()),
-    };
+    let (count, with_values) = count_and_option(arguments, "withvalues")?;
     let Some(count) = count else {
         let field = hash.at(drawer.below(hash.len()));
         return field.map_or(Ok(CollectionReply::Null), |(field, _)| CollectionReply::copy(field, budget));

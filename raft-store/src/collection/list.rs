@@ -91,10 +91,10 @@ fn pop(
 
 fn lset(list: &mut Items, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [index, element] = exactly(arguments)?;
-    let index = index_of(index, list.len())?;
     if list.is_empty() {
         return Err(Rejection::Missing);
     }
+    let index = index_of(index, list.len())?;
     list.replace(index.ok_or_else(|| refused("index out of range"))?, element);
     Ok(CollectionReply::Done)
 }
@@ -147,6 +147,9 @@ fn llen(list: &Items, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
 
 fn lindex(list: &Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [index] = exactly(arguments)?;
+    if list.is_empty() {
+        return Ok(CollectionReply::Null);
+    }
     let element = index_of(index, list.len())?.and_then(|index| list.get(index));
     element.map_or(Ok(CollectionReply::Null), |element| CollectionReply::copy(element, budget))
 }
@@ -162,23 +165,22 @@ fn lpos(list: &Items, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandA
     let (pairs, rest) = options.as_chunks::<2>();
     let (mut rank, mut count, mut len_max) = (1, None, usize::MAX);
     for [word, number] in pairs {
-        let given = integer(number)?;
-        let size = |wrong| usize::try_from(given).map_err(|_| refused(wrong));
+        let size = |wrong| positive(number).map_err(|_| refused(wrong));
         match word {
             word if is(word, "rank") => rank = negatable(number)?,
             word if is(word, "count") => count = Some(size("COUNT can't be negative")?),
             word if is(word, "maxlen") => len_max = size("MAXLEN can't be negative")?,
             _ => return Err(syntax()),
         }
+        if rank == 0 {
+            return Err(refused(
+                "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to \
+                 start from the end of the list",
+            ));
+        }
     }
     if !rest.is_empty() {
         return Err(syntax());
-    }
-    if rank == 0 {
-        return Err(refused(
-            "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from \
-             the end of the list",
-        ));
     }
     let len_max = if len_max == 0 { usize::MAX } else { len_max };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);

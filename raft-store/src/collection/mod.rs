@@ -24,6 +24,7 @@ mod stream_info;
 mod validation;
 mod zset;
 
+pub use arguments::double as parse_double;
 pub use call::{CollectionCall, CollectionCommand};
 pub use dict::{Dict, NameAndValue};
 pub use geo::GeoPosition;
@@ -31,6 +32,7 @@ pub use items::Items;
 pub use reply::CollectionReply;
 pub use sorted_set::{Scored, SortedSet};
 pub use stream::{EntryStream, StreamId};
+pub use stream_groups::NO_GROUP;
 
 use bytes::Bytes;
 
@@ -111,7 +113,7 @@ impl CollectionKind {
             Self::List => Collection::List(Items::default()),
             Self::Set => Collection::Set(Dict::default()),
             Self::SortedSet => Collection::SortedSet(SortedSet::default()),
-            Self::Stream => Collection::Stream(Box::default()),
+            Self::Stream => Collection::Stream(Box::new(EntryStream::absent())),
         }
     }
 }
@@ -141,7 +143,7 @@ impl Collection {
     /// Returns whether the collection has nothing to remember. No key holds such a collection.
     pub fn is_empty(&self) -> bool {
         match self {
-            Self::Stream(stream) => stream.is_empty(),
+            Self::Stream(stream) => stream.is_absent,
             _ => self.len() == 0,
         }
     }

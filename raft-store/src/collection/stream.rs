@@ -44,7 +44,8 @@ impl StreamId {
     /// Reads `ms-seq`, or `ms` alone, which gets this number.
     pub fn parse(text: &[u8], seq: u64) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
-        let number = |text: &str| text.parse().ok().filter(|_| !text.starts_with('+'));
+        // Like C's `strtoull`, which Redis uses, this accepts leading blanks and a plus sign.
+        let number = |text: &str| text.trim_ascii_start().parse().ok();
         match text.split_once('-') {
             Some((ms, seq)) => Some(Self { ms: number(ms)?, seq: number(seq)? }),
             None => Some(Self { ms: number(text)?, seq }),
@@ -74,12 +75,15 @@ pub struct EntryStream {
     pub(super) entries: Items,
     /// The largest id so far.
     pub(super) last: StreamId,
-    /// The largest id of the deleted entries.
+    /// The largest id that `XDEL` deleted. Trimming does not count.
     pub(super) deleted: StreamId,
     /// The number of entries that were ever added.
     pub(super) added: u64,
     /// The groups, in order of their names.
     pub(super) groups: Vec<ConsumerGroup>,
+    /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists without
+    /// elements, so its contents cannot show that. Never true for a stored stream.
+    pub(super) is_absent: bool,
 }
 
 /// Consumers that share the entries of a stream.
@@ -127,9 +131,14 @@ impl EntryStream {
         self.entries.len()
     }
 
-    /// Returns whether nothing was ever done with the stream. One that has lost its entries is still there.
+    /// Returns the stream that commands see when the key does not exist.
+    pub(super) fn absent() -> Self {
+        Self { is_absent: true, ..Self::default() }
+    }
+
+    /// Returns whether the stream has no entries.
     pub fn is_empty(&self) -> bool {
-        self.added == 0 && self.last == StreamId::ZERO && self.groups.is_empty()
+        self.entries.is_empty()
     }
 
     /// Adds an entry behind all others.
@@ -143,7 +152,7 @@ impl EntryStream {
         fields.put(&mut item);
         self.entries.insert(self.entries.len(), &item);
         // RESTORE can set the counter to any value.
-        (self.last, self.added) = (id, self.added.saturating_add(1));
+        (self.last, self.added, self.is_absent) = (id, self.added.saturating_add(1), false);
     }
 
     /// Returns the index of the first entry with this id or a larger one.
@@ -172,9 +181,6 @@ impl EntryStream {
 
     /// Removes the first entries.
     pub(super) fn trim(&mut self, count: usize) {
-        if let Some(last) = count.checked_sub(1).and_then(|last| self.entries.get(last)) {
-            self.deleted = self.deleted.max(StreamId::of_item(last));
-        }
         self.entries.remove(0..count);
     }
 
@@ -233,7 +239,7 @@ impl EntryStream {
             group.pending = Items::read(input)?;
             group.consumers.items = Items::read(input)?;
         }
-        Ok(Self { entries, last, deleted, added, groups })
+        Ok(Self { entries, last, deleted, added, groups, is_absent: false })
     }
 }
 
@@ -288,7 +294,7 @@ mod tests {
         assert_eq!(StreamId::parse(b"5", 9), Some(id(5, 9)));
         assert_eq!(StreamId::parse(b"5-1", 9), Some(id(5, 1)));
         assert!(
-            ["", "a", "1-", "-1", "1-2-3", "+1"]
+            ["", "a", "1-", "-1", "1-2-3", "+"]
                 .iter()
                 .all(|wrong| StreamId::parse(wrong.as_bytes(), 0).is_none())
         );

@@ -65,66 +65,74 @@ pub(super) fn id_reply(id: StreamId) -> CollectionReply {
 
 /// `XADD [NOMKSTREAM] [trimming] id field value …`.
 fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    let (now_ms, mut rest) = take_time(arguments)?;
-    let (mut is_needed, mut trimming) = (false, None);
-    let (name, fields) = loop {
-        match rest {
-            [word, after @ ..] if is(word, "nomkstream") => (is_needed, rest) = (true, after),
-            [word, ..] if is(word, "maxlen") || is(word, "minid") => {
-                let (read, after) = Trimming::read(rest)?;
-                (trimming, rest) = (Some(read), after);
-            }
-            [name, fields @ ..] => break (name, fields),
-            [] => return Err(wrong_number("xadd")),
-        }
-    };
-    if fields.is_empty() || !fields.len().is_multiple_of(2) {
+    let (now_ms, arguments) = take_time(arguments)?;
+    let (options, rest) = TrimOptions::read(arguments, true)?;
+    let requested = rest.first().map(|text| NewId::read(text)).transpose()?;
+    options.check_limit()?;
+    let fields = rest.get(1..).unwrap_or_default();
+    let Some(requested) = requested.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)) else {
         return Err(wrong_number("xadd"));
+    };
+    if requested == NewId::Exact(StreamId::ZERO) {
+        return Err(refused("The ID specified in XADD must be greater than 0-0"));
     }
-    let id = new_id(stream, name, now_ms)?;
-    if is_needed && stream.is_empty() {
+    if options.must_exist && stream.is_absent {
         return Ok(CollectionReply::Null);
     }
+    let id = requested.after(stream.last, now_ms)?;
     stream.add(id, fields);
-    if let Some(trimming) = trimming {
-        trimming.apply(stream);
-    }
+    options.trim(stream);
     Ok(id_reply(id))
 }
 
-/// Returns the id of a new entry.
-fn new_id(stream: &EntryStream, text: &[u8], now_ms: u64) -> Result<StreamId, Rejection> {
-    const EXHAUSTED: &str = "ERR The stream has exhausted the last possible ID, unable to add more items";
-    const TOO_SMALL: &str =
-        "ERR The ID specified in XADD is equal or smaller than the target stream top item";
-    let last = stream.last;
-    let next_in = |ms: u64| match ms == last.ms {
-        true => last.seq.checked_add(1).map(|seq| StreamId { ms, seq }),
-        false => Some(StreamId { ms, seq: 0 }),
-    };
-    if text == b"*" {
-        let next = if now_ms > last.ms { Some(StreamId { ms: now_ms, seq: 0 }) } else { last.next() };
-        return next.ok_or_else(|| unfit(EXHAUSTED));
+/// The ID argument of `XADD`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NewId {
+    /// `*`
+    Now,
+    /// `ms-*`
+    NextIn(u64),
+    Exact(StreamId),
+}
+
+impl NewId {
+    fn read(text: &[u8]) -> Result<Self, Rejection> {
+        match text.strip_suffix(b"-*") {
+            _ if text == b"*" => Ok(Self::Now),
+            Some(ms) if !ms.contains(&b'-') => Ok(Self::NextIn(id(ms)?.ms)),
+            _ => id(text).map(Self::Exact),
+        }
     }
-    let id = match text.strip_suffix(b"-*") {
-        Some(ms) => next_in(id(ms)?.ms).ok_or_else(|| unfit(TOO_SMALL))?,
-        None => id(text)?,
-    };
-    // The first entry may get the id 0-1 in this way, and never 0-0.
-    let id = if id == StreamId::ZERO && text.ends_with(b"*") { StreamId { ms: 0, seq: 1 } } else { id };
-    match id {
-        StreamId::ZERO => Err(refused("The ID specified in XADD must be greater than 0-0")),
-        id if id <= last => Err(unfit(TOO_SMALL)),
-        id => Ok(id),
+
+    /// Returns the ID of the new entry, which must be greater than `last`.
+    fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, Rejection> {
+        let Some(next) = last.next() else {
+            return Err(unfit("ERR The stream has exhausted the last possible ID, unable to add more items"));
+        };
+        let id = match self {
+            Self::Now => next.max(StreamId { ms: now_ms, seq: 0 }),
+            Self::NextIn(ms) if ms == next.ms => next,
+            Self::NextIn(ms) => StreamId { ms, seq: 0 },
+            Self::Exact(id) => id,
+        };
+        if id <= last {
+            return Err(unfit(
+                "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+            ));
+        }
+        Ok(id)
     }
 }
 
-/// How much of a stream is to stay.
-#[derive(Debug)]
-struct Trimming {
-    kept: KeptByTrimming,
-    /// The most entries to remove.
-    limit: usize,
+/// The options of `XTRIM`, and those of `XADD` before the ID.
+#[derive(Debug, Default)]
+struct TrimOptions {
+    kept: Option<KeptByTrimming>,
+    is_approximate: bool,
+    /// The most entries to remove; 0 means no limit.
+    limit: Option<usize>,
+    /// `NOMKSTREAM`.
+    must_exist: bool,
 }
 
 #[derive(Debug)]
@@ -133,59 +141,93 @@ enum KeptByTrimming {
     From(StreamId),
 }
 
-impl Trimming {
-    /// Reads `MAXLEN|MINID [=|~] threshold [LIMIT count]`. Returns what is behind it too.
-    fn read(arguments: &[Bytes]) -> Result<(Self, &[Bytes]), Rejection> {
-        let (by, mut rest) = arguments.split_first().ok_or_else(syntax)?;
-        let mut is_about = false;
-        if let [word, after @ ..] = rest
-            && (word == "=" || word == "~")
-        {
-            (is_about, rest) = (word == "~", after);
+impl TrimOptions {
+    /// Parses options in any order, up to the first argument that is not one. Returns the remaining arguments too.
+    fn read(mut rest: &[Bytes], is_xadd: bool) -> Result<(Self, &[Bytes]), Rejection> {
+        let mut options = Self::default();
+        loop {
+            rest = match rest {
+                [by, after @ ..] if !after.is_empty() && (is(by, "maxlen") || is(by, "minid")) => {
+                    options.read_threshold(by, after)?
+                }
+                [word, count, after @ ..] if is(word, "limit") => {
+                    let count = usize::try_from(integer(count)?);
+                    options.limit = Some(count.map_err(|_| refused("The LIMIT argument must be >= 0."))?);
+                    after
+                }
+                [word, after @ ..] if is_xadd && is(word, "nomkstream") => {
+                    options.must_exist = true;
+                    after
+                }
+                _ => return Ok((options, rest)),
+            };
         }
-        let (threshold, mut rest) = rest.split_first().ok_or_else(syntax)?;
-        let kept = if is(by, "minid") {
+    }
+
+    /// Parses `[=|~] threshold`. Returns the remaining arguments.
+    fn read_threshold<'a>(&mut self, by: &[u8], arguments: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
+        if self.kept.is_some() {
+            return Err(refused(
+                "syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        let (threshold, rest) = match arguments {
+            [sign, threshold, rest @ ..] if sign == "=" || sign == "~" => {
+                self.is_approximate = sign == "~";
+                (threshold, rest)
+            }
+            _ => arguments.split_first().ok_or_else(syntax)?,
+        };
+        self.kept = Some(if is(by, "minid") {
             KeptByTrimming::From(id(threshold)?)
         } else {
             let len = usize::try_from(integer(threshold)?);
             KeptByTrimming::Newest(len.map_err(|_| refused("The MAXLEN argument must be >= 0."))?)
-        };
-        let mut limit = usize::MAX;
-        if let [word, count, after @ ..] = rest
-            && is(word, "limit")
-        {
-            if !is_about {
-                return Err(refused("syntax error, LIMIT cannot be used without the special ~ option"));
-            }
-            let count = usize::try_from(integer(count)?);
-            let count = count.map_err(|_| refused("The LIMIT argument must be >= 0."))?;
-            (limit, rest) = (if count == 0 { usize::MAX } else { count }, after);
-        }
-        Ok((Self { kept, limit }, rest))
+        });
+        Ok(rest)
     }
 
-    /// Removes what is too much. Returns how many entries went.
-    fn apply(&self, stream: &mut EntryStream) -> usize {
+    fn check_limit(&self) -> Result<(), Rejection> {
+        match self.limit {
+            Some(1..) if self.kept.is_none() => {
+                Err(refused("syntax error, LIMIT cannot be used without specifying a trimming strategy"))
+            }
+            Some(_) if !self.is_approximate => {
+                Err(refused("syntax error, LIMIT cannot be used without the special ~ option"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the oldest entries. Returns how many.
+    fn trim(&self, stream: &mut EntryStream) -> usize {
         let excess = match self.kept {
-            KeptByTrimming::Newest(len) => stream.len().saturating_sub(len),
-            KeptByTrimming::From(id) => stream.index_of(id),
+            None => return 0,
+            Some(KeptByTrimming::Newest(len)) => stream.len().saturating_sub(len),
+            Some(KeptByTrimming::From(id)) => stream.index_of(id),
         };
-        let count = excess.min(self.limit);
+        let count = excess.min(self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
         stream.trim(count);
         count
     }
 }
 
 fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    match arguments.first() {
-        Some(by) if is(by, "maxlen") || is(by, "minid") => {}
-        _ => return Err(syntax()),
+    let (options, rest) = TrimOptions::read(arguments, false)?;
+    if !rest.is_empty() {
+        return Err(syntax());
     }
-    let (trimming, rest) = Trimming::read(arguments)?;
-    if rest.is_empty() { Ok(CollectionReply::count(trimming.apply(stream))) } else { Err(syntax()) }
+    if options.kept.is_none() && options.limit.unwrap_or(0) == 0 {
+        return Err(refused("syntax error, XTRIM must be called with a trimming strategy"));
+    }
+    options.check_limit()?;
+    Ok(CollectionReply::count(options.trim(stream)))
 }
 
 fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+    if stream.is_absent {
+        return Ok(CollectionReply::Int(0));
+    }
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     Ok(CollectionReply::count(ids.into_iter().filter(|id| stream.delete(*id)).count()))
 }
@@ -194,24 +236,28 @@ fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> Command
 fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (last, options) = arguments.split_first().ok_or_else(syntax)?;
     let (pairs, odd) = options.as_chunks::<2>();
-    let (last, mut added, mut deleted) = (id(last)?, None, None);
+    let (last, mut added, mut deleted) = (id(last)?, None, StreamId::ZERO);
     for [word, value] in pairs {
         match word {
             word if is(word, "entriesadded") => {
                 let count = u64::try_from(integer(value)?);
                 added = Some(count.map_err(|_| refused("entries_added must be positive"))?);
             }
-            word if is(word, "maxdeletedid") => deleted = Some(id(value)?),
+            word if is(word, "maxdeletedid") => {
+                deleted = id(value)?;
+                if deleted > last {
+                    return Err(refused(
+                        "The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                    ));
+                }
+            }
             _ => return Err(syntax()),
         }
     }
     if !odd.is_empty() {
         return Err(syntax());
     }
-    if deleted.is_some_and(|deleted| deleted > last) {
-        return Err(refused("The ID specified in XSETID is smaller than the provided max_deleted_entry_id"));
-    }
-    if stream.is_empty() {
+    if stream.is_absent {
         return Err(Rejection::Missing);
     }
     let top = stream.len().checked_sub(1).and_then(|top| stream.from(top).next());
@@ -225,7 +271,9 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     }
     stream.last = last;
     stream.added = added.unwrap_or(stream.added);
-    stream.deleted = deleted.unwrap_or(stream.deleted);
+    if deleted != StreamId::ZERO {
+        stream.deleted = deleted;
+    }
     Ok(CollectionReply::Done)
 }
 
@@ -246,7 +294,7 @@ fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget
 /// The entries behind an id, at most `count` of them. 0 stands for all.
 fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let [after, count] = exactly(arguments)?;
-    let first = ends(after, b"+")?.0.next().map_or(stream.len(), |next| stream.index_of(next));
+    let first = id(after)?.next().map_or(stream.len(), |next| stream.index_of(next));
     entry_replies(stream.from(first).take(count_of(count)?), budget).map(CollectionReply::List)
 }
 
@@ -291,11 +339,16 @@ fn range(
     budget: &mut ReplyBudget,
 ) -> CommandAnswer {
     let (start, end) = ends(start, end)?;
-    let count = match options {
-        [] => usize::MAX,
-        [word, count] if is(word, "count") => usize::try_from(integer(count)?).unwrap_or(0),
-        _ => return Err(syntax()),
-    };
+    let mut count = usize::MAX;
+    for option in options.chunks(2) {
+        match option {
+            [word, number] if is(word, "count") => count = usize::try_from(integer(number)?).unwrap_or(0),
+            _ => return Err(syntax()),
+        }
+    }
+    if count == 0 && !stream.is_absent {
+        return Ok(CollectionReply::NoList);
+    }
     let first = stream.index_of(start);
     let after = end.next().map_or(stream.len(), |next| stream.index_of(next));
     let len = after.saturating_sub(first);

@@ -22,42 +22,71 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
     CollectionCommand::new("xpending", Run::LookAtStream(xpending)),
 ];
 
-pub(super) const NO_GROUP: &str = "NOGROUP No such key or consumer group";
+/// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
+pub const NO_GROUP: &str = "NOGROUP No such key or consumer group";
 /// The bytes that a pending entry is charged in a reply, besides the name of its consumer: an id and two integers.
 pub(super) const PENDING_REPLY_BYTES: usize = 64;
 /// The largest `COUNT` of `XAUTOCLAIM`.
 const CLAIMED_MAX: usize = usize::MAX >> 5;
+/// The most arguments of `XGROUP CREATE` after the group: `id MKSTREAM ENTRIESREAD count`.
+const CREATE_ARGUMENTS_MAX: usize = 4;
+/// The longest part of an argument that an error message quotes.
+const QUOTED_BYTES_MAX: usize = 128;
 /// How many pending entries `XAUTOCLAIM` looks at for each one that it may claim.
 const PENDING_SCANNED: usize = 10;
 
-fn number(argument: &[u8]) -> Result<u64, Rejection> {
-    u64::try_from(integer(argument)?).map_err(|_| refused("value is out of range, must be positive"))
+/// Parses an integer argument that has its own error message.
+fn integer_or(argument: &[u8], message: &'static str) -> Result<i64, Rejection> {
+    integer(argument).map_err(|_| refused(message))
+}
+
+/// Returns the error for invalid arguments of a subcommand of `command`.
+pub(super) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Rejection {
+    let subcommand = String::from_utf8_lossy(subcommand);
+    let message =
+        format!("unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.");
+    Rejection::Refused(message.into())
 }
 
 /// `XGROUP subcommand group …`.
 fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [what, name, rest @ ..] = arguments else { return Err(syntax()) };
-    match (what, rest) {
-        (what, [last, options @ ..]) if is(what, "create") => create(stream, name, last, options),
-        (what, [last, options @ ..]) if is(what, "setid") => {
-            let last = last_of(stream, last)?;
-            makes_stream(options)?;
-            let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-            group.last = last;
+    if !makes_stream(what, rest.get(1..).unwrap_or_default())? && stream.is_absent {
+        return Err(unfit(
+            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
+             option to create an empty stream automatically.",
+        ));
+    }
+    if is(what, "destroy") {
+        let before = stream.groups.len();
+        stream.groups.retain(|group| group.name != *name);
+        return Ok(CollectionReply::flag(stream.groups.len() < before));
+    }
+    let last_id = stream.last;
+    if is(what, "create") {
+        return match rest {
+            _ if rest.len() > CREATE_ARGUMENTS_MAX => Err(subcommand_syntax("XGROUP", what)),
+            [last, ..] if last == "$" => create(stream, name, last_id),
+            [last, ..] => create(stream, name, id(last)?),
+            [] => Err(syntax()),
+        };
+    }
+    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+    match rest {
+        [last] | [last, _, _] if is(what, "setid") => {
+            group.last = match &last[..] {
+                b"$" => last_id,
+                b"-" => StreamId::ZERO,
+                b"+" => StreamId::MAX,
+                text => id(text)?,
+            };
             Ok(CollectionReply::Done)
         }
-        (what, []) if is(what, "destroy") => {
-            let before = stream.groups.len();
-            stream.groups.retain(|group| group.name != *name);
-            Ok(CollectionReply::flag(stream.groups.len() < before))
-        }
-        (what, [consumer]) if is(what, "createconsumer") => {
-            let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+        [consumer] if is(what, "createconsumer") => {
             Ok(CollectionReply::flag(!group.consumers.has(consumer) && group.see(consumer, now_ms)))
         }
-        (what, [consumer]) if is(what, "delconsumer") => {
-            let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+        [consumer] if is(what, "delconsumer") => {
             let pending: Vec<_> =
                 group.from(StreamId::ZERO).filter(|entry| entry.consumer == *consumer).collect();
             for entry in &pending {
@@ -66,17 +95,25 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             group.consumers.remove(consumer);
             Ok(CollectionReply::count(pending.len()))
         }
-        _ => Err(syntax()),
+        _ => Err(subcommand_syntax("XGROUP", what)),
+    }
+}
+
+/// Returns whether the options of an `XGROUP` call are valid. Redis checks them before the key, and the ID after it.
+pub(super) fn has_valid_options(arguments: &[Bytes]) -> bool {
+    match take_time(arguments) {
+        Ok((_, [what, _group, _id, options @ ..])) => makes_stream(what, options).is_ok(),
+        _ => true,
     }
 }
 
 /// Reads the options of `XGROUP CREATE` and `XGROUP SETID`. Returns whether the stream may be created. The number behind
 /// `ENTRIESREAD` follows from the stream, so it is only checked.
-fn makes_stream(mut options: &[Bytes]) -> Result<bool, Rejection> {
+fn makes_stream(subcommand: &[u8], mut options: &[Bytes]) -> Result<bool, Rejection> {
     let mut makes_stream = false;
     while let [word, after @ ..] = options {
         options = match after {
-            after if is(word, "mkstream") => {
+            after if is(word, "mkstream") && is(subcommand, "create") => {
                 makes_stream = true;
                 after
             }
@@ -84,59 +121,41 @@ fn makes_stream(mut options: &[Bytes]) -> Result<bool, Rejection> {
                 -1.. => after,
                 _ => return Err(refused("value for ENTRIESREAD must be positive or -1")),
             },
-            _ => return Err(syntax()),
+            _ => return Err(subcommand_syntax("XGROUP", subcommand)),
         };
     }
     Ok(makes_stream)
 }
 
-/// Returns the id that a client names, or the last one for `$`.
-fn last_of(stream: &EntryStream, text: &[u8]) -> Result<StreamId, Rejection> {
-    if text == b"$" { Ok(stream.last) } else { Ok(ends(text, b"+")?.0) }
-}
-
-fn create(stream: &mut EntryStream, name: &Bytes, last: &[u8], options: &[Bytes]) -> CommandAnswer {
-    let (last, makes_stream) = (last_of(stream, last)?, makes_stream(options)?);
-    if stream.is_empty() && !makes_stream {
-        return Err(unfit(
-            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
-             option to create an empty stream automatically.",
-        ));
-    }
+fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandAnswer {
     let at = stream.groups.partition_point(|group| group.name < *name);
     if stream.groups.get(at).is_some_and(|group| group.name == *name) {
         return Err(unfit("BUSYGROUP Consumer Group name already exists"));
     }
     let name = Bytes::copy_from_slice(name);
     stream.groups.insert(at, ConsumerGroup { name, last, ..ConsumerGroup::default() });
+    stream.is_absent = false;
     Ok(CollectionReply::Done)
 }
 
 /// The part of `XREADGROUP` about one stream: group, consumer, id or `>`, count (0 for all), whether nothing is pending.
+/// The reply is null if there are no new entries.
 fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, from, count, forgets] = exactly(arguments)?;
     let count = count_of(count)?;
     let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
-    if from != ">" {
-        let from = id(from)?;
-        let entries = from.next().into_iter().flat_map(|from| group.from(from));
-        let entries = entries.filter(|entry| entry.consumer == *consumer).take(count);
-        let mut answer = Vec::new();
-        for entry in entries {
-            answer.push(match stream.get(entry.id) {
-                Some(found) => entry_reply(found, budget)?,
-                None => {
-                    budget.charge(ID_REPLY_BYTES)?;
-                    CollectionReply::List(vec![id_reply(entry.id), CollectionReply::Null])
-                }
-            });
-        }
-        let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-        if !group.consumers.has(consumer) {
-            group.see(consumer, now_ms);
-        }
-        return Ok(CollectionReply::List(answer));
+    if from == "$" {
+        return Err(refused(
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
+        ));
+    }
+    // As in Redis, the largest ID means the same as `>`.
+    if from != ">"
+        && let Some(start) = id(from)?.next()
+    {
+        return redeliver(stream, name, consumer, (start, count), now_ms, budget);
     }
     let first = group.last.next().map_or(stream.len(), |next| stream.index_of(next));
     let (mut ids, mut entries) = (Vec::new(), Vec::new());
@@ -144,10 +163,11 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         ids.push(entry.0);
         entries.push(entry_reply(entry, budget)?);
     }
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-    if !entries.is_empty() || !group.consumers.has(consumer) {
-        group.see(consumer, now_ms);
+    if entries.is_empty() {
+        return Ok(CollectionReply::Null);
     }
+    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+    group.see(consumer, now_ms);
     for id in &ids {
         group.last = *id;
         if forgets != "1" {
@@ -160,10 +180,41 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     Ok(CollectionReply::List(entries))
 }
 
+/// Delivers up to `count` pending entries from `start` on to their consumer again. That counts as a delivery, unless the
+/// entry has been deleted.
+fn redeliver(
+    stream: &mut EntryStream,
+    name: &[u8],
+    consumer: &[u8],
+    (start, count): (StreamId, usize),
+    now_ms: u64,
+    budget: &mut ReplyBudget,
+) -> CommandAnswer {
+    let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let (mut replies, mut delivered) = (Vec::new(), Vec::new());
+    for entry in group.from(start).filter(|entry| entry.consumer == consumer).take(count) {
+        let Some(found) = stream.get(entry.id) else {
+            budget.charge(ID_REPLY_BYTES)?;
+            replies.push(CollectionReply::List(vec![id_reply(entry.id), CollectionReply::NoList]));
+            continue;
+        };
+        replies.push(entry_reply(found, budget)?);
+        // Each pending entry stores the name of its consumer.
+        budget.charge(consumer.len())?;
+        delivered.push(PendingEntry { delivered_ms: now_ms, times: entry.times.saturating_add(1), ..entry });
+    }
+    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+    group.see(consumer, now_ms);
+    for entry in &delivered {
+        group.put(entry);
+    }
+    Ok(CollectionReply::List(replies))
+}
+
 fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
     let [name, ids @ ..] = arguments else { return Err(syntax()) };
-    let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     let Some(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
+    let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     Ok(CollectionReply::count(ids.into_iter().filter(|id| group.remove(*id)).count()))
 }
 
@@ -192,22 +243,28 @@ impl ClaimOptions {
                     after
                 }
                 [word, idle, after @ ..] if is(word, "idle") => {
-                    options.delivered_ms = Some(now_ms.saturating_sub(number(idle)?));
+                    let idle = integer_or(idle, "Invalid IDLE option argument for XCLAIM")?;
+                    options.delivered_ms = u64::try_from(idle).ok().and_then(|idle| now_ms.checked_sub(idle));
                     after
                 }
                 [word, time, after @ ..] if is(word, "time") => {
-                    options.delivered_ms = Some(number(time)?.min(now_ms));
+                    let time = integer_or(time, "Invalid TIME option argument for XCLAIM")?;
+                    options.delivered_ms = u64::try_from(time).ok().filter(|time| *time <= now_ms);
                     after
                 }
                 [word, times, after @ ..] if is(word, "retrycount") => {
-                    options.times = Some(number(times)?);
+                    let times = integer_or(times, "Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    options.times = u64::try_from(times).ok();
                     after
                 }
                 [word, last, after @ ..] if is(word, "lastid") => {
                     options.last = Some(id(last)?);
                     after
                 }
-                _ => return Err(refused("Unrecognized XCLAIM option")),
+                [word, ..] => {
+                    let word = String::from_utf8_lossy(&word[..word.len().min(QUOTED_BYTES_MAX)]);
+                    return Err(Rejection::Refused(format!("Unrecognized XCLAIM option '{word}'").into()));
+                }
             };
         }
     }
@@ -217,11 +274,9 @@ impl ClaimOptions {
 fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax()) };
-    let idle_ms = u64::try_from(integer(idle)?).unwrap_or(0);
+    stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let idle_ms = u64::try_from(integer_or(idle, "Invalid min-idle-time argument for XCLAIM")?).unwrap_or(0);
     let ids: Vec<StreamId> = rest.iter().map_while(|text| StreamId::parse(text, 0)).collect();
-    if ids.is_empty() {
-        return Err(refused("Invalid stream ID specified as stream command argument"));
-    }
     let options = ClaimOptions::read(&rest[ids.len()..], now_ms)?;
     let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
     if let Some(last) = options.last.filter(|last| *last > group.last) {
@@ -254,7 +309,8 @@ fn claim(
     let before = match pending {
         Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < idle_ms => return Ok(None),
         Some(pending) => pending.times,
-        None if options.is_forced => 0,
+        // Redis counts the creation of the pending entry as a delivery.
+        None if options.is_forced => 1,
         None => return Ok(None),
     };
     let times = options.times.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
@@ -270,7 +326,8 @@ fn claim(
 fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax()) };
-    let (idle_ms, start) = (u64::try_from(integer(idle)?).unwrap_or(0), ends(start, b"+")?.0);
+    let idle = integer_or(idle, "Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (idle_ms, start) = (u64::try_from(idle).unwrap_or(0), ends(start, b"+")?.0);
     let (mut count, mut options, mut rest) = (100, ClaimOptions::default(), rest);
     while let [word, after @ ..] = rest {
         rest = match after {
@@ -279,7 +336,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
                 after
             }
             [number, after @ ..] if is(word, "count") => {
-                let number = usize::try_from(integer(number)?).ok();
+                let number = integer(number).ok().and_then(|number| usize::try_from(number).ok());
                 let number = number.filter(|number| (1..=CLAIMED_MAX).contains(number));
                 count = number.ok_or_else(|| refused("COUNT must be > 0"))?;
                 after
@@ -320,18 +377,14 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, rest @ ..] = arguments else { return Err(syntax()) };
     let (idle_ms, rest) = match rest {
-        [word, idle, rest @ ..] if is(word, "idle") => (number(idle)?, rest),
+        [] => return pending_summary(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, budget),
+        _ if !(3..=6).contains(&rest.len()) => return Err(syntax()),
+        [word, idle, rest @ ..] if is(word, "idle") => (u64::try_from(integer(idle)?).unwrap_or(0), rest),
         rest => (0, rest),
     };
-    let (start, end, count, consumer) = match rest {
-        [] if idle_ms == 0 => {
-            return pending_summary(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, budget);
-        }
-        [start, end, count] => (start, end, count, None),
-        [start, end, count, consumer] => (start, end, count, Some(consumer)),
-        _ => return Err(syntax()),
-    };
-    let ((start, end), count) = (ends(start, end)?, usize::try_from(integer(count)?).unwrap_or(0));
+    let [start, end, count, rest @ ..] = rest else { return Err(syntax()) };
+    let (count, consumer) = (usize::try_from(integer(count)?).unwrap_or(0), rest.first());
+    let (start, end) = ends(start, end)?;
     let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
     let idle = |entry: &PendingEntry| now_ms.saturating_sub(entry.delivered_ms);
     let is_meant =

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::CollectionReply;
-use super::arguments::{is, syntax};
+use super::arguments::{integer, is, syntax};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::stream::{ConsumerGroup, EntryStream, StreamId};
 use super::stream_entries::{count_of, entry_replies, entry_reply, id_reply, take_time, unfit};
-use super::stream_groups::{NO_GROUP, PENDING_REPLY_BYTES};
+use super::stream_groups::{NO_GROUP, PENDING_REPLY_BYTES, subcommand_syntax};
+use super::{CollectionReply, NameAndValue};
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
@@ -24,10 +24,14 @@ const DESCRIPTION_BYTES: usize = 256;
 /// `XINFO STREAM|GROUPS|CONSUMERS …`.
 fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (now_ms, arguments) = take_time(arguments)?;
-    let answer = match arguments {
+    if stream.is_absent {
+        return Err(Rejection::Missing);
+    }
+    Ok(match arguments {
         [what] if is(what, "stream") => fields(about_stream(stream, budget)?),
-        [what, full, options @ ..] if is(what, "stream") && is(full, "full") => {
-            everything(stream, info_entries(options)?, budget)?
+        [what, full] if is(what, "stream") && is(full, "full") => everything(stream, INFO_ENTRIES, budget)?,
+        [what, full, word, count] if is(what, "stream") && is(full, "full") && is(word, "count") => {
+            everything(stream, if integer(count)? < 0 { INFO_ENTRIES } else { count_of(count)? }, budget)?
         }
         [what] if is(what, "groups") => {
             for group in &stream.groups {
@@ -35,13 +39,12 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) ->
             }
             list(stream.groups.iter().map(|group| fields(about_group(stream, group))))
         }
-        [what, _] if is(what, "consumers") && stream.is_empty() => return Err(Rejection::Missing),
         [what, name] if is(what, "consumers") => {
             consumers(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, now_ms, budget)?
         }
-        _ => return Err(syntax()),
-    };
-    if stream.is_empty() { Err(Rejection::Missing) } else { Ok(answer) }
+        [what, ..] => return Err(subcommand_syntax("XINFO", what)),
+        [] => return Err(syntax()),
+    })
 }
 
 type NamedFacts = Vec<(&'static str, CollectionReply)>;
@@ -110,7 +113,7 @@ fn entries_read(stream: &EntryStream, group: &ConsumerGroup) -> CollectionReply 
 
 fn consumers(group: &ConsumerGroup, now_ms: u64, budget: &mut ReplyBudget) -> CommandAnswer {
     let mut consumers = Vec::new();
-    for (name, seen) in group.consumers.iter() {
+    for (name, seen) in sorted_consumers(group) {
         budget.charge(DESCRIPTION_BYTES)?;
         consumers.push(fields(vec![
             ("name", CollectionReply::copy(name, budget)?),
@@ -125,12 +128,11 @@ fn seen_ms(seen: &[u8]) -> u64 {
     seen.first_chunk().map_or(0, |seen| u64::from_be_bytes(*seen))
 }
 
-fn info_entries(options: &[Bytes]) -> Result<usize, Rejection> {
-    match options {
-        [] => Ok(INFO_ENTRIES),
-        [word, count] if is(word, "count") => count_of(count),
-        _ => Err(syntax()),
-    }
+/// Returns the consumers of a group in the order of their names, each with the time when it was last seen.
+fn sorted_consumers(group: &ConsumerGroup) -> impl Iterator<Item = NameAndValue<'_>> {
+    let mut consumers: Vec<_> = group.consumers.iter().collect();
+    consumers.sort_unstable();
+    consumers.into_iter()
 }
 
 /// Shows a stream with its entries, groups, consumers and pending entries, at most `count` of each.
@@ -145,7 +147,7 @@ fn everything(stream: &EntryStream, count: usize, budget: &mut ReplyBudget) -> C
             pending.push(list([id, consumer, number(entry.delivered_ms), number(entry.times)].into_iter()));
         }
         let consumers =
-            group.consumers.iter().map(|(name, seen)| everything_of(group, name, seen, count, budget));
+            sorted_consumers(group).map(|(name, seen)| everything_of(group, name, seen, count, budget));
         groups.push(fields(vec![
             ("name", CollectionReply::Bytes(group.name.clone())),
             ("last-delivered-id", id_reply(group.last)),

@@ -4,7 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::arguments::{Drawer, double, exactly, integer, is, positive, range_of, refused, syntax};
+use super::arguments::{
+    Drawer, count_and_option, double, exactly, integer, is, parse_score_bound, positive, range_of, refused,
+    syntax,
+};
 use super::call::{CollectionCommand, CommandAnswer, Run};
 use super::{CollectionReply, SortedSet};
 use crate::budget::ReplyBudget;
@@ -89,7 +92,7 @@ impl AddOptions {
     fn score(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, Rejection> {
         let Some(current) = current else { return Ok((!self.only_known).then_some(given)) };
         let score = if self.increment { current + given } else { given };
-        if score.is_nan() {
+        if score.is_nan() && !self.only_new {
             return Err(refused("resulting score is not a number (NaN)"));
         }
         let is_kept =
@@ -267,7 +270,7 @@ struct ScoreEnd {
 impl ScoreEnd {
     fn read(text: &[u8]) -> Result<Self, Rejection> {
         let (is_left_out, text) = text.strip_prefix(b"(").map_or((false, text), |text| (true, text));
-        let score = double(text).ok_or_else(|| refused("min or max is not a float"))?;
+        let score = parse_score_bound(text).ok_or_else(|| refused("min or max is not a float"))?;
         Ok(Self { score, is_left_out })
     }
 
@@ -340,22 +343,23 @@ impl RangeQuery {
                     query.limit = Some((integer(offset)?, integer(count)?));
                     rest
                 }
-                [word, rest @ ..] if is_zrange && is(word, "byscore") => {
+                [word, rest @ ..] if is_zrange && query.by == By::Rank && is(word, "byscore") => {
                     query.by = By::Score;
                     rest
                 }
-                [word, rest @ ..] if is_zrange && is(word, "bylex") => {
+                [word, rest @ ..] if is_zrange && query.by == By::Rank && is(word, "bylex") => {
                     query.by = By::Lex;
                     rest
                 }
-                [word, rest @ ..] if is_zrange && is(word, "rev") => {
+                [word, rest @ ..] if is_zrange && !query.is_reversed && is(word, "rev") => {
                     query.is_reversed = true;
                     rest
                 }
                 _ => return Err(syntax()),
             };
         }
-        if query.limit.is_some() && query.by == By::Rank {
+        // With ranks, Redis ignores a LIMIT whose count is -1.
+        if query.by == By::Rank && query.limit.take().is_some_and(|(_, count)| count != -1) {
             return Err(refused(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
@@ -426,12 +430,7 @@ fn zrevrangebylex(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget
 
 fn zrandmember(set: &SortedSet, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
     let (mut drawer, arguments) = Drawer::take(arguments)?;
-    let (count, with_scores) = match arguments {
-        [] => (None, false),
-        [count] => (Some(count), false),
-        [count, word] if is(word, "withscores") => (Some(count), true),
-        _ => return Err(syntax()),
-    };
+    let (count, with_scores) = count_and_option(arguments, "withscores")?;
     let Some(count) = count else {
         let member = set.from(drawer.below(set.len())).next();
         return member.map_or(Ok(CollectionReply::Null), |(_, member)| CollectionReply::copy(member, budget));

@@ -62,6 +62,13 @@ pub(super) fn integer(arg: &[u8]) -> Result<i64, Value> {
     parse_integer(arg).ok_or_else(|| Value::err("value is not an integer or out of range"))
 }
 
+/// Parses an integer that Redis keeps in 32 bits, such as the number of a database, or returns Redis's error.
+pub(in crate::resp) fn small_integer(arg: &[u8]) -> Result<i32, Value> {
+    i32::try_from(integer(arg)?).map_err(|_| {
+        Value::err(format_args!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))
+    })
+}
+
 /// Parses an integer exactly as Redis does (`string2ll` in its `util.c`): an optional `-`, then digits
 /// without a leading zero. `0` alone is zero. `-0`, `+1` and ` 1` are not integers.
 pub(in crate::resp) fn parse_integer(text: &[u8]) -> Option<i64> {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::super::plan::{Context, StepsPlan};
 use super::super::value::Value;
 use super::args::{Planned, at_least, integer, is, key, parse_integer, read_value, syntax, too_long};
+use super::bits::READ_BYTES_MAX;
 use super::edit::write_over;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 
@@ -27,7 +28,7 @@ struct BitField {
 }
 
 impl BitField {
-    fn read(context: &Context, kind: &[u8], offset: &[u8]) -> Result<Self, Value> {
+    fn read(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<Self, Value> {
         let wrong_kind = || {
             Value::err(
                 "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
@@ -43,7 +44,7 @@ impl BitField {
         let (offset, unit) = offset.strip_prefix(b"#").map_or((offset, 1), |number| (number, bits));
         let offset = parse_integer(offset).and_then(|offset| offset.checked_mul(unit)?.try_into().ok());
         let offset = offset
-            .filter(|offset: &usize| offset / 8 < context.value_bytes_max)
+            .filter(|offset: &usize| offset / 8 < bytes_max)
             .ok_or_else(|| Value::err("bit offset is not an integer or out of range"))?;
         Ok(Self { offset, bits: bits as usize, is_signed })
     }
@@ -124,11 +125,12 @@ impl FieldStep {
                     after
                 }
                 [kind, offset, after @ ..] if is(word, "get") => {
-                    steps.push(Self::Get(BitField::read(context, kind, offset)?));
+                    steps.push(Self::Get(BitField::read(kind, offset, READ_BYTES_MAX)?));
                     after
                 }
                 [kind, offset, number, after @ ..] if is(word, "set") || is(word, "incrby") => {
-                    let (field, number) = (BitField::read(context, kind, offset)?, integer(number)?);
+                    let (field, number) =
+                        (BitField::read(kind, offset, context.value_bytes_max)?, integer(number)?);
                     steps.push(match is(word, "set") {
                         true => Self::Set(field, number, overflow),
                         false => Self::Add(field, number, overflow),
@@ -202,8 +204,7 @@ mod tests {
     use super::*;
 
     fn field(kind: &str, offset: &str) -> BitField {
-        let context = Context { namespace: 0, databases: 1, value_bytes_max: 100, wall_ms: 0, chance: 0 };
-        BitField::read(&context, kind.as_bytes(), offset.as_bytes()).unwrap()
+        BitField::read(kind.as_bytes(), offset.as_bytes(), READ_BYTES_MAX).unwrap()
     }
 
     #[test]

@@ -28,17 +28,20 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(bitop),
 ];
 
-/// Parses the position of a bit. It must not be negative, and its byte must fit into the longest value.
-pub(super) fn bit_offset(context: &Context, arg: &[u8]) -> Result<u64, Value> {
+/// Redis rejects a bit offset beyond this many bytes. Reading up to there gives zeros, however small `value-max` is.
+pub(super) const READ_BYTES_MAX: usize = 512 << 20;
+
+/// Parses the position of a bit. It must not be negative, and must be within the first `bytes_max` bytes.
+pub(super) fn bit_offset(arg: &[u8], bytes_max: usize) -> Result<u64, Value> {
     let offset = parse_integer(arg).and_then(|offset| u64::try_from(offset).ok());
     offset
-        .filter(|offset| offset / 8 < context.value_bytes_max as u64)
+        .filter(|offset| offset / 8 < bytes_max as u64)
         .ok_or_else(|| Value::err("bit offset is not an integer or out of range"))
 }
 
 fn getbit(context: &Context, args: &[Bytes]) -> Planned {
     let [name, offset] = exactly(args)?;
-    let offset = bit_offset(context, offset)?;
+    let offset = bit_offset(offset, READ_BYTES_MAX)?;
     Ok(read_value(key(context, name)?, Value::Int(0), move |value| {
         let byte = usize::try_from(offset / 8).ok().and_then(|at| value.get(at));
         Value::flag(byte.is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0))

@@ -12,11 +12,25 @@ use super::spec::Spec;
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis-commands.md");
 const HEAD: &str = "# Redis commands
 
-Semantics, answers and error texts are those of Redis 7.0 but for what stands under *Differs*. Everywhere: a key has 1
-to 1,024 bytes, a value at most `value-max`, and databases go from 0 to 1,023. An error that begins with
-`UNKNOWN` says that the write may have happened; after any other error it has not.
+Semantics, replies and error messages are those of Redis 7.0, except for the general differences below and the *Differs*
+column of each command. A [differential test](../cluster-tests/README.md#differential-test-against-redis) checks this. An error
+that begins with `UNKNOWN` says that the write may have happened; after any other error it has not.
 
 This file is made by the project: `UPDATE_DOCS=1 cargo test -p quorate redis_commands`.
+
+## General differences
+
+| Topic | Difference |
+|---|---|
+| Keys | A key has 1 to 1,024 bytes. Databases go from 0 to 1,023. |
+| Values | A string or an element has at most `value-max` bytes. |
+| Order | Where Redis leaves an order unspecified, it may differ: sets, hashes, keys, scans, `SORT` of a set without sorting or of elements with equal `ALPHA` weights, and a geo search without `ASC` or `DESC`. So may the elements that a random command picks, and the fields of maps that pass through a script. |
+| Floating-point replies | Scores and coordinates have the shortest form that parses to the same double, as scores do since Redis 7.2: `0.1`, not `0.10000000000000001`. A score of `-0` is stored as `0`. |
+| Floating-point arguments | Hexadecimal numbers such as `0x10` are rejected. |
+| Integer overflow | Redis overflows when `RESTORE` gets a TTL near 2^63, or `BITFIELD` with `OVERFLOW SAT` a value near -2^63. Quorate saturates. |
+| Patterns | A glob pattern has at most 4,096 wildcards, and at most 1,024 characters between two `*` if they include `?` or `[…]`. Literals are not limited. `**` matches the empty string, as `*` does. |
+| Time | TTLs and idle times are measured by the cluster's own clock, and may differ by milliseconds. A later expiry time than the year 10889 is reduced to that. |
+| Error messages | Where a message quotes an argument, invalid UTF-8 is replaced by U+FFFD, and a NUL byte does not end the quotation. The error of a script has no line number if it comes from a tail call such as `return redis.call(…)`. |
 ";
 
 /// Returns the text of the whole file.

@@ -41,6 +41,8 @@ fn dump(context: &Context, args: &[Bytes]) -> Planned {
 struct RestoreOptions {
     replaces: bool,
     is_absolute: bool,
+    has_idle_time: bool,
+    has_frequency: bool,
 }
 
 impl RestoreOptions {
@@ -56,11 +58,13 @@ impl RestoreOptions {
                     options.is_absolute = true;
                     after
                 }
-                [seconds, after @ ..] if is(word, "idletime") => {
+                [seconds, after @ ..] if is(word, "idletime") && !options.has_frequency => {
+                    options.has_idle_time = true;
                     within(seconds, i64::MAX, "Invalid IDLETIME value, must be >= 0")?;
                     after
                 }
-                [frequency, after @ ..] if is(word, "freq") => {
+                [frequency, after @ ..] if is(word, "freq") && !options.has_idle_time => {
+                    options.has_frequency = true;
                     within(frequency, 255, "Invalid FREQ value, must be >= 0 and <= 255")?;
                     after
                 }
@@ -79,18 +83,13 @@ fn within(text: &[u8], max: i64, refusal: &str) -> Result<u64, Value> {
 fn restore(context: &Context, args: &[Bytes]) -> Planned {
     let ([name, ttl, dump], options) = at_least(args)?;
     let (key, options) = (key(context, name)?, RestoreOptions::read(options)?);
-    let ttl = within(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
-    let (content, value) = match DumpedValue::load(dump) {
-        Ok(DumpedValue::Plain(value)) if value.len() > context.value_bytes_max => return Err(too_long()),
-        Ok(DumpedValue::Plain(value)) => (Content::Octets, value),
-        Ok(DumpedValue::Collection(collection)) => (Content::Collection(collection), Bytes::new()),
-        // Redis looks for the key before it looks at the dump.
+    let (ttl, content, value) = match read_ttl_and_value(context, ttl, dump) {
+        Ok(read) => read,
+        // Redis reports an existing key before an invalid TTL or payload.
         Err(error) if !options.replaces => {
-            return Ok(read_head(key, move |_, entry, _| {
-                entry.map_or_else(|| Value::err(error), |_| busy())
-            }));
+            return Ok(read_head(key, move |_, entry, _| entry.map_or(error, |_| busy())));
         }
-        Err(error) => return Err(Value::err(error)),
+        Err(error) => return Err(error),
     };
     let left_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
@@ -101,6 +100,15 @@ fn restore(context: &Context, args: &[Bytes]) -> Planned {
         _ => Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(left_ms), condition }),
     };
     Ok(answered(command))
+}
+
+fn read_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
+    let ttl = within(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
+    match DumpedValue::load(dump).map_err(Value::err)? {
+        DumpedValue::Plain(value) if value.len() > context.value_bytes_max => Err(too_long()),
+        DumpedValue::Plain(value) => Ok((ttl, Content::Octets, value)),
+        DumpedValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
+    }
 }
 
 fn busy() -> Value {

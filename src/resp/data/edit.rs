@@ -66,7 +66,7 @@ fn length(len: u64) -> Value {
 
 fn setbit(context: &Context, args: &[Bytes]) -> Planned {
     let [name, offset, bit] = exactly(args)?;
-    let offset = bit_offset(context, offset)?;
+    let offset = bit_offset(offset, context.value_bytes_max)?;
     let bit = match parse_integer(bit) {
         Some(0) => false,
         Some(1) => true,

@@ -1,90 +1,136 @@
-//! Patterns of `KEYS` and `SCAN`. They match as in Redis (`stringmatchlen` in its `util.c`), but without its
-//! backtracking.
+//! Glob patterns of `KEYS`, the `SCAN` family and `PSUBSCRIBE`. They match as in Redis (`stringmatchlen` in its `util.c`), but
+//! without backtracking.
 //!
-//! Redis tries every way to divide a key among several `*`. That takes exponential time before version 7,
-//! which limits the depth. Here only the last `*` passed is ever tried again. Every other part of a pattern
-//! takes one byte, so a later `*` can take whatever an earlier one could take more of. A match takes at most
-//! as many steps as the pattern has parts times the key has bytes. A pattern that needs more bytes than a key
-//! can have matches nothing, so its parts are not kept.
+//! The stars divide a pattern into segments of fixed length. The first segment must match at the start and the last one at
+//! the end. For each of the others the leftmost match is the best, because the next star can skip whatever follows it.
+//! Matching takes linear time, except for searching a segment that has wildcards, so the length of those is limited.
 
-use raft_store::limits::KEY_BYTES_MAX;
+use memchr::memmem;
+
+use super::super::value::Value;
+use crate::limits::{GLOB_SEARCHED_BYTES_MAX, GLOB_WILDCARDS_MAX};
 
 /// A pattern. `*` stands for any bytes, `?` for one byte, and `[a-z]` or `[^a]` for one byte of a class. A
 /// `\` makes the next byte literal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Glob(Option<Vec<GlobPart>>);
+pub struct Glob {
+    /// One more than there are runs of stars, or none if the pattern exceeds a limit.
+    segments: Vec<GlobSegment>,
+}
+
+/// A piece of a pattern without stars.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct GlobSegment {
+    /// Each wildcard, with the literal bytes before it.
+    wildcards: Vec<(Vec<u8>, ByteSet)>,
+    /// The literal bytes after the last wildcard.
+    tail: Vec<u8>,
+    /// The number of bytes that the segment matches.
+    len: usize,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum GlobPart {
     /// Any bytes, or none.
     Star,
-    /// Any byte.
-    Any,
     /// This byte.
     Byte(u8),
     /// One of these bytes.
-    Class(Box<ByteSet>),
+    Class(ByteSet),
 }
 
 impl Glob {
-    /// Parses a pattern. Every pattern is valid.
+    /// Parses a pattern for keys or other short names. A pattern that exceeds a limit is longer than any key, so it matches
+    /// nothing.
     pub fn new(pattern: &[u8]) -> Self {
-        let (mut rest, mut parts, mut bytes) = (pattern, Vec::new(), 0);
-        while let Some(part) = next_part(&mut rest) {
+        Self::checked(pattern).unwrap_or(Self { segments: Vec::new() })
+    }
+
+    /// Parses a pattern for strings of any length.
+    ///
+    /// # Errors
+    /// If the pattern exceeds a limit.
+    pub fn checked(mut pattern: &[u8]) -> Result<Self, Value> {
+        let (mut segments, mut segment, mut wildcards) = (Vec::new(), GlobSegment::default(), 0);
+        while let Some(part) = next_part(&mut pattern) {
             match part {
-                GlobPart::Star if parts.last() == Some(&GlobPart::Star) => continue,
-                GlobPart::Star => {}
-                GlobPart::Any | GlobPart::Byte(_) | GlobPart::Class(_) => bytes += 1,
+                GlobPart::Byte(byte) => {
+                    segment.tail.push(byte);
+                    segment.len += 1;
+                    continue;
+                }
+                GlobPart::Class(class) => {
+                    segment.wildcards.push((std::mem::take(&mut segment.tail), class));
+                    segment.len += 1;
+                }
+                GlobPart::Star if segments.is_empty() => segments.push(std::mem::take(&mut segment)),
+                GlobPart::Star if segment.len == 0 => continue,
+                GlobPart::Star if segment.len > GLOB_SEARCHED_BYTES_MAX && !segment.wildcards.is_empty() => {
+                    return Err(Value::err(format_args!(
+                        "pattern has {} characters with ? or [] between two *, the limit is \
+                         {GLOB_SEARCHED_BYTES_MAX}; use a shorter pattern",
+                        segment.len
+                    )));
+                }
+                GlobPart::Star => segments.push(std::mem::take(&mut segment)),
             }
-            if bytes > KEY_BYTES_MAX {
-                return Self(None);
+            wildcards += 1;
+            if wildcards > GLOB_WILDCARDS_MAX {
+                return Err(Value::err(format_args!(
+                    "pattern has more than {GLOB_WILDCARDS_MAX} wildcards; use a simpler pattern"
+                )));
             }
-            parts.push(part);
         }
-        Self(Some(parts))
+        segments.push(segment);
+        Ok(Self { segments })
     }
 
     /// Returns the literal bytes at the front of the pattern. Every key that it matches begins with them.
-    /// They are empty if the pattern matches nothing.
     pub fn literal_prefix(&self) -> Vec<u8> {
-        let plain = |part: &GlobPart| if let GlobPart::Byte(byte) = part { Some(*byte) } else { None };
-        self.0.iter().flatten().map_while(plain).collect()
+        let Some(first) = self.segments.first() else { return Vec::new() };
+        first.wildcards.first().map_or(&first.tail, |(literal, _)| literal).clone()
     }
 
-    /// Returns whether the pattern matches the whole of `key`.
-    pub fn matches(&self, key: &[u8]) -> bool {
-        let Some(parts) = &self.0 else { return false };
-        let (mut part, mut at) = (0, 0);
-        // The part after the last star passed, and where the bytes that this star takes end.
-        let mut star: Option<(usize, usize)> = None;
-        while at < key.len() {
-            match parts.get(part) {
-                Some(GlobPart::Star) => {
-                    part += 1;
-                    star = Some((part, at));
-                }
-                Some(one) if one.takes(key[at]) => (part, at) = (part + 1, at + 1),
-                _ => match &mut star {
-                    Some((behind, taken)) => {
-                        *taken += 1;
-                        (part, at) = (*behind, *taken);
-                    }
-                    None => return false,
-                },
-            }
+    /// Returns whether the pattern matches all of `text`.
+    pub fn matches(&self, text: &[u8]) -> bool {
+        let (first, middle, last) = match &self.segments[..] {
+            [] => return false,
+            [only] => return only.matches(text),
+            [first, middle @ .., last] => (first, middle, last),
+        };
+        if text.len() < first.len + last.len {
+            return false;
         }
-        parts[part..].iter().all(|part| *part == GlobPart::Star)
+        let (start, rest) = text.split_at(first.len);
+        let (mut rest, end) = rest.split_at(rest.len() - last.len);
+        if !first.matches(start) || !last.matches(end) {
+            return false;
+        }
+        for segment in middle {
+            let Some(at) = segment.find(rest) else { return false };
+            rest = &rest[at + segment.len..];
+        }
+        true
     }
 }
 
-impl GlobPart {
-    fn takes(&self, byte: u8) -> bool {
-        match self {
-            Self::Star => false,
-            Self::Any => true,
-            Self::Byte(this) => *this == byte,
-            Self::Class(bytes) => bytes.has(byte),
+impl GlobSegment {
+    fn matches(&self, mut text: &[u8]) -> bool {
+        for (literal, class) in &self.wildcards {
+            match text.strip_prefix(&literal[..]) {
+                Some([byte, rest @ ..]) if class.has(*byte) => text = rest,
+                _ => return false,
+            }
         }
+        text == self.tail
+    }
+
+    /// Returns the offset of the leftmost match.
+    fn find(&self, text: &[u8]) -> Option<usize> {
+        if self.wildcards.is_empty() {
+            return memmem::find(text, &self.tail);
+        }
+        text.windows(self.len).position(|window| self.matches(window))
     }
 }
 
@@ -92,7 +138,7 @@ impl GlobPart {
 fn next_part(rest: &mut &[u8]) -> Option<GlobPart> {
     Some(match take(rest)? {
         b'*' => GlobPart::Star,
-        b'?' => GlobPart::Any,
+        b'?' => GlobPart::Class(ByteSet([u64::MAX; 4])),
         b'[' => GlobPart::Class(class(rest)),
         // At the end of a pattern, a backslash stands for itself.
         b'\\' => GlobPart::Byte(take(rest).unwrap_or(b'\\')),
@@ -101,8 +147,8 @@ fn next_part(rest: &mut &[u8]) -> Option<GlobPart> {
 }
 
 /// Takes a class up to and including its `]`, or to the end of the pattern if it has none.
-fn class(rest: &mut &[u8]) -> Box<ByteSet> {
-    let mut bytes = Box::<ByteSet>::default();
+fn class(rest: &mut &[u8]) -> ByteSet {
+    let mut bytes = ByteSet::default();
     let negated = rest.first() == Some(&b'^');
     if negated {
         take(rest);
@@ -149,6 +195,8 @@ impl ByteSet {
 
 #[cfg(test)]
 mod tests {
+    use raft_store::limits::KEY_BYTES_MAX;
+
     use super::*;
 
     fn matches(pattern: &str, key: &str) -> bool {
@@ -180,10 +228,23 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_no_key_is_long_enough_for_is_not_kept() {
-        assert_eq!(Glob::new("*?".repeat(KEY_BYTES_MAX + 1).as_bytes()), Glob(None));
-        assert!(!matches(&"?".repeat(KEY_BYTES_MAX + 1), &"a".repeat(KEY_BYTES_MAX + 1)));
-        assert!(matches(&"?".repeat(KEY_BYTES_MAX), &"a".repeat(KEY_BYTES_MAX)));
+    fn patterns_longer_than_a_key_match() {
+        let long = "a".repeat(1 << 18);
+        for pattern in [long.clone(), format!("{long}*"), format!("*{long}"), format!("*{long}*")] {
+            assert!(matches(&pattern, &long) && !matches(&pattern, &long[1..]));
+        }
+        assert!(matches(&format!("?{long}*[b]"), &format!("x{long}b")));
+        // A search that restarts at each offset would take 2^36 steps here.
+        assert!(!matches(&format!("*{long}b*"), &long.repeat(2)));
+    }
+
+    #[test]
+    fn limits_reject_only_patterns_that_match_no_key() {
+        let searched = |len| format!("*{}*", "?".repeat(len));
+        assert!(matches(&searched(KEY_BYTES_MAX), &"a".repeat(KEY_BYTES_MAX)));
+        assert!(matches(&("*?".repeat(KEY_BYTES_MAX) + "*"), &"a".repeat(KEY_BYTES_MAX)));
+        assert!(Glob::checked(searched(GLOB_SEARCHED_BYTES_MAX + 1).as_bytes()).is_err());
+        assert!(Glob::checked("?".repeat(GLOB_WILDCARDS_MAX + 1).as_bytes()).is_err());
     }
 
     /// Matches by the definition, without any optimization.
@@ -192,7 +253,10 @@ mod tests {
             (None, _) => key.is_empty(),
             (Some((GlobPart::Star, rest)), None) => slow(rest, key),
             (Some((GlobPart::Star, rest)), Some((_, behind))) => slow(rest, key) || slow(parts, behind),
-            (Some((part, rest)), Some((byte, behind))) => part.takes(*byte) && slow(rest, behind),
+            (Some((GlobPart::Byte(own), rest)), Some((byte, behind))) => own == byte && slow(rest, behind),
+            (Some((GlobPart::Class(class), rest)), Some((byte, behind))) => {
+                class.has(*byte) && slow(rest, behind)
+            }
             (Some(_), None) => false,
         }
     }
@@ -201,7 +265,8 @@ mod tests {
         #[test]
         fn matching_agrees_with_the_definition(pattern in "[ab*?\\[\\]^\\\\-]{0,10}", key in "[ab\\-^]{0,10}") {
             let glob = Glob::new(pattern.as_bytes());
-            let parts = glob.0.clone().unwrap();
+            let mut rest = pattern.as_bytes();
+            let parts: Vec<_> = std::iter::from_fn(|| next_part(&mut rest)).collect();
             proptest::prop_assert_eq!(glob.matches(key.as_bytes()), slow(&parts, key.as_bytes()));
         }
 

@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(pfadd),
     Spec::new("hyperloglog", "pfcount", -2, READ, KeyPositions::ALL)
         .docs("2.8.9", "O(N) for N keys", "About how many different elements were counted.")
+        .differs("Does not cache the count in the value, so read-only scripts may call it.")
         .planned_by(pfcount),
     Spec::new("hyperloglog", "pfmerge", -2, GROW, KeyPositions::ALL)
         .docs("2.8.9", "O(N) for N keys", "Add what other keys have counted.")
@@ -250,15 +251,12 @@ fn pfcount(context: &Context, args: &[Bytes]) -> Planned {
 fn pfmerge(_: &Context, args: &[Bytes]) -> Planned {
     let keys = args.to_vec();
     Ok(StepsPlan::plan(move |call| {
-        let mut values = Vec::with_capacity(keys.len());
-        for key in &keys {
-            values.push(call("get", vec![key.clone()])?.into_bytes());
-        }
         let mut all = Registers::empty();
-        for value in &values {
-            all.merge(&Registers::read(value)?);
+        for key in &keys {
+            all.merge(&Registers::read(&call("get", vec![key.clone()])?.into_bytes())?);
         }
-        write_over(call, &keys[0], &values[0], all.write())?;
+        let before = call("get", vec![keys[0].clone()])?.into_bytes();
+        write_over(call, &keys[0], &before, all.write())?;
         Ok(Value::OK)
     }))
 }

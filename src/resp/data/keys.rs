@@ -9,7 +9,8 @@ use raft_store::map::Entry;
 use super::super::plan::{Applied, Context, Few, Plan, WriteShape};
 use super::super::value::Value;
 use super::args::{
-    Planned, at_least, count_found, exactly, integer, is, key, keys, otherwise, read_head, syntax, write_one,
+    Planned, at_least, count_found, exactly, is, key, keys, otherwise, read_head, small_integer, syntax,
+    write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
 
@@ -148,6 +149,6 @@ fn copy(context: &Context, args: &[Bytes]) -> Planned {
 
 /// Reads the number of a database.
 fn database(context: &Context, arg: &[u8]) -> Result<NamespaceId, Value> {
-    let number = NamespaceId::try_from(integer(arg)?).ok().filter(|number| *number < context.databases);
+    let number = NamespaceId::try_from(small_integer(arg)?).ok().filter(|number| *number < context.databases);
     number.ok_or_else(|| Value::err("DB index is out of range"))
 }

@@ -22,7 +22,7 @@ Spec::new("server", "flushall", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(
 ];
 
 /// The number of keys that `SCAN` looks at in one call by default.
-const SCAN_COUNT_DEFAULT: usize = 10;
+pub(super) const SCAN_COUNT_DEFAULT: usize = 10;
 
 fn scan(_: &Context, args: &[Bytes]) -> Planned {
     let ([cursor], mut options) = at_least(args)?;
@@ -41,17 +41,18 @@ fn scan(_: &Context, args: &[Bytes]) -> Planned {
 }
 
 /// Parses a cursor as `strtoul` does. Like Redis, takes an empty one for 0.
-fn read_cursor(arg: &[u8]) -> Result<u64, Value> {
+pub(super) fn read_cursor(arg: &[u8]) -> Result<u64, Value> {
     let number = std::str::from_utf8(arg).ok().and_then(|text| match text {
         "" => Some(0),
-        text => text.parse().ok(),
+        // Like C's `strtoul`, which Redis uses, this accepts negative numbers. Some clients keep cursors in signed integers.
+        text => text.parse().ok().or_else(|| text.parse().ok().map(i64::cast_unsigned)),
     });
     number.ok_or_else(|| Value::err("invalid cursor"))
 }
 
 /// Parses the number of keys to look at. It is a hint: the node that scans the keys never looks at more than
 /// its own limit.
-fn read_count(arg: &[u8]) -> Result<usize, Value> {
+pub(super) fn read_count(arg: &[u8]) -> Result<usize, Value> {
     match integer(arg)? {
         ..1 => Err(syntax()),
         count => Ok(usize::try_from(count).unwrap_or(usize::MAX)),

@@ -31,7 +31,8 @@ struct LcsOptions {
 
 fn lcs(context: &Context, args: &[Bytes]) -> Planned {
     let ([a, b], rest) = at_least(args)?;
-    let options = LcsOptions::read(rest)?;
+    // Redis checks the types of the keys before the options.
+    let options = LcsOptions::read(rest);
     let keys = [key(context, a)?, key(context, b)?].into_iter().collect();
     let shape = ReadShape::new(move |_, found| {
         if found.iter().filter_map(|found| found.entry.as_ref()).any(is_collection) {
@@ -40,7 +41,7 @@ fn lcs(context: &Context, args: &[Bytes]) -> Planned {
         let mut values =
             found.into_iter().map(|found| found.entry.map(|entry| entry.value).unwrap_or_default());
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-        to_value(&a, &b, options)
+        options.map_or_else(|error| error, |options| to_value(&a, &b, options))
     });
     Ok(Plan::Read { keys, part: ValuePart::Whole, shape })
 }

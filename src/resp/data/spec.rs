@@ -148,6 +148,15 @@ impl Spec {
         if self.arity < 0 { arguments >= needed } else { arguments == needed }
     }
 
+    /// Returns the description that applies to a call: that of the subcommand, if the command has subcommands. `None` if the
+    /// subcommand is unknown. `args` are the arguments after the name.
+    pub fn resolve(&'static self, args: &[Bytes]) -> Option<&'static Self> {
+        match args.first() {
+            Some(name) if !self.subcommands.is_empty() => self.subcommand(name),
+            _ => Some(self),
+        }
+    }
+
     /// Returns whether the command may change data.
     pub fn writes(&self) -> bool {
         self.flags.contains(&"write")

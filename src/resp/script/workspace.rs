@@ -19,7 +19,7 @@ use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX};
 use crate::node::{ChannelMessage, Node, Read};
 use crate::random;
 use crate::resp::data;
-use crate::resp::data::collections::time_to_wait;
+use crate::resp::data::collections::refusal_in_script;
 use crate::resp::data::spec::{DataCommand, Spec};
 use crate::resp::encode::RespVersion;
 use crate::resp::plan::{Applied, Context, Few, Found, Plan, TakePlan};
@@ -179,15 +179,15 @@ impl Workspace {
 
     fn admit(&self, words: &[bytes::Bytes]) -> Result<&'static Known, Value> {
         let known = table::find(&words[0]);
-        let known = known.ok_or_else(|| Value::err("Unknown Redis command called from script"))?;
-        if !known.spec.takes(words.len()) {
+        let called = known.and_then(|known| Some((known, known.spec.resolve(&words[1..])?)));
+        let (known, called) = called.ok_or_else(|| Value::err("Unknown Redis command called from script"))?;
+        if !called.takes(words.len()) {
             return Err(Value::err("Wrong number of args calling Redis command from script"));
         }
-        if time_to_wait(known.spec, &words[1..]).is_some() {
-            return Err(Value::err(match known.spec.keys.first < 0 {
-                true => format!("{} command is not allowed with BLOCK option from scripts", known.spec.name),
-                false => "This Redis command is not allowed from script".to_owned(),
-            }));
+        // Redis checks the arguments of XREADGROUP only after it has checked for a write.
+        let is_refused_write = self.is_read_only && known.spec.name == "xreadgroup";
+        if !is_refused_write && let Some(refusal) = refusal_in_script(known.spec, &words[0], &words[1..]) {
+            return Err(refusal);
         }
         if self.is_read_only && known.spec.writes() {
             return Err(Value::err("Write commands are not allowed from read-only scripts."));

@@ -9,6 +9,7 @@ use raft_store::key::NamespaceId;
 use super::client_args::{self, is, number};
 use super::{Call, cluster};
 use crate::auth::{self, Denied, Grant};
+use crate::resp::data::args::small_integer;
 use crate::resp::encode::RespVersion;
 use crate::resp::guard;
 use crate::resp::plan::Context;
@@ -75,8 +76,7 @@ pub(super) fn select(call: &mut Call<'_>) -> Value {
 
 /// Returns the namespace that the arguments of a `SELECT` name.
 pub(in crate::resp) fn chosen(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
-    let number = arguments.first().and_then(number);
-    let number = number.ok_or_else(|| Value::err("value is not an integer or out of range"))?;
+    let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
     match NamespaceId::try_from(number) {
         Ok(namespace) if namespace < context.databases => Ok(namespace),
         _ if context.databases == 1 => Err(Value::err("SELECT is not allowed in cluster mode")),

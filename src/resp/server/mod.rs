@@ -401,7 +401,7 @@ pub(super) const COMMANDS: &[(Spec, Server)] = &[
             "O(1) for every key",
             "Carry out the next transaction only if these keys stay as they are.",
         )
-        .differs("An absent key counts as changed, too, when another one of its slot was written and removed since."),
+        .differs("An absent key counts as changed, too, when another one of its slot was written and removed since. So does a stream after a change to its consumer groups or XSETID. A write that leaves the key as it was, such as an LTRIM that removes nothing, may not count."),
         Server::Watch,
     ),
 ];

@@ -176,3 +176,40 @@ async fn a_refused_command_spoils_the_transaction_and_discard_forgets_it() {
     assert_eq!(redis.ask("DISCARD").await, "-ERR DISCARD without MULTI");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_subcommand_aborts_the_transaction() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let arity = |name: &str| format!("-ERR wrong number of arguments for '{name}' command");
+    let unknown = |name: &str| format!("-ERR unknown subcommand 'x'. Try {name} HELP.");
+    for (command, error) in [
+        ("XGROUP SETID x g", arity("xgroup|setid")),
+        ("XINFO GROUPS x y", arity("xinfo|groups")),
+        ("OBJECT ENCODING", arity("object|encoding")),
+        ("MEMORY USAGE", arity("memory|usage")),
+        ("CONFIG GET", arity("config|get")),
+        ("CLIENT SETNAME", arity("client|setname")),
+        ("XGROUP x", unknown("XGROUP")),
+        ("SCRIPT x", unknown("SCRIPT")),
+    ] {
+        assert_eq!(redis.ask("MULTI").await, "+OK");
+        queued(redis.ask("SET k 1").await);
+        assert_eq!(redis.ask(command).await, error);
+        assert_eq!(redis.ask("EXEC").await, "-EXECABORT Transaction discarded because of previous errors.");
+        assert_eq!(redis.ask("EXISTS k").await, ":0", "{command}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_with_arguments_ends_the_transaction() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.ask("MULTI").await, "+OK");
+    queued(redis.ask("SET k 1").await);
+    let aborted = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
+    assert_eq!(redis.ask("EXEC x").await, aborted);
+    assert_eq!(redis.ask("EXISTS k").await, ":0");
+    cluster.stop().await;
+}

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_store::collection::parse_double;
 
 use super::super::super::plan::{Context, Planner};
 use super::super::super::value::Value;
@@ -70,10 +71,25 @@ pub(in crate::resp) fn time_to_wait(spec: &Spec, args: &[Bytes]) -> Option<Durat
     }
 }
 
+/// Returns the error for a blocking command in a script, or `None` if a script may call the command.
+pub(in crate::resp) fn refusal_in_script(spec: &Spec, name: &[u8], args: &[Bytes]) -> Option<Value> {
+    match spec.keys {
+        _ if !spec.flags.contains(&BLOCKING) => None,
+        KeyPositions::STREAMS | KeyPositions::STREAMS_OF_GROUP => {
+            streams::has_block_option(spec, args).then(|| {
+                let name = String::from_utf8_lossy(name);
+                Value::err(format_args!("{name} command is not allowed with BLOCK option from scripts"))
+            })
+        }
+        // Redis 7.0 allows BLMPOP and BZMPOP, which do not wait in a script.
+        KeyPositions::COUNTED => None,
+        _ => Some(Value::err("This Redis command is not allowed from script")),
+    }
+}
+
 fn duration(time: &[u8]) -> Result<Duration, Value> {
-    let seconds: Option<f64> = std::str::from_utf8(time).ok().and_then(|text| text.parse().ok());
     let wrong = || Value::err("timeout is not a float or out of range");
-    let seconds = seconds.filter(|seconds| seconds.is_finite()).ok_or_else(wrong)?;
+    let seconds = parse_double(time).ok_or_else(wrong)?;
     if seconds < 0.0 {
         return Err(Value::err("timeout is negative"));
     }
@@ -82,14 +98,14 @@ fn duration(time: &[u8]) -> Result<Duration, Value> {
 
 fn last_is_time(context: &Context, args: &[Bytes], planner: Planner) -> Planned {
     let (time, rest) = args.split_last().ok_or_else(syntax)?;
-    duration(time)?;
-    planner(context, rest)
+    let plan = planner(context, rest)?;
+    duration(time).map(|_| plan)
 }
 
 fn first_is_time(context: &Context, args: &[Bytes], planner: Planner) -> Planned {
     let (time, rest) = args.split_first().ok_or_else(syntax)?;
-    duration(time)?;
-    planner(context, rest)
+    let plan = planner(context, rest)?;
+    duration(time).map(|_| plan)
 }
 
 /// Plans a command that takes one part from the first key that has any, and answers with the key and the part.

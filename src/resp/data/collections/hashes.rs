@@ -9,7 +9,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     on_one("hash", "hmset", -4, GROW_FAST, ["2.0.0", "O(1) for each field", "Set fields of a hash."]),
     on_one("hash", "hsetnx", 4, GROW_FAST, ["2.0.0", "O(1)", "Set a field that does not exist."]),
     on_one("hash", "hincrby", 4, GROW_FAST, ["2.0.0", "O(1)", "Add to the integer in a field."]),
-    on_one("hash", "hincrbyfloat", 4, GROW_FAST, ["2.6.0", "O(1)", "Add to the decimal number in a field."]),
+    on_one("hash", "hincrbyfloat", 4, GROW_FAST, ["2.6.0", "O(1)", "Add to the decimal number in a field."])
+        .differs("Exact decimals, as INCRBYFLOAT."),
     on_one("hash", "hdel", -3, WRITE_FAST, ["2.0.0", "O(1) for each field", "Delete fields of a hash."]),
     on_one("hash", "hget", 3, READ_FAST, ["2.0.0", "O(1)", "The value of a field."]),
     on_one("hash", "hmget", -3, READ_FAST, ["2.0.0", "O(1) for each field", "The values of fields."]),

@@ -48,5 +48,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     on_one("list", "llen", 2, READ_FAST, ["1.0.0", "O(1)", "How long a list is."]),
     on_one("list", "lindex", 3, READ, ["1.0.0", "O(log N)", "The element at an index."]),
     on_one("list", "lrange", 4, READ, ["1.0.0", "O(N) for N answered elements", "Elements in a row."]),
-    on_one("list", "lpos", -3, READ, ["6.0.6", "O(N) for N elements", "Where an element is."]),
+    on_one("list", "lpos", -3, READ, ["6.0.6", "O(N) for N elements", "Where an element is."])
+        .differs("RANK -9223372036854775808 is an error, as in Redis 7.2."),
 ];

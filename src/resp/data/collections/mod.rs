@@ -23,7 +23,7 @@ use raft_store::command::{Command, Content, OnCollection, Rejection, Reply};
 use raft_store::key::Key;
 use raft_store::map::{Entry, ValuePart};
 
-pub(in crate::resp) use blocking::time_to_wait;
+pub(in crate::resp) use blocking::{refusal_in_script, time_to_wait};
 pub(in crate::resp) use streams::from_now_on;
 
 use super::super::plan::{Context, Few, Found, Plan, ReadShape};

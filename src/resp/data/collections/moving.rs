@@ -68,20 +68,20 @@ fn moved(context: &Context, [source, target]: [&Bytes; 2], pop: &str, push: &str
 
 pub(super) fn lmpop(context: &Context, args: &[Bytes]) -> Planned {
     let (keys, options) = counted(args)?;
-    let (word, count) = with_count(options)?;
-    let pop = if is_left(&word)? { "lpop" } else { "rpop" };
-    take_first(context, keys, (pop, &[count]), with_parts)
+    let (word, options) = options.split_first().ok_or_else(syntax)?;
+    let pop = if is_left(word)? { "lpop" } else { "rpop" };
+    take_first(context, keys, (pop, &[count_option(options)?]), with_parts)
 }
 
 pub(super) fn zmpop(context: &Context, args: &[Bytes]) -> Planned {
     let (keys, options) = counted(args)?;
-    let (word, count) = with_count(options)?;
+    let (word, options) = options.split_first().ok_or_else(syntax)?;
     let pop = match word {
-        word if is(&word, "min") => "zpopmin",
-        word if is(&word, "max") => "zpopmax",
+        word if is(word, "min") => "zpopmin",
+        word if is(word, "max") => "zpopmax",
         _ => return Err(syntax()),
     };
-    take_first(context, keys, (pop, &[count]), with_parts)
+    take_first(context, keys, (pop, &[count_option(options)?]), with_parts)
 }
 
 /// Returns the keys, whose number is the first argument, and what is behind them.
@@ -92,15 +92,14 @@ pub(super) fn counted(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Value> {
     rest.split_at_checked(count).ok_or_else(syntax)
 }
 
-/// Returns the word that says what to take, and how many parts.
-fn with_count(options: &[Bytes]) -> Result<(Bytes, Bytes), Value> {
+/// Parses `[COUNT count]`.
+fn count_option(options: &[Bytes]) -> Result<Bytes, Value> {
     match options {
-        [word] => Ok((word.clone(), Bytes::from_static(b"1"))),
-        [word, name, count] if is(name, "count") => {
-            let is_positive = parse_integer(count).is_some_and(|count| count > 0);
-            let refused = || Value::err("count should be greater than 0");
-            is_positive.then(|| (word.clone(), count.clone())).ok_or_else(refused)
+        [] => Ok(Bytes::from_static(b"1")),
+        [name, count, ..] if is(name, "count") && parse_integer(count).is_none_or(|count| count < 1) => {
+            Err(Value::err("count should be greater than 0"))
         }
+        [name, count] if is(name, "count") => Ok(count.clone()),
         _ => Err(syntax()),
     }
 }

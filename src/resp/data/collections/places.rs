@@ -1,10 +1,9 @@
-//! Places on Earth: members of sorted sets whose scores are positions. The older commands are made of `GEOSEARCH`.
+//! Places on Earth: members of sorted sets whose scores are positions.
 
 use bytes::Bytes;
 use raft_store::collection::GeoPosition;
 
 use super::super::super::plan::{Context, Plan, StepsPlan};
-use super::super::super::value::Value;
 use super::super::args::{Planned, at_least, is, rejected, syntax};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::sorted_together::replace;
@@ -38,23 +37,20 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(geosearchstore),
     Spec::new("geo", "georadius", -6, GROW, KeyPositions::ONE)
         .docs("3.2.0", SEARCH, "The places around a position.")
-        .planned_by(|context, args| around(context, args, Around::Position, true)),
+        .planned_by(|context, args| around(context, "georadius", args)),
     Spec::new("geo", "georadius_ro", -6, READ, KeyPositions::ONE)
         .docs("3.2.10", SEARCH, "The places around a position.")
-        .planned_by(|context, args| around(context, args, Around::Position, false)),
+        .planned_by(|context, args| around(context, "georadius_ro", args)),
     Spec::new("geo", "georadiusbymember", -5, GROW, KeyPositions::ONE)
         .docs("3.2.0", SEARCH, "The places around another place.")
-        .planned_by(|context, args| around(context, args, Around::Member, true)),
+        .planned_by(|context, args| around(context, "georadiusbymember", args)),
     Spec::new("geo", "georadiusbymember_ro", -5, READ, KeyPositions::ONE)
         .docs("3.2.10", SEARCH, "The places around another place.")
-        .planned_by(|context, args| around(context, args, Around::Member, false)),
+        .planned_by(|context, args| around(context, "georadiusbymember_ro", args)),
 ];
 
-/// `GEOSEARCH` for those who keep what it finds. Clients cannot call it.
-pub(super) const STEPS: &[DataCommand] = &[on_one("geo", "geoscores", -8, READ, ["", "", ""])];
-
-/// Options that ask for more than the members.
-const WITH_MORE: [&str; 3] = ["withdist", "withhash", "withcoord"];
+/// The search of a command that stores its result. Clients cannot call it.
+pub(super) const STEPS: &[DataCommand] = &[on_one("geo", "geoquery", -3, READ, ["", "", ""])];
 
 fn geoadd(context: &Context, args: &[Bytes]) -> Planned {
     let is_option = |word: &&Bytes| ["nx", "xx", "ch"].iter().any(|option| is(word, option));
@@ -73,66 +69,37 @@ fn geoadd(context: &Context, args: &[Bytes]) -> Planned {
     plan("zadd", context, &words)
 }
 
-/// What the older commands search around.
-#[derive(Clone, Copy)]
-enum Around {
-    Position,
-    Member,
-}
-
-/// Plans one of the older commands as a `GEOSEARCH`.
-fn around(context: &Context, args: &[Bytes], from: Around, may_store: bool) -> Planned {
-    let ([key], rest) = at_least(args)?;
-    let (from, words) = match from {
-        Around::Position => ("fromlonlat", 2),
-        Around::Member => ("frommember", 1),
-    };
-    let (center, rest) = rest.split_at_checked(words).ok_or_else(syntax)?;
-    let ([radius, unit], mut options) = at_least(rest)?;
-    let mut search = vec![Bytes::from_static(from.as_bytes())];
-    search.extend_from_slice(center);
-    search.extend([Bytes::from_static(b"byradius"), radius.clone(), unit.clone()]);
-    let mut target = None;
+/// Plans `GEORADIUS` and its variants. The store parses the options; only the destination key is needed here.
+fn around(context: &Context, name: &'static str, args: &[Bytes]) -> Planned {
+    let ([key], arguments) = at_least(args)?;
+    let search = [&[key.clone(), Bytes::from_static(name.as_bytes())], arguments].concat();
+    let positional = if name.starts_with("georadiusbymember") { 3 } else { 4 };
+    let (mut options, mut target) = (arguments.get(positional..).unwrap_or_default(), None);
     while let [word, after @ ..] = options {
         options = match after {
-            [key, after @ ..] if may_store && (is(word, "store") || is(word, "storedist")) => {
-                target = Some((key, word));
+            [key, after @ ..] if is(word, "store") || is(word, "storedist") => {
+                target = Some(key);
                 after
             }
-            _ => {
-                search.push(word.clone());
-                after
-            }
+            _ => after,
         };
     }
     match target {
-        None => {
-            search.insert(0, key.clone());
-            plan("geosearch", context, &search)
-        }
-        Some((target, by)) => kept(target, key, by, search, "STORE option in GEORADIUS"),
+        Some(target) if !name.ends_with("_ro") => Ok(stored(target.clone(), search)),
+        _ => plan("geoquery", context, &search),
     }
 }
 
 fn geosearchstore(_: &Context, args: &[Bytes]) -> Planned {
-    let ([target, source], search) = at_least(args)?;
-    let mut search = search.to_vec();
-    let with_distance = search.iter().position(|word| is(word, "storedist"));
-    let by = with_distance.map_or(Bytes::from_static(b"store"), |at| search.remove(at));
-    kept(target, source, &by, search, "GEOSEARCHSTORE")
+    let ([target, source], options) = at_least(args)?;
+    Ok(stored(target.clone(), [&[source.clone(), Bytes::from_static(b"geosearchstore")], options].concat()))
 }
 
-/// Plans a search whose places are kept at `target`. Their scores are distances if `by` is `storedist`.
-fn kept(target: &Bytes, source: &Bytes, by: &Bytes, search: Vec<Bytes>, who: &str) -> Result<Plan, Value> {
-    if search.iter().any(|word| WITH_MORE.iter().any(|option| is(word, option))) {
-        let refused = format_args!("{who} is not compatible with WITHDIST, WITHHASH and WITHCOORD options");
-        return Err(Value::err(refused));
-    }
-    let (target, mut words) = (target.clone(), vec![source.clone(), by.clone()]);
-    words.extend(search);
-    Ok(StepsPlan::plan(move |call| {
-        let found = strings(call("geoscores", words)?);
+/// Plans a search whose result replaces `target`.
+fn stored(target: Bytes, search: Vec<Bytes>) -> Plan {
+    StepsPlan::plan(move |call| {
+        let found = strings(call("geoquery", search)?);
         let found = found.as_chunks::<2>().0.iter().map(|[member, score]| (member.clone(), score.clone()));
         replace(call, target, found.collect())
-    }))
+    })
 }

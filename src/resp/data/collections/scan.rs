@@ -5,10 +5,12 @@ use bytes::Bytes;
 use super::super::super::encode::double;
 use super::super::super::plan::Context;
 use super::super::super::value::Value;
-use super::super::args::{Planned, at_least, is, key, syntax};
+use super::super::args::{Planned, at_least, is, key, read_head, syntax};
 use super::super::glob::Glob;
+use super::super::keys::type_of;
+use super::super::keyspace::{SCAN_COUNT_DEFAULT, read_count, read_cursor};
 use super::super::spec::{DataCommand, KeyPositions, READ, Spec};
-use super::{ask, call, to_value};
+use super::{ask, call, to_value, wrong_type};
 
 const COMPLEXITY: &str = "O(1) a call, O(N) for all N parts";
 
@@ -39,23 +41,35 @@ fn zscan(context: &Context, args: &[Bytes]) -> Planned {
 
 /// Plans a scan. Each part comes as `step` values, the first of which the pattern is for.
 fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> Planned {
-    let ([name_of_key, cursor], mut options) = at_least(args)?;
-    let (mut count, mut pattern) = (Bytes::from_static(b"10"), None);
-    while let [word, value, rest @ ..] = options {
-        match word {
-            word if is(word, "count") => count = value.clone(),
-            word if is(word, "match") => pattern = Some(Glob::new(value)),
+    let ([name_of_key, cursor], options) = at_least(args)?;
+    let (cursor, key) = (read_cursor(cursor)?, key(context, name_of_key)?);
+    let (count, pattern) = match read_options(options) {
+        Ok(options) => options,
+        // Redis looks up the key before it parses the options.
+        Err(error) => {
+            let kind = call(name, vec!["0".into(), "1".into()])?.command.kind().name();
+            return Ok(read_head(key, move |_, entry, _| match type_of(entry.as_ref()) {
+                "none" => Value::Array(vec![Value::text("0"), Value::Array(Vec::new())]),
+                found if found == kind => error,
+                _ => wrong_type(),
+            }));
+        }
+    };
+    let call = call(name, vec![cursor.to_string().into(), count.to_string().into()])?;
+    Ok(ask(key, call, move |reply| as_text(matching(to_value(reply), step, pattern.as_ref()))))
+}
+
+/// Parses `[MATCH pattern] [COUNT count]`.
+fn read_options(options: &[Bytes]) -> Result<(usize, Option<Glob>), Value> {
+    let (mut count, mut pattern) = (SCAN_COUNT_DEFAULT, None);
+    for option in options.chunks(2) {
+        match option {
+            [word, value] if is(word, "count") => count = read_count(value)?,
+            [word, value] if is(word, "match") => pattern = Some(Glob::checked(value)?),
             _ => return Err(syntax()),
         }
-        options = rest;
     }
-    if !options.is_empty() {
-        return Err(syntax());
-    }
-    let call = call(name, vec![cursor.clone(), count])?;
-    Ok(ask(key(context, name_of_key)?, call, move |reply| {
-        as_text(matching(to_value(reply), step, pattern.as_ref()))
-    }))
+    Ok((count, pattern))
 }
 
 /// Returns a page with its scores as text, which they are here in RESP3, too.

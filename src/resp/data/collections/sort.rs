@@ -4,6 +4,8 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use raft_store::budget::ReplyBudget;
+use raft_store::collection::parse_double;
+use raft_store::limits::KEY_BYTES_MAX;
 
 use super::super::super::plan::{StepCall, StepsPlan};
 use super::super::super::value::Value;
@@ -29,6 +31,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 #[derive(Debug, Default)]
 struct SortOptions {
     by: Option<Bytes>,
+    /// Whether the elements are not sorted, because a `BY` pattern has no `*` and so gives all of them the same weight.
+    keeps_order: bool,
     get: Vec<Bytes>,
     limit: Option<(i64, i64)>,
     is_descending: bool,
@@ -60,6 +64,7 @@ impl SortOptions {
                 }
                 [word, pattern, rest @ ..] if is(word, "by") => {
                     options.by = Some(pattern.clone());
+                    options.keeps_order |= !pattern.contains(&b'*');
                     rest
                 }
                 [word, pattern, rest @ ..] if is(word, "get") => {
@@ -75,11 +80,6 @@ impl SortOptions {
         }
     }
 
-    /// Returns whether the parts stay in the order in which they are: a pattern without a star names one key for all.
-    fn keeps_order(&self) -> bool {
-        self.by.as_ref().is_some_and(|by| !by.contains(&b'*'))
-    }
-
     fn limited<T>(&self, parts: Vec<T>) -> Vec<T> {
         let Some((start, count)) = self.limit else { return parts };
         let start = usize::try_from(start).unwrap_or(0);
@@ -92,7 +92,7 @@ fn sort(args: &[Bytes], may_store: bool) -> Planned {
     let (key, options) = (key.clone(), SortOptions::read(rest, may_store)?);
     Ok(StepsPlan::plan(move |call| {
         let parts = parts(call, key, &options)?;
-        let parts = if options.keeps_order() { parts } else { ordered(call, parts, &options)? };
+        let parts = if options.keeps_order { parts } else { ordered(call, parts, &options)? };
         let parts = options.limited(parts);
         let (mut columns, mut budget) = (Vec::new(), ReplyBudget::default());
         for pattern in &options.get {
@@ -121,22 +121,30 @@ fn sort(args: &[Bytes], may_store: bool) -> Planned {
 
 fn parts(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
     let all = |key| vec![key, Bytes::from_static(b"0"), Bytes::from_static(b"-1")];
-    let answer = match call("type", vec![key.clone()])? {
+    let kind = call("type", vec![key.clone()])?;
+    let mut elements = strings(match kind {
         Value::Simple("list") => call("lrange", all(key))?,
-        // Sets have no order that a client could mean.
-        Value::Simple("set") => {
-            let mut members = strings(call("smembers", vec![key])?);
-            members.sort_unstable();
-            return Ok(members);
-        }
-        Value::Simple("zset") if options.keeps_order() && options.is_descending => {
-            call("zrevrange", all(key))?
-        }
+        Value::Simple("set") => call("smembers", vec![key])?,
         Value::Simple("zset") => call("zrange", all(key))?,
         Value::Simple("none") => Value::Null,
         _ => return Err(wrong_type()),
-    };
-    Ok(strings(answer))
+    });
+    if kind == Value::Simple("set") {
+        // A set has no order. Redis uses this one when it stores the result or runs a script.
+        elements.sort_unstable();
+    }
+    if options.keeps_order && options.is_descending {
+        elements.reverse();
+    }
+    Ok(elements)
+}
+
+/// Parses a weight. Redis uses C's `strtod`, which skips leading blanks, stops at a NUL byte and reads nothing as 0.
+fn parse_weight(text: &[u8]) -> Option<f64> {
+    match text.split(|byte| *byte == 0).next().unwrap_or_default() {
+        b"" => Some(0.0),
+        text => parse_double(text.trim_ascii_start()).filter(|number| !number.is_subnormal()),
+    }
 }
 
 fn ordered(call: &mut StepCall<'_>, parts: Vec<Bytes>, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
@@ -147,19 +155,18 @@ fn ordered(call: &mut StepCall<'_>, parts: Vec<Bytes>, options: &SortOptions) ->
     let mut numbers = Vec::new();
     if !options.is_alpha {
         for weight in &weights {
-            let number =
-                weight.as_ref().map_or(Some(0.0), |text| std::str::from_utf8(text).ok()?.trim().parse().ok());
-            let number = number.filter(|number: &f64| !number.is_nan());
+            let number = weight.as_deref().map_or(Some(0.0), parse_weight);
             numbers
                 .push(number.ok_or_else(|| Value::err("One or more scores can't be converted into double"))?);
         }
     }
     let compare = |&one: &usize, &other: &usize| {
-        let by_weight = match options.is_alpha {
-            true => weights[one].cmp(&weights[other]),
-            false => numbers[one].partial_cmp(&numbers[other]).unwrap_or(Ordering::Equal),
+        let order = if options.is_alpha {
+            weights[one].cmp(&weights[other])
+        } else {
+            let by_weight = numbers[one].partial_cmp(&numbers[other]).unwrap_or(Ordering::Equal);
+            by_weight.then_with(|| parts[one].cmp(&parts[other]))
         };
-        let order = by_weight.then_with(|| parts[one].cmp(&parts[other]));
         if options.is_descending { order.reverse() } else { order }
     };
     let mut places: Vec<usize> = (0..parts.len()).collect();
@@ -184,18 +191,26 @@ fn looked_up(call: &mut StepCall<'_>, pattern: &Bytes, parts: &[Bytes]) -> Resul
         budget.charge(before.len() + part.len() + behind.len()).map_err(Value::err)?;
         keys.push(Bytes::from([before, part, behind].concat()));
     }
-    if keys.is_empty() {
-        return Ok(Vec::new());
+    // A key of an invalid length does not exist, which is not an error here.
+    let is_valid = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
+    let valid: Vec<Bytes> = keys.iter().filter(|key| is_valid(key)).cloned().collect();
+    if valid.is_empty() {
+        return Ok(vec![None; parts.len()]);
     }
     // This reads all of them together.
-    let Value::Array(values) = call("mget", keys.clone())? else { return Err(syntax()) };
-    let Some(field) = field else {
-        return Ok(values.into_iter().map(|value| strings(value).pop()).collect());
-    };
-    let field = Bytes::copy_from_slice(field);
-    let of_hash = |key| match call("hget", vec![key, field.clone()]) {
-        Ok(value) => strings(value).pop(),
-        Err(_) => None,
-    };
-    Ok(keys.into_iter().map(of_hash).collect())
+    let Value::Array(values) = call("mget", valid)? else { return Err(syntax()) };
+    let (mut values, field) = (values.into_iter(), field.map(Bytes::copy_from_slice));
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys {
+        let value = match &field {
+            _ if !is_valid(&key) => None,
+            None => values.next(),
+            Some(field) => match call("hget", vec![key, field.clone()]) {
+                Err(error) if error == wrong_type() => None,
+                reply => Some(reply?),
+            },
+        };
+        found.push(value.and_then(|value| strings(value).pop()));
+    }
+    Ok(found)
 }

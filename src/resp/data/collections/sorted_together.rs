@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_store::budget::ReplyBudget;
-use raft_store::collection::{Collection, Dict};
+use raft_store::collection::{Collection, Dict, parse_double};
 use raft_store::map::ValuePart;
 
 use super::super::super::encode::double;
 use super::super::super::plan::{Context, Plan, ReadShape, StepCall, StepsPlan};
 use super::super::super::value::Value;
-use super::super::args::{Planned, at_least, is, keys, parse_integer, syntax};
+use super::super::args::{Planned, at_least, integer, is, keys, syntax};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::moving::counted;
 use super::together::{SetOperation, limit};
@@ -34,13 +34,13 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(zintercard),
     Spec::new("sorted-set", "zunionstore", -4, GROW, KeyPositions::ONE)
         .docs("2.0.0", COMPLEXITY, "Keep the members that any of the sets has in another sorted set.")
-        .planned_by(|_, args| stored("zunion", args)),
+        .planned_by(|_, args| stored("zunion", SetOperation::Union, args)),
     Spec::new("sorted-set", "zinterstore", -4, GROW, KeyPositions::ONE)
         .docs("2.0.0", COMPLEXITY, "Keep the members that all sets have in another sorted set.")
-        .planned_by(|_, args| stored("zinter", args)),
+        .planned_by(|_, args| stored("zinter", SetOperation::Intersection, args)),
     Spec::new("sorted-set", "zdiffstore", -4, GROW, KeyPositions::ONE)
         .docs("6.2.0", COMPLEXITY, "Keep the members that only the first set has in another sorted set.")
-        .planned_by(|_, args| stored("zdiff", args)),
+        .planned_by(|_, args| stored("zdiff", SetOperation::Difference, args)),
     Spec::new("sorted-set", "zrangestore", -5, GROW, KeyPositions::TWO)
         .docs("6.2.0", "O(log N + M) for M kept members", "Keep members in a range in another sorted set.")
         .planned_by(zrangestore),
@@ -79,11 +79,16 @@ struct CombineOptions {
 }
 
 impl CombineOptions {
-    fn read(mut rest: &[Bytes], keys: usize, operation: SetOperation) -> Result<Self, Value> {
+    fn read(
+        mut rest: &[Bytes],
+        keys: usize,
+        operation: SetOperation,
+        is_stored: bool,
+    ) -> Result<Self, Value> {
         let (mut options, has_scores) = (Self::default(), operation != SetOperation::Difference);
         while let [word, after @ ..] = rest {
             rest = match word {
-                word if is(word, "withscores") => {
+                word if is(word, "withscores") && !is_stored => {
                     options.with_scores = true;
                     after
                 }
@@ -110,8 +115,7 @@ impl CombineOptions {
 }
 
 fn weight(text: &Bytes) -> Result<f64, Value> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.filter(|number: &f64| !number.is_nan()).ok_or_else(|| Value::err("weight value is not a float"))
+    parse_double(text).ok_or_else(|| Value::err("weight value is not a float"))
 }
 
 fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned {
@@ -121,21 +125,26 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
         SetOperation::Difference => "zdiff",
     };
     let (names, rest) = sources(args, name)?;
-    let options = CombineOptions::read(rest, names.len(), operation)?;
-    let with_scores = options.with_scores;
+    // Redis checks the types of the keys before the options.
+    let options = CombineOptions::read(rest, names.len(), operation, false);
     read_scored(context, names, move |sets| {
+        let options = match options {
+            Ok(options) => options,
+            Err(error) => return error,
+        };
         let mut members = combined(&sets, operation, &options);
         let mut budget = ReplyBudget::default();
         if let Err(error) = members.iter().try_for_each(|(member, _)| budget.charge(member.len())) {
             return Value::err(error);
         }
+        // Adding 0 makes -0 equal to 0.
         members.sort_by(|(one, score), (other, other_score)| {
-            score.total_cmp(other_score).then_with(|| one.cmp(other))
+            (score + 0.0).total_cmp(&(other_score + 0.0)).then_with(|| one.cmp(other))
         });
         let members = members
             .into_iter()
             .map(|(member, score)| (Value::Bulk(Bytes::copy_from_slice(member)), Value::Double(score)));
-        match with_scores {
+        match options.with_scores {
             true => Value::Pairs(members.collect()),
             false => Value::Array(members.map(|(member, _)| member).collect()),
         }
@@ -144,17 +153,21 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
 
 /// Returns the keys of the sets, whose number is the first argument, and what is behind them.
 fn sources<'a>(args: &'a [Bytes], name: &str) -> Result<(&'a [Bytes], &'a [Bytes]), Value> {
-    match args.first().and_then(|count| parse_integer(count)) {
-        Some(..1) => Err(Value::err(format_args!("at least 1 input key is needed for '{name}' command"))),
+    match integer(args.first().ok_or_else(syntax)?)? {
+        ..1 => Err(Value::err(format_args!("at least 1 input key is needed for '{name}' command"))),
         _ => counted(args),
     }
 }
 
 fn zintercard(context: &Context, args: &[Bytes]) -> Planned {
     let (names, rest) = sources(args, "zintercard")?;
-    let limit = limit(rest)?;
-    read_scored(context, names, move |sets| {
-        Value::count(combined(&sets, SetOperation::Intersection, &CombineOptions::default()).len().min(limit))
+    let limit = limit(rest);
+    read_scored(context, names, move |sets| match limit {
+        Ok(limit) => {
+            let common = combined(&sets, SetOperation::Intersection, &CombineOptions::default());
+            Value::count(common.len().min(limit))
+        }
+        Err(error) => error,
     })
 }
 
@@ -188,12 +201,21 @@ fn combined<'a>(
     options: &CombineOptions,
 ) -> Vec<MemberScore<'a>> {
     let count = sets.len();
+    let weights = options.weights.iter().copied().chain(std::iter::repeat(1.0));
+    let mut sets: Vec<_> = sets.iter().zip(weights).collect();
+    if operation != SetOperation::Difference {
+        // Floating-point sums depend on the order, and Redis begins with the smallest set.
+        sets.sort_by_key(|(set, _)| set.len());
+    }
     // For each member: its score, and the number of sets that have it.
     let mut all: BTreeMap<&[u8], (f64, usize)> = BTreeMap::new();
-    for (at, set) in sets.iter().enumerate() {
-        let weight = options.weights.get(at).copied().unwrap_or(1.0);
+    for (at, (set, weight)) in sets.into_iter().enumerate() {
         for (member, score) in scored_members(set) {
-            let score = if (score * weight).is_nan() { 0.0 } else { score * weight };
+            let mut score = score * weight;
+            // In an intersection, Redis leaves the NaN of a later set to the aggregation.
+            if score.is_nan() && (at == 0 || operation == SetOperation::Union) {
+                score = 0.0;
+            }
             match all.get_mut(member) {
                 Some((known, sets)) => (*known, *sets) = (options.aggregate.of(*known, score), *sets + 1),
                 None if at > 0 && operation != SetOperation::Union => {}
@@ -212,16 +234,21 @@ fn combined<'a>(
         .collect()
 }
 
-fn stored(command: &'static str, args: &[Bytes]) -> Planned {
+fn stored(command: &'static str, operation: SetOperation, args: &[Bytes]) -> Planned {
     let ([target], rest) = at_least(args)?;
-    if rest.iter().any(|word| is(word, "withscores")) {
-        return Err(syntax());
-    }
-    sources(rest, &format!("{command}store"))?;
+    let (names, options) = sources(rest, &format!("{command}store"))?;
+    let invalid = CombineOptions::read(options, names.len(), operation, true).err();
     let (target, mut rest) = (target.clone(), rest.to_vec());
+    if invalid.is_some() {
+        // The sets are still read, because a wrong type is reported before an invalid option.
+        rest.truncate(1 + names.len());
+    }
     rest.push(Bytes::from_static(b"withscores"));
     Ok(StepsPlan::plan(move |call| {
         let members = strings(call(command, rest)?);
+        if let Some(error) = invalid {
+            return Err(error);
+        }
         let members =
             members.as_chunks::<2>().0.iter().map(|[member, score]| (member.clone(), score.clone()));
         replace(call, target, members.collect())
@@ -244,10 +271,11 @@ pub(super) fn replace(
 
 fn zrangestore(_: &Context, args: &[Bytes]) -> Planned {
     let ([target], range) = at_least(args)?;
-    if range.iter().any(|word| is(word, "withscores")) {
-        return Err(syntax());
+    let (target, mut range) = (target.clone(), range.to_vec());
+    // WITHSCORES is not an option here. ZRANGE reports an empty argument in the same way as ZRANGESTORE reports that one.
+    for option in range.iter_mut().skip(3).filter(|option| is(option, "withscores")) {
+        option.clear();
     }
-    let (target, range) = (target.clone(), range.to_vec());
     Ok(StepsPlan::plan(move |call| {
         let source = range[0].clone();
         let members = strings(call("zrange", range)?);

@@ -75,15 +75,17 @@ fn sintercard(context: &Context, args: &[Bytes]) -> Planned {
 
 /// Reads the option `LIMIT`, in which 0 stands for no limit.
 pub(super) fn limit(options: &[Bytes]) -> Result<usize, Value> {
-    match options {
-        [] => Ok(usize::MAX),
-        [word, limit] if is(word, "limit") => {
-            let limit = parse_integer(limit).and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or_else(|| Value::err("LIMIT can't be negative"))?;
-            Ok(if limit == 0 { usize::MAX } else { limit })
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        match option {
+            [word, number] if is(word, "limit") => {
+                let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
+                limit = number.ok_or_else(|| Value::err("LIMIT can't be negative"))?;
+            }
+            _ => return Err(syntax()),
         }
-        _ => Err(syntax()),
     }
+    Ok(if limit == 0 { usize::MAX } else { limit })
 }
 
 fn read_sets(

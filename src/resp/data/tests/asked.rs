@@ -84,7 +84,8 @@ fn what_reads_writes_nothing_and_what_writes_says_so() {
             Err(_) | Ok(Plan::Steps(_) | Plan::Take(..)) => command.spec.writes(),
         };
         // Without an option that changes something, or with a value that is none, these only read.
-        let may_read = ["bitfield", "getex", "restore"].contains(&command.spec.name);
+        let may_read =
+            ["bitfield", "georadius", "georadiusbymember", "getex", "restore"].contains(&command.spec.name);
         assert_eq!(writes, command.spec.writes() && !may_read, "{}", command.spec.name);
     }
 }

@@ -8,7 +8,8 @@ use raft_store::map::{Entry, Lookup, TtlMap, ValuePart};
 use super::super::super::plan::{Applied, Context, Few, Found, Plan, TakePlan};
 use super::super::super::value::Value;
 use super::super::args::wrong_number;
-use super::super::find;
+use super::super::spec::DataCommand;
+use super::super::{find, find_step};
 use super::{CONTEXT, TIME_MS};
 
 pub(super) struct Server {
@@ -63,7 +64,11 @@ impl Server {
         if !command.spec.takes(words.len()) {
             return wrong_number(command.spec.name);
         }
-        match command.plan(&self.context, &words[1..]) {
+        self.execute(command, &words[1..])
+    }
+
+    fn execute(&mut self, command: &DataCommand, args: &[Bytes]) -> Value {
+        match command.plan(&self.context, args) {
             Ok(plan) => self.carry_out(plan),
             Err(error) => error,
         }
@@ -90,13 +95,11 @@ impl Server {
                 answers.find(|answer| !answer.is_null()).unwrap_or(nothing)
             }
             Plan::Steps(steps) => {
-                let mut call = |name: &'static str, arguments: Vec<Bytes>| {
-                    let name = Bytes::from_static(name.as_bytes());
-                    match self.call_words([name].into_iter().chain(arguments).collect::<Vec<_>>().as_slice())
-                    {
-                        failed @ Value::Error(_) => Err(failed),
-                        answer => Ok(answer),
-                    }
+                let mut call = |name: &'static str, arguments: Vec<Bytes>| match self
+                    .execute(find_step(name).unwrap(), &arguments)
+                {
+                    failed @ Value::Error(_) => Err(failed),
+                    answer => Ok(answer),
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }

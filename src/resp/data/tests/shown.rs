@@ -1,5 +1,6 @@
 //! Answers as `redis-cli --no-raw` prints them.
 
+use super::super::super::encode::double;
 use super::super::super::value::Value;
 
 pub(super) fn shown(value: &Value) -> String {
@@ -13,8 +14,15 @@ fn shown_below(value: &Value, indent: &str) -> String {
         Value::Int(number) => format!("(integer) {number}\n"),
         Value::Bulk(bytes) => format!("\"{}\"\n", escaped(bytes)),
         Value::Null | Value::NullArray => "(nil)\n".to_owned(),
-        Value::Array(values) => list(values.iter(), indent),
-        Value::Map(pairs) => list(pairs.iter().flat_map(|(key, value)| [key, value]), indent),
+        Value::Double(number) => format!("\"{}\"\n", double(*number)),
+        Value::Array(values) | Value::Set(values) => list(values.iter(), indent),
+        Value::Named(pairs) => {
+            let pairs = pairs.iter().map(|(name, value)| Value::Array(vec![name.clone(), value.clone()]));
+            list(pairs.collect::<Vec<_>>().iter(), indent)
+        }
+        Value::Map(pairs) | Value::Pairs(pairs) => {
+            list(pairs.iter().flat_map(|(key, value)| [key, value]), indent)
+        }
         other => panic!("no command answers {other:?}"),
     }
 }

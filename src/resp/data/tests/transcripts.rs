@@ -7,7 +7,7 @@ use super::shown::shown;
 fn play(transcript: &str) {
     let mut server = Server::new();
     let (mut calls, mut wrong) = (0, Vec::new());
-    for exchange in transcript.split("> ").skip(1) {
+    for exchange in format!("\n{transcript}").split("\n> ").skip(1) {
         let lines = exchange.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>();
         let (expected, answer) = (lines[1..].join("\n") + "\n", shown(&server.call(lines[0])));
         calls += 1;
@@ -42,4 +42,19 @@ fn editing_and_bits_answer_as_redis() {
 #[test]
 fn keys_and_deadlines_answer_as_redis() {
     play(include_str!("transcripts/keys.txt"));
+}
+
+#[test]
+fn streams_and_consumer_groups_reply_as_redis() {
+    play(include_str!("transcripts/streams.txt"));
+}
+
+#[test]
+fn sort_replies_as_redis() {
+    play(include_str!("transcripts/sort.txt"));
+}
+
+#[test]
+fn collections_handle_edge_arguments_as_redis() {
+    play(include_str!("transcripts/collections.txt"));
 }
