@@ -1,0 +1,158 @@
+"""Runs a case on both servers and compares the replies, also those inside transactions and scripts, and the final state."""
+
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+
+from generate import BATCH_SCRIPT, CALL_SCRIPTS, words
+from known import KNOWN
+from resp import Connection, execute, is_error
+
+# The generator selects no other database.
+DATABASES = (b"0", b"1")
+# Quorate converts between the wall clock and group time, which may shift a time by this much.
+CLOCK_TOLERANCE_MS = 1000
+READ_VALUE = {
+    "+string": "GET",
+    "+hash": "HGETALL",
+    "+list": "LRANGE 0 -1",
+    "+set": "SMEMBERS",
+    "+zset": "ZRANGE 0 -1 WITHSCORES",
+    "+stream": "XINFO FULL COUNT 0",
+}
+
+
+@dataclass
+class Exchange:
+    """A command and the replies of both servers."""
+
+    command: list
+    redis: object
+    quorate: object
+    in_script: bool
+    # An upper limit for the time between the executions of any two commands of the case.
+    elapsed_ms: int
+    previous: "Exchange"
+
+    @property
+    def name(self):
+        return self.command[0].decode("latin-1").upper()
+
+    @property
+    def upper(self):
+        return [argument.upper() for argument in self.command]
+
+
+@dataclass
+class Result:
+    # The exchanges whose replies differ in a way that is not known.
+    differences: list = field(default_factory=list)
+    # The number of generated commands that were compared.
+    compared: int = 0
+    known: Counter = field(default_factory=Counter)
+    # The names of the commands that returned something other than an error.
+    succeeded: set = field(default_factory=set)
+
+
+def run_case(ports, case):
+    commands = [command for step in case.steps for command in step]
+    setup = [[b"FLUSHALL"], [b"HELLO", b"%d" % case.protocol]]
+    with Connection("Redis", ports.redis) as redis, Connection("Quorate", ports.quorate) as quorate:
+        comparison = Comparison([redis, quorate])
+        for replies in execute([redis, quorate], setup):
+            if any(is_error(reply) for reply in replies):
+                raise ConnectionError(f"cannot start a case: {replies}")
+        comparison.run(commands)
+        compared = comparison.result.compared
+        comparison.compare_state()
+        comparison.result.compared = compared
+        return comparison.result
+
+
+class Comparison:
+    def __init__(self, connections):
+        self.connections = connections
+        self.result = Result()
+        self.started = time.monotonic()
+        self.elapsed_ms = 0
+        self.queued = []
+        self.previous = None
+        self.has_diverged = False
+
+    def run(self, commands):
+        """Executes and compares commands. Returns Redis's replies, or nothing if the data may differ by now."""
+        if self.has_diverged:
+            return []
+        redis, quorate = execute(self.connections, commands)
+        self.elapsed_ms = int((time.monotonic() - self.started) * 1000) + CLOCK_TOLERANCE_MS
+        for command, *replies in zip(commands, redis, quorate):
+            self.result.compared += 1
+            self.compare(command, *replies, in_script=False)
+            if replies[0] == "+QUEUED":
+                self.queued.append(command)
+            elif command[0] in (b"EXEC", b"DISCARD"):
+                self.queued = []
+            if self.has_diverged:
+                return []
+        return redis
+
+    def compare_state(self):
+        # Shrinking may have removed the end of a transaction.
+        self.run([[b"DISCARD"]])
+        for database in DATABASES:
+            listing = self.run([[b"SELECT", database], words("KEYS *")])
+            keys = sorted(listing[1][1:]) if listing else []
+            reads = []
+            for key, kind in zip(keys, self.run([[b"TYPE", key] for key in keys])):
+                name, *arguments = words("PFCOUNT" if key.startswith(b"hll") else READ_VALUE[kind])
+                reads += [[name, *([b"STREAM"] if name == b"XINFO" else []), key, *arguments], [b"PTTL", key]]
+            self.run(reads)
+
+    def compare(self, command, redis, quorate, in_script):
+        if redis != "+QUEUED" or quorate != "+QUEUED":
+            if command[0] in (b"EVAL", b"EVAL_RO") and len(command) > 2 and command[1] in CALL_SCRIPTS:
+                self.result.succeeded.add(command[0])
+                return self.compare(command[3 + int(command[2]) :], redis, quorate, in_script=True)
+            nested = self.nested_commands(command)
+            if nested and all(isinstance(reply, list) and len(reply) == len(nested) + 1 for reply in (redis, quorate)):
+                self.result.succeeded.add(command[0])
+                for inner, *replies in zip(nested, redis[1:], quorate[1:]):
+                    if not self.has_diverged:
+                        self.compare(inner, *replies, in_script=command[0] != b"EXEC")
+                return
+            if not is_error(redis):
+                self.result.succeeded.add(command[0])
+        exchange = Exchange(command, redis, quorate, in_script, self.elapsed_ms, self.previous)
+        if redis != quorate and not self.is_known(exchange):
+            self.result.differences.append(exchange)
+            # Two errors changed nothing, so the rest of the case can still show other differences.
+            self.has_diverged = not (is_error(redis) and is_error(quorate) and not self.queued)
+        self.previous = exchange
+
+    def nested_commands(self, command):
+        if command == [b"EXEC"]:
+            return self.queued
+        if command[1:2] != [BATCH_SCRIPT]:
+            return []
+        commands, at = [], 3 + int(command[2])
+        while at < len(command):
+            end = at + 1 + int(command[at])
+            commands.append(command[at + 1 : end])
+            at = end
+        return commands
+
+    def is_known(self, exchange):
+        remaining, applied = Exchange(**vars(exchange)), []
+        for entry in KNOWN:
+            if entry.commands and exchange.name not in entry.commands:
+                continue
+            replies = entry.remove(remaining)
+            if replies is None or replies == (remaining.redis, remaining.quorate):
+                continue
+            applied.append(entry)
+            remaining.redis, remaining.quorate = replies
+            if remaining.redis == remaining.quorate:
+                self.result.known.update(entry.remove.__name__ for entry in applied)
+                self.has_diverged = any(entry.ends_case for entry in applied)
+                return True
+        return False
