@@ -1,6 +1,6 @@
 """Generates test cases from a seed.
 
-A case is a protocol version and a list of steps. A step is a list of commands that shrinking keeps or removes together.
+A case is a protocol version and a list of steps. A step is a list of commands that shrinking keeps or removes as a unit.
 """
 
 import random

@@ -204,7 +204,10 @@ SCORE_COMMANDS = """ZADD ZINCRBY ZSCORE ZMSCORE ZRANGE ZREVRANGE ZRANGEBYSCORE Z
 def shortest_scores(exchange):
     def is_same_double(redis, quorate, _):
         value = to_float(quorate)
-        return value is not None and type(redis) is type(quorate) and text_of(redis) == f"{value:.17g}"
+        if value is None or type(redis) is not type(quorate):
+            return False
+        # ZSCAN of a small sorted set prints all digits of an integer.
+        return text_of(redis) == f"{value:.17g}" or exchange.name == "ZSCAN" and text_of(redis) == f"{value:.0f}"
 
     return merged(exchange, is_same_double)
 
@@ -251,6 +254,12 @@ def read_only_pfcount(exchange):
         return EQUAL
 
 
+@known("`RESTORE`", "followed by the reason", "RESTORE")
+def reason_for_bad_payload(exchange):
+    if is_error(exchange.quorate):
+        return exchange.redis, re.sub(r"^(-ERR Bad data format): .*?(?= script: |$)", r"\1", exchange.quorate)
+
+
 @known("`LCS`", "4 Mi cells", "LCS")
 def lcs_limit(exchange):
     if is_error(exchange.quorate) and "transient memory for LCS" in exchange.quorate and not is_error(exchange.redis):
@@ -269,7 +278,7 @@ def latest_expiry(exchange):
     now_ms = time.time() * 1000 if exchange.name.endswith("TTL") else 0
     latest, quorate = (2**48 - now_ms) / unit_ms, to_integer(exchange.quorate)
     redis = to_integer(exchange.redis)
-    # A script turns the largest integers into the smallest one.
+    # Lua converts the largest integers to the smallest one.
     is_later = redis is not None and (redis > latest or redis == -(2**63))
     if is_later and quorate is not None and abs(quorate - latest) <= exchange.elapsed_ms / unit_ms + 1:
         return EQUAL

@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
         .docs("2.6.0", "O(N) for N bytes", "Write a value that DUMP answered.")
-        .differs("Takes values of Redis 2.8 to 7.4; IDLETIME and FREQ are checked, and not kept.")
+        .differs("Takes values of Redis 2.8 to 7.4; IDLETIME and FREQ are checked, and not kept. `Bad data format` is followed by the reason.")
         .planned_by(restore),
 ];
 
