@@ -44,6 +44,8 @@ pub mod resp;
 #[cfg(feature = "server")]
 pub mod ring;
 #[cfg(feature = "server")]
+mod tasks;
+#[cfg(feature = "server")]
 pub mod tls;
 #[cfg(feature = "server")]
 pub mod trace;

@@ -170,6 +170,11 @@ impl Progress {
         self.until(|last| Floor::from(*last) >= floor).await
     }
 
+    /// Returns whether the task that applies entries has ended.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.0.has_changed().is_err()
+    }
+
     /// Waits until the group stops.
     pub(crate) async fn stopped(&self) {
         self.until(|_| false).await;

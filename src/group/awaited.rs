@@ -172,7 +172,7 @@ impl Group {
             !awaited.are_any.swap(true, Ordering::AcqRel)
         };
         if is_first {
-            tokio::spawn(self.clone().serve_awaited());
+            tokio::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_awaited()));
         }
         // Parts may have come before this client.
         awaited.changed.notify_one();

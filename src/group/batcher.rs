@@ -181,6 +181,11 @@ impl Batcher {
         Self { early, waves, queue, queued }
     }
 
+    /// Returns whether the batcher's task has ended.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     /// Proposes a batch and waits for the replies. The commands are applied in order within one entry, with
     /// no others between them.
     pub(crate) async fn propose(&self, batch: Batch) -> ProposeResult {

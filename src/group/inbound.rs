@@ -56,6 +56,11 @@ impl Inbound {
         Self { raft, embargo, election, rest, appends, last_append: Mutex::default() }
     }
 
+    /// Returns whether the task that appends entries has ended.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.appends.is_closed()
+    }
+
     /// Handles one message. A malformed message is returned as an error and gets no answer.
     pub(crate) fn handle(
         &self,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
@@ -42,6 +43,13 @@ impl Leadership {
     ) -> Self {
         let raft_state = raft.metrics();
         Self { raft, applied, progress, map, rest, recovery, raft_state }
+    }
+
+    /// Returns whether openraft's core task has ended.
+    pub(super) fn has_core_stopped(&self) -> bool {
+        // A wait for the next change fails at once if the sender is gone. The first wait may report an unseen change.
+        let mut metrics = self.raft_state.clone();
+        (0..2).any(|_| matches!(metrics.changed().now_or_never(), Some(Err(_))))
     }
 
     /// Calls `look` with openraft's current metrics, without copying them.

@@ -53,6 +53,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::clock::boot_ms;
+use crate::tasks::TaskMonitor;
 use crate::transport::{AnswerSender, Service, Transport};
 use batcher::Batcher;
 use gaps::lease::HeldLease;
@@ -159,6 +160,7 @@ pub(crate) struct Group {
     /// The keys that an operator has marked for removal.
     keys_to_remove: Vec<Key>,
     tasks: Vec<AbortHandle>,
+    task_monitor: TaskMonitor,
 }
 
 impl fmt::Debug for Group {

@@ -115,7 +115,8 @@ impl Group {
         };
         let leadership = Leadership::new(raft, (applied, progress), map, rest, recovery);
         let election = election(id, deps, &leadership, (embargo, floor), own_candidacies);
-        let succeed = tokio::spawn(election.clone().run()).abort_handle();
+        let monitor = deps.transport.task_monitor();
+        let succeed = tokio::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
         let inbound = Inbound::new(leadership.clone(), embargo, election);
         let mut group =
             Self::assemble(id, deps, leadership, inbound, (snapshots, gate, rejected), (outgoing, demand));
@@ -127,7 +128,7 @@ impl Group {
         }
         if group.recovery().is_under_way() {
             let recover = group.inbound.election.clone().recover(deps.log.clone());
-            group.tasks.push(tokio::spawn(recover).abort_handle());
+            group.tasks.push(tokio::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
         }
         Ok(Arc::new(group))
     }
@@ -147,7 +148,9 @@ impl Group {
         let raft = leadership.raft.clone();
         let held_lease = Arc::new(HeldLease::new(deps.lease(), demand));
         let batcher = Batcher::spawn(leadership.clone(), deps.waves.clone());
-        let ticker = tokio::spawn(clock::tick(leadership.clone(), batcher.clone())).abort_handle();
+        let task_monitor = deps.transport.task_monitor().clone();
+        let tick = clock::tick(leadership.clone(), batcher.clone());
+        let ticker = tokio::spawn(task_monitor.essential("group clock", tick)).abort_handle();
         Self {
             id,
             node: deps.node,
@@ -170,6 +173,7 @@ impl Group {
             rejected_snapshots,
             keys_to_remove: Vec::new(),
             tasks: vec![ticker],
+            task_monitor,
             leadership,
             raft,
         }

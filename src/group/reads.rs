@@ -128,6 +128,11 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         Self { queue }
     }
 
+    /// Returns whether the task that runs the rounds has ended.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     /// Returns the result of the next round: one that begins after this call.
     pub(super) async fn next(&self) -> Result<T, ReadIndexError> {
         let (reply, outcome) = oneshot::channel();

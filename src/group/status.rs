@@ -156,6 +156,21 @@ impl Group {
         self.leadership.seen(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
     }
 
+    /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic in its
+    /// tasks, but each task closes its channel when it ends.
+    pub(crate) fn dead_task(&self) -> Option<&'static str> {
+        let tasks = [
+            ("state machine", self.leadership.progress.has_stopped()),
+            ("Raft core", self.failure().is_some() || self.leadership.has_core_stopped()),
+            ("write batcher", self.batcher.has_stopped()),
+            ("read index", self.read_index.has_stopped() || self.lease.has_stopped()),
+            ("leader confirmation", self.allegiances.has_stopped()),
+            ("log replication", self.inbound.has_stopped()),
+            ("snapshot receiver", self.snapshots.has_stopped()),
+        ];
+        tasks.into_iter().find(|(_, has_stopped)| *has_stopped).map(|(name, _)| name)
+    }
+
     /// Returns whether this replica has applied everything that the leader last reported as committed, except
     /// for at most `lag` entries. It must also have applied an entry of that leadership. Before that, the
     /// leader itself need not know what is committed, and this replica may have next to nothing. The keys that an

@@ -25,6 +25,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::WaitingTime;
 use crate::limits::{ASK_TIMEOUT, REQUEST_TIMEOUT_MAX};
 use crate::namespace::{KeyEventLetters, NamespaceSettings, Replication};
+use crate::tasks::TaskMonitor;
 use crate::trace::{self, Kind, Noted, Protocol, Slow, SlowLog};
 use crate::views::{
     ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
@@ -518,6 +519,11 @@ impl Node {
     /// Adds metrics to those of the node. `figures` returns them as Prometheus text each time they are read.
     pub fn expose(&self, figures: impl Fn() -> String + Send + Sync + 'static) {
         self.parts.exposed.lock().push(Box::new(figures));
+    }
+
+    /// Returns the monitor of the tasks without which this node is not ready.
+    pub(crate) fn task_monitor(&self) -> &TaskMonitor {
+        self.parts.cluster.transport.task_monitor()
     }
 
     /// Returns whether this node can serve, with the result of each check.

@@ -13,6 +13,7 @@ use raft_store::NodeId;
 use raft_store::wal::Histogram;
 
 use super::NodeParts;
+use crate::tasks;
 use crate::transport::{PeerState, Transport};
 use crate::version::VERSION;
 
@@ -31,6 +32,7 @@ impl NodeParts {
         self.loaders.metrics(&mut text);
         let slow = self.slow.total();
         text.one("quorate_slow_operations_total", "counter", "Operations that took long.", slow);
+        text.one("quorate_panics_total", "counter", "Panics in this process.", tasks::panics());
         groups::metrics(&self.storage.replicas.all(), &mut text);
         self.storage.leader_changes.metrics(&mut text);
         groups::followers(&self.storage.replicas.deps().appends, &mut text);

@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::group::{GroupDeps, Pace, send_keepalives, settings};
 use crate::limits::{log_memory_max, pulse};
 use crate::random;
+use crate::tasks::count_panics;
 use crate::tls::Security;
 use crate::trace::SlowLog;
 use crate::transport::{Net, Transport, TransportConfig};
@@ -50,6 +51,7 @@ impl Node {
         security: Security,
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
+        count_panics();
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let member = identity.identity.cluster.is_some();
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
@@ -124,34 +126,40 @@ impl NodeParts {
     fn run(&self) {
         let (storage, cluster) = (&self.storage, &self.cluster);
         let mut tasks = cluster.tasks.lock();
-        let mut run = |task| tasks.push(tokio::spawn(task).abort_handle());
+        let monitor = cluster.transport.task_monitor();
+        let mut run = |name, task: BoxFuture<'static, ()>| {
+            tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
+        };
         let failing = (storage.clone(), cluster.clone());
-        run(Box::pin(async move {
-            failing.0.watch_disk().await;
-            failing.1.leave_groups().await;
-        }) as BoxFuture<'static, ()>);
-        run(Box::pin(storage.clone().take_snapshots()));
-        run(Box::pin(storage.clone().repair_groups()));
-        run(Box::pin(self.requests.clone().end_txns()));
-        run(Box::pin(self.requests.clone().tell_watchers()));
-        run(Box::pin(cluster.clone().follow_doc()));
-        run(Box::pin(cluster.clone().reconcile()));
-        run(Box::pin(cluster.clone().rebalance()));
-        run(Box::pin(cluster.clone().take_backups()));
-        run(Box::pin(cluster.clone().find_moved()));
-        run(Box::pin(cluster.clone().learn_leaders()));
+        run(
+            "disk monitor",
+            Box::pin(async move {
+                failing.0.watch_disk().await;
+                failing.1.leave_groups().await;
+            }),
+        );
+        run("snapshots", Box::pin(storage.clone().take_snapshots()));
+        run("replica repair", Box::pin(storage.clone().repair_groups()));
+        run("transaction recovery", Box::pin(self.requests.clone().end_txns()));
+        run("watch notifications", Box::pin(self.requests.clone().tell_watchers()));
+        run("cluster metadata", Box::pin(cluster.clone().follow_doc()));
+        run("replica reconciliation", Box::pin(cluster.clone().reconcile()));
+        run("rebalancing", Box::pin(cluster.clone().rebalance()));
+        run("scheduled backups", Box::pin(cluster.clone().take_backups()));
+        run("peer discovery", Box::pin(cluster.clone().find_moved()));
+        run("leader discovery", Box::pin(cluster.clone().learn_leaders()));
         let (groups, lease_ms) = (storage.clone(), cluster.config.election_max);
         let transport = cluster.transport.clone();
-        run(Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
-        run(Box::pin(cluster.clone().watch_peer_disks()));
-        run(Box::pin(cluster.clone().watch_itself()));
-        run(Box::pin(cluster.clone().record_history()));
-        run(Box::pin(cluster.clone().keep_bounds()));
-        run(Box::pin(cluster.clone().remove_invalidated()));
-        run(Box::pin(cluster.clone().tell_key_events(self.redis.clone())));
-        run(Box::pin(cluster.clone().come_in()));
+        run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
+        run("peer disk monitor", Box::pin(cluster.clone().watch_peer_disks()));
+        run("node monitor", Box::pin(cluster.clone().watch_itself()));
+        run("metrics history", Box::pin(cluster.clone().record_history()));
+        run("memory limits", Box::pin(cluster.clone().keep_bounds()));
+        run("tag invalidation", Box::pin(cluster.clone().remove_invalidated()));
+        run("keyspace events", Box::pin(cluster.clone().tell_key_events(self.redis.clone())));
+        run("cluster join", Box::pin(cluster.clone().come_in()));
         if cluster.gate.is_on() {
-            run(Box::pin(cluster.clone().confirm_tokens()));
+            run("token refresh", Box::pin(cluster.clone().confirm_tokens()));
         }
     }
 }

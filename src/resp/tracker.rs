@@ -114,7 +114,8 @@ impl Tracker {
                 let (namespace, prefix, key, values) = Default::default();
                 let watch =
                     WatchSpec { namespace, prefix, key, values, progress_every: TRACKING_CONFIRMED_EVERY };
-                tokio::spawn(self.clone().follow(node.watch(watch, None)));
+                let follow = self.clone().follow(node.watch(watch, None));
+                tokio::spawn(node.task_monitor().essential("client tracking", follow));
             }
             // A client that comes while nothing is confirmed would be ended at once.
             let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at.elapsed() < TRACKING_WITHIN / 2);

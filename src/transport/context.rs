@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::net::Net;
 use super::stats::Counters;
 use super::tuning::Tuning;
+use crate::tasks::TaskMonitor;
 
 /// The shared state of all tasks of a transport.
 #[derive(Debug)]
@@ -21,6 +22,7 @@ pub(super) struct TransportContext {
     pub(super) net: Net,
     pub(super) tuning: Tuning,
     pub(super) counters: Counters,
+    pub(super) task_monitor: TaskMonitor,
     /// The interval at which this node sends something to every peer.
     pub(super) pulse: Duration,
     /// The number of changes of peers' states.
@@ -39,6 +41,7 @@ impl TransportContext {
             net,
             tuning,
             counters: Counters::default(),
+            task_monitor: TaskMonitor::default(),
             pulse,
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),
@@ -74,6 +77,15 @@ impl TransportContext {
                 () = task => {}
             }
         });
+    }
+
+    /// Runs a task as [`Self::spawn`] does. If it panics, the node is no longer ready.
+    pub(super) fn spawn_essential(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn(self.task_monitor.essential(name, task));
     }
 
     /// Notifies watchers that the state of a peer changed.

@@ -114,7 +114,7 @@ impl Link {
 
     fn dial(self: &Arc<Self>, state: &mut LinkState) {
         state.phase = LinkPhase::Dialling;
-        self.context.spawn(Arc::clone(self).run());
+        self.context.spawn_essential("peer connection", Arc::clone(self).run());
     }
 
     /// Forgets a call whose caller no longer waits. Returns `Some(sent)` if it had no result yet.

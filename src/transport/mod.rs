@@ -58,6 +58,7 @@ use self::hello::{Hello, PROTOCOL_VERSION};
 use self::shared::TransportShared;
 use self::tuning::Tuning;
 use crate::limits::FRAME_BYTES_MAX;
+use crate::tasks::TaskMonitor;
 
 /// The connection of a pair of nodes that a message takes. There are two, so that heartbeats never wait for
 /// snapshots.
@@ -229,6 +230,11 @@ impl Transport {
     /// Returns a receiver that changes whenever the state of a peer changes.
     pub fn watch_health(&self) -> watch::Receiver<u64> {
         self.shared.context.watch_health()
+    }
+
+    /// Returns the monitor of the node's essential tasks. The transport owns it because it starts first.
+    pub(crate) fn task_monitor(&self) -> &TaskMonitor {
+        &self.shared.context.task_monitor
     }
 
     /// Returns the counters and the state of every lane.

@@ -61,8 +61,9 @@ impl TransportShared {
     pub(super) fn serve(self: &Arc<Self>, handler: Arc<dyn Handler>) {
         let Some(listener) = self.listener.lock().take() else { return };
         *self.handler.lock() = Some(Arc::clone(&handler));
-        self.context.spawn(inbound::accept_all(Arc::clone(self), listener, handler));
-        self.context.spawn(detector::keep_pulse(Arc::clone(self)));
+        self.context
+            .spawn_essential("peer listener", inbound::accept_all(Arc::clone(self), listener, handler));
+        self.context.spawn_essential("heartbeats", detector::keep_pulse(Arc::clone(self)));
     }
 
     /// Sets the cluster id and announces it to the peers.

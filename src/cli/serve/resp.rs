@@ -80,6 +80,13 @@ impl RespServing {
         self.resp.join(node);
     }
 
+    /// Resolves if a listener ends before [`Self::stop`], which only a panic causes.
+    pub(super) async fn failed(&mut self) {
+        if self.listeners.join_next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Accepts no more connections, and lets running commands finish within the `patience` given to `serve`.
     pub(super) async fn stop(mut self) {
         self.stop.send_replace(true);

@@ -54,6 +54,7 @@ pub(super) async fn serve_until_stopped(
     mut signals: Signals,
     times: StopTimes,
 ) -> anyhow::Result<()> {
+    let mut has_resp_failed = false;
     let served = tokio::select! {
         () = signals.next() => {
             info!(within_ms = times.whole.as_millis() as u64, "stopping; a second signal ends the process at once");
@@ -64,6 +65,10 @@ pub(super) async fn serve_until_stopped(
             None
         }
         served = &mut clients.http => Some(served),
+        () = clients.resp.failed() => {
+            has_resp_failed = true;
+            None
+        }
     };
     let ends_at = Instant::now() + times.whole;
     node.drain();
@@ -77,6 +82,9 @@ pub(super) async fn serve_until_stopped(
     let stopped = node.shutdown_by(ends_at).await;
     if let Some(why) = node.failure() {
         bail!(why);
+    }
+    if has_resp_failed {
+        bail!("a Redis protocol listener failed");
     }
     stopped.context("the node did not stop in good order")?;
     served?.context("the HTTP listener failed")

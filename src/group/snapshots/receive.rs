@@ -56,6 +56,11 @@ impl SnapshotReceiver {
         Self { queue }
     }
 
+    /// Returns whether the receiver's task has ended.
+    pub(in crate::group) fn has_stopped(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     /// Handles one message. If that fails or the queue is full, the message gets no answer, which ends the
     /// sender's attempt.
     pub(crate) fn handle(

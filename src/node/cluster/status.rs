@@ -161,6 +161,7 @@ impl Cluster {
         let waiting = self.storage.replicas.repairs();
         let repairs: Vec<String> =
             waiting.iter().filter_map(|need| self.storage.replicas.repair_of(need.group)).collect();
+        let tasks = self.tasks_check(&groups);
         let check = |name: &str, ok, detail: String| ReadyCheck { name: name.into(), ok, detail };
         let checks = vec![
             check("member", member, member_detail.into()),
@@ -173,6 +174,7 @@ impl Cluster {
                 if repairs.is_empty() { "nothing to repair".to_owned() } else { repairs.join("; ") },
             ),
             check("disk", disk.is_ok(), disk.err().unwrap_or_else(|| "writable".to_owned())),
+            check("tasks", tasks.is_ok(), tasks.err().unwrap_or_else(|| "all running".to_owned())),
             check(
                 "drain",
                 !self.is_draining(),
@@ -180,6 +182,22 @@ impl Cluster {
             ),
         ];
         ReadyView { ready: checks.iter().all(|check| check.ok), checks }
+    }
+
+    /// Fails with the names of the essential tasks that have died.
+    fn tasks_check(&self, groups: &[Arc<Group>]) -> std::result::Result<(), String> {
+        let mut dead: Vec<String> =
+            self.transport.task_monitor().dead().into_iter().map(String::from).collect();
+        for group in groups {
+            if let Some(task) = group.dead_task() {
+                dead.push(format!("{task} of group {}", group.id()));
+            }
+        }
+        if dead.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("not running: {}; restart the node", dead.join(", ")))
+        }
     }
 
     /// Fails with the reason if the state of the disk keeps clients from writing here.

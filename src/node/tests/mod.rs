@@ -26,6 +26,7 @@ mod simulated;
 mod slots;
 mod snapshots;
 mod soak;
+mod tasks;
 mod three;
 mod together;
 #[cfg(feature = "simulation")]
