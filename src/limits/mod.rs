@@ -3,6 +3,7 @@
 mod backup;
 mod placement;
 mod replication;
+mod scripts;
 mod watching;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 pub use backup::*;
 pub use placement::*;
 pub use replication::*;
+pub use scripts::*;
 pub use watching::*;
 
 /// How long a request may take unless the client says otherwise.
@@ -260,32 +262,6 @@ pub const GLOB_WILDCARDS_MAX: usize = 4 * raft_store::limits::KEY_BYTES_MAX;
 pub const GLOB_SEARCHED_BYTES_MAX: usize = raft_store::limits::KEY_BYTES_MAX;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_KEPT: Duration = Duration::from_millis(20);
-/// Longest script, in bytes.
-pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
-/// Most bytes of the scripts that a cluster keeps for its clients.
-pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
-/// How long a cluster keeps a script after it was last loaded.
-pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Most bytes of the scripts that a node remembers because it has run them.
-pub const SCRIPTS_KNOWN_BYTES_MAX: usize = 16 << 20;
-/// Most scripts that a thread keeps compiled.
-pub const SCRIPTS_COMPILED_MAX: usize = 256;
-/// Most scripts that wait for the same key on one node.
-pub const SCRIPTS_WAITING_MAX: usize = 10_000;
-/// Most scripts with the same first key that take effect together.
-pub const SCRIPTS_TOGETHER_MAX: usize = 64;
-/// How long a script may run.
-pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
-/// Most memory that Lua may take on one thread, in bytes.
-pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
-/// Memory that Lua may keep on a thread between two scripts, in bytes.
-pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
-/// Most levels of tables in tables, and of calls in calls of the libraries.
-pub const SCRIPT_DEPTH_MAX: usize = 100;
-/// Most keys that scripts which take effect together may read or write.
-pub const SCRIPT_KEYS_MAX: usize = raft_store::limits::TXN_COMMANDS_MAX;
-/// Most bytes of keys and values that scripts which take effect together may read or write.
-pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
 /// How long a client may take to complete a TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest file of certificates or keys, in bytes.
@@ -567,6 +543,7 @@ const _: () = assert!(PROPOSAL_BYTES_MAX + 4 * raft_store::limits::PACKED_BYTES_
 // The replies to one entry must fit into one frame too.
 const _: () =
     assert!(raft_store::limits::ENTRY_BUDGET_BYTES + raft_store::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
+const _: () = assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + raft_store::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(READ_ANSWER_BYTES_MAX <= FRAME_BYTES_MAX);
 /// How often the progress of a new learner is checked.
 pub const LEARNER_POLL: Duration = Duration::from_millis(20);

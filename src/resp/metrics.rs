@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::table;
 use super::value::Value;
 use crate::clock::boot_ms;
-use crate::limits::RESP_WARNING_INTERVAL;
+use crate::limits::{RESP_ERROR_CODE_BYTES_MAX, RESP_ERROR_CODES_MAX, RESP_WARNING_INTERVAL};
 use totals::Totals;
 
 /// The upper bounds of the latency buckets, in microseconds.
@@ -42,8 +42,7 @@ pub(super) struct RespMetrics {
     /// its batch fits into. The last bucket is for times that fit into no other.
     buckets: [AtomicU64; BUCKETS_US.len() + 1],
     total_us: AtomicU64,
-    /// The number of errors by their first word. This program makes all error texts, so there are few of
-    /// these words.
+    /// The number of errors by their first word. Scripts choose their own, so the number of codes is limited.
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
     reset: Mutex<Totals>,
@@ -112,7 +111,10 @@ impl RespMetrics {
     fn is_error(&self, answer: &Value) -> bool {
         let Value::Error(text) = answer else { return false };
         let code = text.split(' ').next().unwrap_or_default();
-        *self.errors.lock().entry(code.to_owned()).or_default() += 1;
+        let mut errors = self.errors.lock();
+        let is_listed = code.len() <= RESP_ERROR_CODE_BYTES_MAX
+            && (errors.len() < RESP_ERROR_CODES_MAX || errors.contains_key(code));
+        *errors.entry(if is_listed { code } else { "ERR" }.to_owned()).or_default() += 1;
         true
     }
 

@@ -13,6 +13,7 @@ mod queues;
 mod redirects;
 mod replication;
 mod scans;
+mod script_limits;
 mod scripts;
 mod sessions;
 mod stop;

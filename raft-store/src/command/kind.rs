@@ -198,7 +198,7 @@ impl Command {
     }
 
     /// Returns every key like [`Self::keys`], and how the command uses it. A compared key counts as read.
-    pub(crate) fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
+    pub fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
         let compared = self.compared().iter().map(|(key, _)| (key, Access::Reads));
         self.own_keys().chain(compared).chain(self.held().flat_map(Self::own_keys))
     }

@@ -22,12 +22,13 @@ impl Runner<'_> {
         let sent: Vec<(Server, &[_])> =
             calls.iter().map(|&(_, server, frame)| (server, &frame[1..])).collect();
         let answers = script::several(&mut call, &sent).await;
+        let executed = answers.len();
         let took = self.began.elapsed();
         for ((known, ..), answer) in calls.iter().zip(answers) {
             self.shared.metrics.called(Some(known.row), &answer, took);
             self.answer(&answer, out).await;
         }
-        calls.len()
+        executed
     }
 
     /// Returns the calls of scripts at the front that can take effect together. In a cluster these are about one slot.

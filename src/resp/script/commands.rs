@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::jobs::{JobStep, ScriptJob, StepWork};
+use super::jobs::{JobStep, ScriptJob, StepWork, timed_out};
 use super::workspace::Actor;
 use super::{Script, ScriptCall, remote, sha1_hex};
 use crate::auth::{Caller, Denied};
@@ -36,68 +36,48 @@ pub(in crate::resp) fn is_call(server: Server) -> bool {
     matches!(server, Server::Eval | Server::EvalRo | Server::Evalsha | Server::EvalshaRo)
 }
 
-/// `EVAL script numkeys [key ...] [argument ...]` and its relatives, with their arguments. Returns the answer to each. They mostly take
-/// effect together.
+/// `EVAL script numkeys [key ...] [argument ...]` and its relatives, with their arguments. They usually
+/// share one commit. Returns the replies of the first calls, at least one. The other calls were not executed.
 pub(in crate::resp) async fn several(call: &mut Call<'_>, sent: &[(Server, &[Bytes])]) -> Vec<Value> {
     let (mut refused, mut scripts) = (Vec::with_capacity(sent.len()), Vec::with_capacity(sent.len()));
     for &(server, arguments) in sent {
         match script_call(call, server, arguments).await {
             Ok(script) => {
-                scripts.push(script);
+                scripts.push(StepWork::Script(script));
                 refused.push(None);
             }
             Err(why) => refused.push(Some(why)),
         }
     }
     let mut answers = run(call, scripts).await.into_iter();
-    refused.into_iter().filter_map(|refused| refused.or_else(|| answers.next())).collect()
+    refused.into_iter().map_while(|refused| refused.or_else(|| answers.next())).collect()
 }
 
-/// Runs scripts in order. Returns the answer to each.
-async fn run(call: &mut Call<'_>, scripts: Vec<ScriptCall>) -> Vec<Value> {
-    if scripts.is_empty() {
+/// Executes scripts or commands in order. Returns the replies of the first ones, at least one. The others were not
+/// executed.
+async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
+    if work.is_empty() {
         return Vec::new();
     }
     let (context, caller) = (call.context, guard::caller(call.node.gate(), call.session, &call.context));
+    let steps: Vec<_> = work.into_iter().map(|work| JobStep { context, work }).collect();
     if call.session.face == Face::Plain {
         let protocol = call.session.protocol;
-        if let Some(answers) = remote::run(call.node, &caller, &context, protocol, &scripts).await {
+        if let Some(answers) = remote::run(call.node, &caller, &context, protocol, &steps).await {
             return answers;
         }
     }
-    let steps: Vec<_> =
-        scripts.into_iter().map(|script| JobStep { context, work: work_of(script) }).collect();
-    let job = job(call, caller, steps, Vec::new());
-    call.shared.scripts.run_each(call.node, job).await
+    let job = job(call, caller, steps);
+    call.shared.scripts.run_each(call.node, job, None).await
 }
 
-/// Calls the one command that its arguments are.
-const ONE_COMMAND: &[u8] = b"return redis.pcall(unpack(ARGV))";
-
-/// Carries out a command that is made of others. Another node that leads its first key gets it as a script that does nothing
-/// else.
+/// Executes a command that consists of other commands, in the same way as a script.
 pub(in crate::resp) async fn steps(
     call: &mut Call<'_>,
     command: &'static DataCommand,
     frame: &Frame,
 ) -> Value {
-    let script = match sent(call, ONE_COMMAND) {
-        Ok(script) => script,
-        Err(refused) => return refused,
-    };
-    let keys = table::keys(&command.spec, frame).cloned().collect();
-    let is_read_only = !command.spec.writes();
-    let script = ScriptCall { script, keys, arguments: frame.to_vec(), is_read_only };
-    run(call, vec![script]).await.pop().unwrap_or(Value::Null)
-}
-
-/// Returns the work of a script. If that is no more than one command, the command itself is carried out.
-pub(super) fn work_of(script: ScriptCall) -> StepWork {
-    let name = script.arguments.first().filter(|_| script.script.code == ONE_COMMAND);
-    match name.and_then(|name| table::find(name)).map(|known| known.what) {
-        Some(What::Data(command)) => StepWork::Data(command, script.arguments[1..].to_vec()),
-        _ => StepWork::Script(script),
-    }
+    run(call, vec![StepWork::Data(command, frame[1..].to_vec())]).await.pop().unwrap_or(Value::Null)
 }
 
 /// Carries out a transaction that holds scripts. Returns the answer to each command, or the one that stands for all.
@@ -107,25 +87,28 @@ pub(in crate::resp) async fn transaction(
     queued: &[(Context, &Frame)],
     watched: Watched,
 ) -> Result<Vec<Value>, Value> {
+    let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     let mut steps = Vec::with_capacity(queued.len());
     for &(context, frame) in queued {
         let work = match table::find(&frame[0]).map(|known| known.what) {
-            Some(What::Server(server)) if is_call(server) => understood(call, server, &frame[1..]).await,
+            Some(What::Server(server)) if is_call(server) => {
+                timeout_at(deadline, understood(call, server, &frame[1..])).await.map_err(|_| timed_out())?
+            }
             Some(What::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
             _ => StepWork::Ready(Value::OK),
         };
         steps.push(JobStep { context, work });
     }
     let caller = guard::caller(call.node.gate(), call.session, &call.context);
-    let job = job(call, caller, steps, watched);
-    call.shared.scripts.run(call.node, job).await
+    let job = ScriptJob { watched, is_transaction: true, deadline, ..job(call, caller, steps) };
+    call.shared.scripts.run(call.node, Arc::new(job)).await
 }
 
-fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>, watched: Watched) -> ScriptJob {
+fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
     let slot = steps.iter().flat_map(JobStep::keys).map(|key| key.slot()).next();
     let slot = slot.filter(|_| call.session.face == Face::Cluster);
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    ScriptJob { actor: Actor { caller, slot }, steps, watched, deadline }
+    ScriptJob { actor: Actor { caller, slot }, steps, watched: Vec::new(), is_transaction: false, deadline }
 }
 
 /// Returns what a call of a script comes to.
@@ -208,7 +191,7 @@ pub(in crate::resp) async fn script(call: &Call<'_>) -> Value {
 
 async fn load(call: &Call<'_>, text: &Bytes) -> Result<Value, Value> {
     let script = Arc::new(Script::parse(text)?);
-    call.shared.scripts.check(script.clone()).await?;
+    call.shared.scripts.check(call.node, script.clone()).await?;
     let loaded = call.node.load_script(&script.sha, Bytes::copy_from_slice(text)).await;
     loaded.map_err(|error| errors::answer(&error))?;
     call.shared.scripts.remember(&script);

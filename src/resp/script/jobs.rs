@@ -2,22 +2,25 @@
 //! by others.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raft_store::command::Condition;
 use raft_store::key::Key;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::threads::Threads;
+use super::threads::{Threads, WorkerError};
 use super::workspace::{Actor, Workspace};
-use super::{Script, ScriptCall, vm};
+use super::{Script, ScriptCall, execute, vm};
 use crate::config::Consistency;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_TOGETHER_MAX, SCRIPTS_WAITING_MAX,
+    REQUEST_TIMEOUT_DEFAULT, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_TOGETHER_MAX,
+    SCRIPTS_WAITING_MAX,
 };
 use crate::node::Node;
 use crate::resp::data::spec::DataCommand;
@@ -51,6 +54,8 @@ pub(super) struct ScriptJob {
     pub(super) steps: Vec<JobStep>,
     /// The conditions of the keys that the client watches. If one does not hold, nothing is carried out.
     pub(super) watched: Vec<(Key, Condition)>,
+    /// Whether the steps are those of one `MULTI`, and share its limits.
+    pub(super) is_transaction: bool,
     pub(super) deadline: Instant,
 }
 
@@ -59,7 +64,7 @@ pub(super) type JobAnswers = Result<Vec<Value>, Value>;
 
 /// A job, and where its client waits.
 struct Waiting {
-    job: ScriptJob,
+    job: Arc<ScriptJob>,
     answer: oneshot::Sender<JobAnswers>,
 }
 
@@ -113,13 +118,31 @@ impl Scripts {
     }
 
     /// Checks on a thread of its own whether a script can be compiled.
-    pub(super) async fn check(&self, script: Arc<Script>) -> Result<(), Value> {
-        let checked = self.threads.run(move || vm::check(&script)).await;
-        checked.unwrap_or_else(|| Err(Value::err("no script can run")))
+    pub(super) async fn check(&self, node: &Node, script: Arc<Script>) -> Result<(), Value> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
+        self.on_worker(node, deadline, move || vm::check(&script)).await
+    }
+
+    /// Runs work that changes nothing in the cluster on a worker thread.
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        node: &Node,
+        deadline: Instant,
+        work: impl FnOnce() -> Result<T, Value> + Send + 'static,
+    ) -> Result<T, Value> {
+        match self.threads.run(deadline, work).await {
+            Ok(result) => result,
+            Err(WorkerError::Panicked) => Err(panicked()),
+            Err(WorkerError::TimedOut) => Err(timed_out()),
+            Err(WorkerError::NoThreads) => {
+                node.task_monitor().report_dead("script workers");
+                Err(Value::err("no script worker thread is running; restart the node"))
+            }
+        }
     }
 
     /// Carries out a job.
-    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: ScriptJob) -> JobAnswers {
+    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobAnswers {
         let first = job.keys().next();
         let (answer, answered) = oneshot::channel();
         let waiting = Waiting { job, answer };
@@ -128,28 +151,49 @@ impl Scripts {
             Some(key) => self.enqueue(node, key, waiting)?,
         }
         let lost =
-            || Value::Error("UNKNOWN The script may have taken effect: the node is stopping".to_owned());
+            || Value::Error("UNKNOWN The script may have taken effect: its task was interrupted".to_owned());
         answered.await.unwrap_or_else(|_| Err(lost()))
     }
 
-    /// Carries out commands that mostly take effect together, but need not. Returns the answer to each.
-    pub(super) async fn run_each(self: &Arc<Self>, node: &Node, job: ScriptJob) -> Vec<Value> {
-        let (actor, steps) = (job.actor.clone(), job.steps.clone());
-        let refused = match self.run(node, job).await {
+    /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each command
+    /// is retried separately, until `retry_deadline` or else with a new request timeout.
+    ///
+    /// Returns the replies of the first commands, at least one. If these replies are large, the remaining commands are
+    /// not executed, and the caller submits them again.
+    pub(super) async fn run_each(
+        self: &Arc<Self>,
+        node: &Node,
+        job: ScriptJob,
+        retry_deadline: Option<Instant>,
+    ) -> Vec<Value> {
+        let job = Arc::new(job);
+        let refused = match self.run(node, job.clone()).await {
             Ok(answers) => return answers,
             Err(refused) => refused,
         };
-        if steps.len() < 2 || errors::is_unknown(&refused) {
-            return vec![refused; steps.len()];
+        if job.steps.len() < 2 || errors::is_unknown(&refused) {
+            return vec![refused; job.steps.len()];
         }
         // Together they may be too much, or one of them asks for a group that does not answer.
-        let mut answers = Vec::with_capacity(steps.len());
-        for step in steps {
-            let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-            let job = ScriptJob { actor: actor.clone(), steps: vec![step], watched: Vec::new(), deadline };
-            answers.push(self.run(node, job).await.map_or_else(|refused| refused, |mut all| all.remove(0)));
+        let mut replies = Vec::with_capacity(job.steps.len());
+        let mut reply_bytes = 0;
+        for step in &job.steps {
+            let single = ScriptJob {
+                actor: job.actor.clone(),
+                steps: vec![step.clone()],
+                watched: Vec::new(),
+                is_transaction: false,
+                deadline: retry_deadline.unwrap_or_else(|| Instant::now() + REQUEST_TIMEOUT_DEFAULT),
+            };
+            let result = self.run(node, Arc::new(single)).await;
+            let reply = result.map_or_else(|refused| refused, |mut all| all.remove(0));
+            reply_bytes += reply.bytes();
+            replies.push(reply);
+            if reply_bytes > SCRIPT_BATCH_REPLY_BYTES_MAX {
+                break;
+            }
         }
-        answers
+        replies
     }
 
     /// Lets a job wait for its first key, or begins with it if none is carried out on that key.
@@ -171,7 +215,8 @@ impl Scripts {
     async fn serve(self: Arc<Self>, node: Node, key: Key, first: Waiting) {
         let mut next = vec![first];
         while !next.is_empty() {
-            self.clone().carry_out(node.clone(), next).await;
+            // After a panic the queue must still be served, or the key would be blocked forever.
+            drop(AssertUnwindSafe(self.clone().carry_out(node.clone(), next)).catch_unwind().await);
             next = self.next(&key);
         }
     }
@@ -193,10 +238,9 @@ impl Scripts {
     /// Carries out jobs together. If that fails, each gets its chance alone.
     async fn carry_out(self: Arc<Self>, node: Node, waiting: Vec<Waiting>) {
         let (jobs, clients): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.job, one.answer)).unzip();
-        let (jobs, answers) = self.attempts(&node, jobs).await;
-        let failed = match answers {
-            Ok(answers) => {
-                clients.into_iter().zip(answers).for_each(|(client, answers)| drop(client.send(Ok(answers))));
+        let failed = match self.attempts(&node, &jobs).await {
+            Ok(results) => {
+                clients.into_iter().zip(results).for_each(|(client, result)| drop(client.send(result)));
                 return;
             }
             Err(failed) => failed,
@@ -206,50 +250,38 @@ impl Scripts {
             return;
         }
         for (job, client) in jobs.into_iter().zip(clients) {
-            let (_, answers) = self.attempts(&node, vec![job]).await;
-            drop(client.send(answers.map(|mut all| all.remove(0)).map_err(|failed| failed.answer)));
+            let results = self.attempts(&node, &[job]).await;
+            drop(client.send(results.map_or_else(|failed| Err(failed.answer), |mut all| all.remove(0))));
         }
     }
 
     /// Tries until nobody changes what the jobs read.
-    async fn attempts(
-        &self,
-        node: &Node,
-        mut jobs: Vec<ScriptJob>,
-    ) -> (Vec<ScriptJob>, Result<Vec<Vec<Value>>, Failed>) {
+    async fn attempts(&self, node: &Node, jobs: &[Arc<ScriptJob>]) -> Result<Vec<JobAnswers>, Failed> {
         // This node's own copies are mostly current. What they lead to counts only if they are.
         let mut consistency = Consistency::Local;
         let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
-        let mut keys: Vec<Key> = jobs.iter().flat_map(ScriptJob::keys).collect();
+        let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).collect();
+        let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
+        let not_committed = |answer| Failed { answer, is_final: false };
+        if Instant::now() >= deadline {
+            return Err(not_committed(timed_out()));
+        }
         loop {
             let who = (jobs[0].actor.clone(), jobs[0].steps[0].context);
             let mut workspace = Workspace::new(node.clone(), who, consistency, deadline);
-            if let Err(answer) = workspace.load(keys).await {
-                return (jobs, Err(Failed { answer, is_final: false }));
-            }
-            let Some((ran, workspace, answers)) = self.threads.run(move || run(jobs, workspace)).await else {
-                let answer = Value::err("the script ended the thread that ran it; nothing was changed");
-                return (Vec::new(), Err(Failed { answer, is_final: true }));
-            };
-            jobs = ran;
-            let watched: &[_] = if jobs.len() == 1 { &jobs[0].watched } else { &[] };
-            let is_done = match workspace.failed() {
-                Some(failed) => Err(Failed { answer: failed.clone(), is_final: false }),
-                None => workspace.commit(watched).await.map_err(Failed::from),
-            };
-            match is_done {
-                Ok(true) => {
-                    workspace.publish().await;
-                    return (jobs, Ok(answers));
-                }
-                Ok(false) => {}
-                Err(failed) => return (jobs, Err(failed)),
+            workspace.load(keys).await.map_err(not_committed)?;
+            let batch = jobs.to_vec();
+            let executed = self.on_worker(node, deadline, move || execute::batch(&batch, workspace)).await;
+            let (workspace, results) = executed.map_err(not_committed)?;
+            if workspace.commit(watched).await? {
+                workspace.publish().await;
+                return Ok(results);
             }
             if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
-                return (jobs, Err(Failed { answer: Value::NullArray, is_final: true }));
+                return Err(Failed { answer: Value::NullArray, is_final: true });
             }
             if Instant::now() >= deadline {
-                return (jobs, Err(Failed::from(changed_all_the_time())));
+                return Err(Failed::from(changed_all_the_time()));
             }
             consistency = Consistency::Linearizable;
             // What the scripts asked for one after the other is probably wanted again, and comes at once.
@@ -276,6 +308,18 @@ fn changed_all_the_time() -> Error {
     Error::not_applied(ErrorKind::Timeout, "others changed the script's keys until the deadline")
 }
 
+/// Returns the reply to a request that was still waiting or executing at its deadline.
+pub(super) fn timed_out() -> Value {
+    let seconds = REQUEST_TIMEOUT_DEFAULT.as_secs();
+    let detail = format!("the request did not finish within {seconds} seconds; nothing was changed");
+    errors::answer(&Error::not_applied(ErrorKind::Timeout, detail))
+}
+
+/// Returns the reply to a request that panicked before its commit.
+pub(super) fn panicked() -> Value {
+    Value::err("internal error: the request caused a panic, see the node's log; nothing was changed")
+}
+
 impl ScriptJob {
     /// Returns the keys that the job names.
     fn keys(&self) -> impl Iterator<Item = Key> {
@@ -299,37 +343,5 @@ impl JobStep {
     }
 }
 
-/// Runs jobs one after the other, each on what the one before has left.
-fn run(jobs: Vec<ScriptJob>, mut workspace: Workspace) -> (Vec<ScriptJob>, Workspace, Vec<Vec<Value>>) {
-    let mut all = Vec::with_capacity(jobs.len());
-    for job in &jobs {
-        let mut answers = Vec::with_capacity(job.steps.len());
-        for step in &job.steps {
-            let answer;
-            (workspace, answer) = run_step(&job.actor, step, workspace);
-            answers.push(answer);
-        }
-        all.push(answers);
-    }
-    (jobs, workspace, all)
-}
-
-fn run_step(actor: &Actor, step: &JobStep, mut workspace: Workspace) -> (Workspace, Value) {
-    match &step.work {
-        StepWork::Ready(answer) => (workspace, answer.clone()),
-        StepWork::Data(command, arguments) => {
-            workspace.begin(actor, step.context, false);
-            let answer = workspace.run(command, arguments).unwrap_or_else(|refused| refused);
-            (workspace, answer)
-        }
-        StepWork::Script(call) => {
-            workspace.begin(actor, step.context, call.is_read_only);
-            let done = workspace.done();
-            let mut ended = vm::run(call, workspace);
-            if !ended.is_whole {
-                ended.workspace.go_back(done);
-            }
-            (ended.workspace, ended.answer)
-        }
-    }
-}
+#[cfg(test)]
+mod tests;

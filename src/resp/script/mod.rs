@@ -13,11 +13,14 @@
 //! | Commands | `commands` |
 //! | Other nodes | `remote` |
 //! | Queues, attempts, threads | `jobs`, `threads` |
+//! | Limits on time and reply size | `execute`, `budget` |
 //! | What a script reads and writes | `workspace` |
 //! | Lua | `vm`, `sandbox.lua`, `convert`, `lua` |
 
+mod budget;
 pub(super) mod commands;
 mod convert;
+mod execute;
 mod jobs;
 mod lua;
 mod remote;

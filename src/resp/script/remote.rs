@@ -1,14 +1,15 @@
 //! Sends scripts on to the node that leads their first key. So all scripts that want a key wait in one queue, and
 //! mostly read what they need where it is led.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raft_store::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use raft_store::key::{Key, NUMBERED_NAMESPACES};
+use raft_store::key::NUMBERED_NAMESPACES;
 use tokio::time::{Duration, Instant};
 
-use super::commands::{no_script, work_of};
+use super::commands::no_script;
 use super::jobs::{JobStep, ScriptJob, StepWork};
 use super::workspace::Actor;
 use super::{Script, ScriptCall};
@@ -19,6 +20,7 @@ use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::node::Node;
 use crate::resp::encode::{self, RespVersion};
 use crate::resp::plan::Context;
+use crate::resp::table::{self, What};
 use crate::resp::value::Value;
 use crate::resp::{RespShared, errors, guard};
 
@@ -26,6 +28,11 @@ use crate::resp::{RespShared, errors, guard};
 const UNKNOWN: u8 = 0;
 /// The first byte before the answer of the script.
 const ANSWERED: u8 = 1;
+
+/// The tag of [`SentStep::Script`].
+const SCRIPT_STEP: u8 = 0;
+/// The tag of [`SentStep::Command`].
+const COMMAND_STEP: u8 = 1;
 
 /// Scripts of one client on their way to another node.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,10 +42,18 @@ struct SentScripts {
     namespace: u16,
     protocol: RespVersion,
     timeout_ms: u64,
-    scripts: Vec<SentScript>,
+    steps: Vec<SentStep>,
 }
 
-/// One of them.
+/// One step of a job. The variant, never the content, decides how the receiver executes it.
+#[derive(Debug, PartialEq, Eq)]
+enum SentStep {
+    Script(SentScript),
+    /// A command that consists of other commands: its name and its arguments.
+    Command(Bytes, Vec<Bytes>),
+}
+
+/// A call of a script.
 #[derive(Debug, PartialEq, Eq)]
 struct SentScript {
     is_read_only: bool,
@@ -55,9 +70,9 @@ pub(super) async fn run(
     caller: &Result<Caller, Denied>,
     context: &Context,
     protocol: RespVersion,
-    scripts: &[ScriptCall],
+    steps: &[JobStep],
 ) -> Option<Vec<Value>> {
-    let first = Key::new(context.namespace, scripts.first()?.keys.first()?).ok()?;
+    let first = steps.first()?.keys().next()?;
     if node.group_of(&first).is_ok_and(|group| node.leads(group)) {
         return None;
     }
@@ -68,23 +83,31 @@ pub(super) async fn run(
         Err(_) => return None,
     };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    let is_read_only = scripts.iter().all(|script| script.is_read_only);
+    let is_read_only = steps.iter().all(|step| match &step.work {
+        StepWork::Ready(_) => true,
+        StepWork::Data(command, _) => !command.spec.writes(),
+        StepWork::Script(call) => call.is_read_only,
+    });
     for with_texts in [false, true] {
         let sent = SentScripts {
             grant: grant.clone(),
             namespace: context.namespace,
             protocol,
             timeout_ms: deadline.saturating_duration_since(Instant::now()).as_millis() as u64,
-            scripts: sent(scripts, with_texts),
+            steps: sent(steps, with_texts)?,
         };
         match node.send_script(leader, sent.encode(), deadline).await {
             Ok(mut answer) if answer.first() == Some(&ANSWERED) => {
-                let mut answers = Decoder::new(answer.split_off(1));
-                return scripts.iter().map(|_| answers.bytes().ok().map(Value::encoded)).collect();
+                // The steps were executed, so they must not run here again, whatever the response contains.
+                let damaged =
+                    || Value::Error("UNKNOWN The leader's response could not be decoded".to_owned());
+                return Some(
+                    decode_replies(answer.split_off(1)).unwrap_or_else(|_| vec![damaged(); steps.len()]),
+                );
             }
             Ok(_) => {}
             Err(error) if error.outcome == Some(Outcome::Unknown) && !is_read_only => {
-                return Some(vec![errors::answer(&error); scripts.len()]);
+                return Some(vec![errors::answer(&error); steps.len()]);
             }
             Err(_) => return None,
         }
@@ -92,17 +115,37 @@ pub(super) async fn run(
     None
 }
 
-/// Returns scripts in the form in which they travel. Each text is sent once.
-fn sent(scripts: &[ScriptCall], with_texts: bool) -> Vec<SentScript> {
-    let is_first = |at: usize| scripts[..at].iter().all(|before| before.script.sha != scripts[at].script.sha);
-    let script = |(at, call): (usize, &ScriptCall)| SentScript {
-        is_read_only: call.is_read_only,
-        sha: call.script.sha.clone(),
-        text: (with_texts && is_first(at)).then(|| call.script.text.clone()),
-        keys: call.keys.clone(),
-        arguments: call.arguments.clone(),
-    };
-    scripts.iter().enumerate().map(script).collect()
+/// Decodes the replies of the first steps. There is at least one.
+fn decode_replies(response: Bytes) -> Result<Vec<Value>, DecodeError> {
+    let mut input = Decoder::new(response);
+    let mut replies = vec![Value::encoded(input.bytes()?)];
+    while input.remaining() > 0 {
+        replies.push(Value::encoded(input.bytes()?));
+    }
+    Ok(replies)
+}
+
+/// Returns steps in the form in which they are sent, or `None` if one has its reply already. Each script's text is
+/// sent once.
+fn sent(steps: &[JobStep], with_texts: bool) -> Option<Vec<SentStep>> {
+    let mut texts_sent = BTreeSet::new();
+    let mut sent = Vec::with_capacity(steps.len());
+    for step in steps {
+        sent.push(match &step.work {
+            StepWork::Ready(_) => return None,
+            StepWork::Data(command, arguments) => {
+                SentStep::Command(Bytes::from_static(command.spec.name.as_bytes()), arguments.clone())
+            }
+            StepWork::Script(call) => SentStep::Script(SentScript {
+                is_read_only: call.is_read_only,
+                sha: call.script.sha.clone(),
+                text: (with_texts && texts_sent.insert(&call.script.sha)).then(|| call.script.text.clone()),
+                keys: call.keys.clone(),
+                arguments: call.arguments.clone(),
+            }),
+        });
+    }
+    Some(sent)
 }
 
 /// Runs scripts that another node sent. Returns the answers for that node.
@@ -117,23 +160,32 @@ pub(in crate::resp) async fn serve(shared: Arc<RespShared>, message: Bytes) -> B
         wall_ms: clock::wall_ms(),
         chance: 0,
     };
-    let mut steps = Vec::with_capacity(sent.scripts.len());
-    for one in sent.scripts {
-        let work = match one.script(&shared) {
-            Ok(script) => {
-                let (keys, arguments, is_read_only) = (one.keys, one.arguments, one.is_read_only);
-                work_of(ScriptCall { script, keys, arguments, is_read_only })
-            }
-            Err(refused) if refused == no_script() => return unknown(),
-            Err(refused) => StepWork::Ready(refused),
+    let mut steps = Vec::with_capacity(sent.steps.len());
+    for step in sent.steps {
+        let work = match step {
+            SentStep::Command(name, arguments) => match table::find(&name).map(|known| known.what) {
+                Some(What::Data(command)) if command.spec.takes(1 + arguments.len()) => {
+                    StepWork::Data(command, arguments)
+                }
+                _ => return unknown(),
+            },
+            SentStep::Script(call) => match call.script(&shared) {
+                Ok(script) => {
+                    let SentScript { keys, arguments, is_read_only, .. } = call;
+                    StepWork::Script(ScriptCall { script, keys, arguments, is_read_only })
+                }
+                Err(refused) if refused == no_script() => return unknown(),
+                Err(refused) => StepWork::Ready(refused),
+            },
         };
         steps.push(JobStep { context, work });
     }
     let deadline = Instant::now() + Duration::from_millis(sent.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None };
-    let job = ScriptJob { actor, steps, watched: Vec::new(), deadline };
+    let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, deadline };
     let mut out = vec![ANSWERED];
-    for answer in shared.scripts.run_each(node, job).await {
+    // The sender stops waiting at the deadline, so nothing is retried after it.
+    for answer in shared.scripts.run_each(node, job, Some(deadline)).await {
         let mut encoded = BytesMut::new();
         encode::put(&mut encoded, &answer, sent.protocol);
         put_bytes(&mut out, &encoded);
@@ -168,14 +220,25 @@ impl SentScripts {
         put_varint(&mut out, self.namespace.into());
         out.push(self.protocol.number() as u8);
         put_u64(&mut out, self.timeout_ms);
-        put_varint(&mut out, self.scripts.len() as u64);
-        for script in &self.scripts {
-            out.push(u8::from(script.is_read_only));
-            put_bytes(&mut out, script.sha.as_bytes());
-            put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
-            for words in [&script.keys, &script.arguments] {
-                put_varint(&mut out, words.len() as u64);
-                words.iter().for_each(|word| put_bytes(&mut out, word));
+        let put_arguments = |out: &mut Vec<u8>, arguments: &[Bytes]| {
+            put_varint(out, arguments.len() as u64);
+            arguments.iter().for_each(|argument| put_bytes(out, argument));
+        };
+        put_varint(&mut out, self.steps.len() as u64);
+        for step in &self.steps {
+            match step {
+                SentStep::Script(script) => {
+                    out.extend([SCRIPT_STEP, u8::from(script.is_read_only)]);
+                    put_bytes(&mut out, script.sha.as_bytes());
+                    put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
+                    put_arguments(&mut out, &script.keys);
+                    put_arguments(&mut out, &script.arguments);
+                }
+                SentStep::Command(name, arguments) => {
+                    out.push(COMMAND_STEP);
+                    put_bytes(&mut out, name);
+                    put_arguments(&mut out, arguments);
+                }
             }
         }
         out.into()
@@ -190,21 +253,23 @@ impl SentScripts {
             let count = input.count()?;
             (0..count).map(|_| input.bytes()).collect::<Result<Vec<_>, _>>()
         };
-        let script = |input: &mut Decoder| {
-            Ok(SentScript {
+        let step = |input: &mut Decoder| match input.u8()? {
+            SCRIPT_STEP => Ok(SentStep::Script(SentScript {
                 is_read_only: input.bool()?,
                 sha: text(input.bytes()?)?,
                 text: input.option(Decoder::bytes)?,
                 keys: words(input)?,
                 arguments: words(input)?,
-            })
+            })),
+            COMMAND_STEP => Ok(SentStep::Command(input.bytes()?, words(input)?)),
+            other => Err(DecodeError::Unknown { what: "script step", value: other.into() }),
         };
         let sent = Self {
             grant: input.option(Decoder::bytes)?.map(text).transpose()?,
             namespace: input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?,
             protocol: if input.u8()? == 3 { RespVersion::Resp3 } else { RespVersion::Resp2 },
             timeout_ms: input.u64()?,
-            scripts: (0..input.count()?).map(|_| script(&mut input)).collect::<Result<_, _>>()?,
+            steps: (0..input.count()?).map(|_| step(&mut input)).collect::<Result<_, _>>()?,
         };
         input.finish()?;
         Ok(sent)
@@ -226,8 +291,9 @@ mod tests {
                 keys: vec![bytes("k"), bytes("")],
                 arguments: vec![bytes("a")],
             };
-            let (protocol, scripts) = (RespVersion::Resp3, vec![script]);
-            let sent = SentScripts { grant, namespace: 7, protocol, timeout_ms: 5_000, scripts };
+            let command = SentStep::Command(bytes("sort"), vec![bytes("k")]);
+            let (protocol, steps) = (RespVersion::Resp3, vec![SentStep::Script(script), command]);
+            let sent = SentScripts { grant, namespace: 7, protocol, timeout_ms: 5_000, steps };
             assert_eq!(SentScripts::decode(sent.encode()).unwrap(), sent);
             let cut = sent.encode();
             assert!((0..cut.len()).all(|len| SentScripts::decode(cut.slice(..len)).is_err()));

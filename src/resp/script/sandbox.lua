@@ -7,12 +7,14 @@ local host = ...
 local error, getmetatable, ipairs, next, pairs, rawequal = error, getmetatable, ipairs, next, pairs, rawequal
 local rawget, rawset, select, setfenv, setmetatable = rawget, rawset, select, setfenv, setmetatable
 local tonumber, tostring, type, unpack = tonumber, tostring, type, unpack
-local pcall, xpcall, loadstring, collectgarbage = pcall, xpcall, loadstring, collectgarbage
-local resume, format = coroutine.resume, string.format
+local pcall, xpcall, load, collectgarbage = pcall, xpcall, load, collectgarbage
+local create, resume = coroutine.create, coroutine.resume
+local byte, match, sub, modf = string.byte, string.match, string.sub, math.modf
+local check_time = host.check_time
 
 -- A script whose time is over must not go on by catching the error.
 local function unless_over(...)
-  if host.is_over() then error(host.over, 0) end
+  check_time()
   return ...
 end
 
@@ -28,23 +30,15 @@ local function assert_that(holds, ...)
   return holds, ...
 end
 
--- Numbers travel as text that gives the same number again.
-local function words(...)
-  local all, count = { ... }, select("#", ...)
-  for at = 1, count do
-    if type(all[at]) == "number" then all[at] = format("%.17g", all[at]) end
-  end
-  return unpack(all, 1, count)
-end
-
+-- The arguments are passed in a table, because Rust cannot reference thousands of Lua values at once.
 local function call(...)
-  local answer, failed = host.call(words(...))
+  local answer, failed = host.call({ ... }, select("#", ...))
   if failed then error(answer, 0) end
   return answer
 end
 
 local function try(...)
-  return (host.call(words(...)))
+  return (host.call({ ... }, select("#", ...)))
 end
 
 local function memory(what)
@@ -55,7 +49,26 @@ local libraries = host.libraries
 libraries.redis.call, libraries.redis.pcall = call, try
 libraries.coroutine = {}
 for name, value in pairs(coroutine) do libraries.coroutine[name] = value end
-libraries.coroutine.resume = function(...) return unless_over(caught(resume(...))) end
+
+-- Each coroutine counts its own instructions, so many short ones would never check the time.
+local function checked_resume(...)
+  check_time()
+  return unless_over(resume(...))
+end
+
+local function results_or_error(succeeded, ...)
+  if not succeeded then error((...), 3) end
+  return ...
+end
+
+function libraries.coroutine.resume(...)
+  return caught(checked_resume(...))
+end
+
+function libraries.coroutine.wrap(body)
+  local thread = create(body)
+  return function(...) return results_or_error(checked_resume(thread, ...)) end
+end
 
 -- What scripts get for the metatable of a table that they cannot change.
 local readonly = {}
@@ -75,32 +88,74 @@ getmetatable("").__metatable = readonly
 
 -- Some functions of Lua run for hours, or end the process, if their arguments are chosen for that. No instruction is
 -- counted meanwhile, so they are kept from it here.
-local insert, rep, sort = table.insert, string.rep, table.sort
+local insert, remove, rep, sort = table.insert, table.remove, string.rep, table.sort
+local foreach, foreachi = table.foreach, table.foreachi
 
 function libraries.string.rep(text, count)
   if text == "" then return "" end
   return rep(text, count)
 end
 
+-- Moves each element from `first` to `last` one position against the direction `step`. A table with 30 elements can
+-- have a length of 2^29, and each move may rehash it.
+local function shift(list, first, last, step)
+  if getmetatable(list) == nil then
+    for at = first, last, step do list[at - step] = list[at] end
+  else
+    for at = first, last, step do rawset(list, at - step, rawget(list, at)) end
+  end
+end
+
 function libraries.table.insert(list, ...)
   if getmetatable(list) == readonly then error(REFUSED, 2) end
-  if select("#", ...) > 1 then
-    local place = tonumber((...))
-    if place and not (place > #list - host.list_max and place <= host.list_max) then
-      error("position out of bounds", 2)
-    end
+  local position, value = ...
+  position = select("#", ...) == 2 and type(list) == "table" and tonumber(position)
+  if not position then return insert(list, ...) end
+  if not (position > #list - host.list_max and position <= host.list_max) then
+    error("position out of bounds", 2)
   end
-  return insert(list, ...)
+  position = modf(position)
+  shift(list, #list, position, -1)
+  rawset(list, position, value)
+end
+
+function libraries.table.remove(list, index)
+  if type(list) ~= "table" then
+    error("bad argument #1 to 'remove' (table expected, got " .. type(list) .. ")", 2)
+  end
+  local position, length = tonumber(index), #list
+  if not position then return remove(list, index) end
+  position = modf(position)
+  if not (position >= 1 and position <= length) then return end
+  local removed = rawget(list, position)
+  shift(list, position + 1, length, 1)
+  rawset(list, length, nil)
+  return removed
 end
 
 local function less(one, other)
   return one < other
 end
 
-function libraries.table.sort(list, comes_first)
-  return sort(list, comes_first or less)
+-- A C function that calls another C function in a loop executes no instructions. This adds some to each call.
+local function counted(callback)
+  if type(callback) ~= "function" then return callback end
+  return function(first, second) return callback(first, second) end
 end
 
+function libraries.table.sort(list, comes_first)
+  return sort(list, counted(comes_first) or less)
+end
+
+function libraries.table.foreach(list, visit)
+  return foreach(list, counted(visit))
+end
+
+function libraries.table.foreachi(list, visit)
+  return foreachi(list, counted(visit))
+end
+
+-- Lua's own check of the range overflows (CVE-2025-46817).
 local function bounded_unpack(list, first, last)
   local from, to = tonumber(first or 1), tonumber(last or type(list) == "table" and #list)
   if from and to then
@@ -117,10 +172,20 @@ local shared = {
   gcinfo = function() return memory("count") end, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, pcall = function(...) return unless_over(caught(pcall(...))) end, rawequal = rawequal, rawget = rawget,
   select = select, tonumber = tonumber, tostring = tostring, type = type, unpack = bounded_unpack,
-  xpcall = function(run, handle)
-    return unless_over(xpcall(run, function(raised) return handle(host.raised(raised)) end))
-  end,
 }
+
+local function handled(handle, succeeded, ...)
+  if succeeded then return true, ... end
+  local is_handled, result = unless_over(pcall(handle, host.raised((...))))
+  if not is_handled then result = "error in error handling" end
+  return false, result
+end
+
+-- Lua's `xpcall` runs the handler with hooks disabled if the time limit raised the error, so nothing could stop the
+-- handler. Here it runs after the stack is unwound. Without the `debug` library a script sees no difference.
+function shared.xpcall(run, handle)
+  return handled(handle, unless_over(pcall(run)))
+end
 
 function shared.setmetatable(target, metatable)
   if getmetatable(target) == readonly then error(REFUSED, 2) end
@@ -144,12 +209,25 @@ local globals = { __index = shared }
 -- The environment of the script that runs.
 local env
 
--- Only text is loaded: Lua does not check compiled code.
-function shared.loadstring(text, name)
-  if type(text) ~= "string" or text:byte(1) == 27 then return nil, "only text can be loaded" end
+-- The bytes that the compiler gets at a time. Compiling can take quadratic time, and the time limit is checked only
+-- while the function that reads the next piece runs.
+local PIECE_BYTES = 256
+
+-- Only text is loaded: Lua does not check compiled code. The memory limit keeps the text far below the 2 GiB at which
+-- the lexer's count of `=` in a long bracket overflows (CVE-2025-46819).
+local function compile(text, name)
+  if type(text) ~= "string" or byte(text, 1) == 27 then return nil, "only text can be loaded" end
+  local done = 0
+  local function next_piece()
+    done = done + PIECE_BYTES
+    return sub(text, done - PIECE_BYTES + 1, done)
+  end
   -- Lua frees the name while it reads the text, unless somebody holds it up to its first zero (CVE-2025-49844).
-  local held = tostring(name or text):match("^%Z*")
-  local chunk, why = loadstring(text, held)
+  return unless_over(load(next_piece, (match(name, "^%Z*"))))
+end
+
+function shared.loadstring(text, name)
+  local chunk, why = compile(text, name or text)
   return chunk and setfenv(chunk, env), why
 end
 
@@ -162,7 +240,7 @@ function shared.load(next_part, name)
   return shared.loadstring(table.concat(parts), name)
 end
 
-return function(script, keys, arguments)
+return compile, function(script, keys, arguments)
   env = {}
   setmetatable(env, sealed(setmetatable({ KEYS = keys, ARGV = arguments, _G = env }, globals)))
   return xpcall(setfenv(script, env), host.failed)

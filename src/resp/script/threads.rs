@@ -1,11 +1,15 @@
 //! The threads on which scripts run, so that none can hold up the node.
+//!
+//! A panic fails the work that caused it. The thread continues with the next work.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::thread::{Builder, available_parallelism};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 /// The stack of a thread, in bytes. Patterns in patterns need most of it.
 const STACK_BYTES: usize = 8 << 20;
@@ -17,17 +21,33 @@ type ThreadWork = Box<dyn FnOnce() + Send>;
 #[derive(Debug, Default)]
 pub(super) struct Threads(OnceLock<Sender<ThreadWork>>);
 
+/// The reason why work has no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WorkerError {
+    /// The work panicked.
+    Panicked,
+    /// The deadline passed. Work that has started still runs to its end, and its result is discarded.
+    TimedOut,
+    /// No thread is running.
+    NoThreads,
+}
+
 impl Threads {
-    /// Runs `work` on one of the threads and returns its result. Returns `None` if there are no threads, or if the
-    /// work panicked.
+    /// Runs `work` on one of the threads and returns its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
+        deadline: Instant,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
+    ) -> Result<T, WorkerError> {
         let (done, result) = oneshot::channel();
-        let work = Box::new(move || drop(done.send(work())));
-        self.0.get_or_init(begin).send(work).ok()?;
-        result.await.ok()
+        let work = Box::new(move || {
+            if !done.is_closed() {
+                drop(done.send(work()));
+            }
+        });
+        self.0.get_or_init(begin).send(work).map_err(|_| WorkerError::NoThreads)?;
+        let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
+        result.map_err(|_| WorkerError::Panicked)
     }
 }
 
@@ -45,7 +65,9 @@ fn begin() -> Sender<ThreadWork> {
 fn begin_one(receiver: Receiver<ThreadWork>) -> io::Result<()> {
     Builder::new().name("script".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         while let Ok(work) = receiver.recv() {
-            work();
+            // The work owns all the state that it changes, and a panic drops that state. The panic hook has
+            // logged and counted the panic.
+            drop(catch_unwind(AssertUnwindSafe(work)));
         }
     })?;
     Ok(())

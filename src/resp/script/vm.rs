@@ -3,14 +3,14 @@
 //! Guarantees: a script that takes too long, too much memory or too much stack ends with an error, whatever it
 //! does. It reaches the cluster by `redis.call` alone, and leaves nothing behind for the next script.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use mlua::chunk::ChunkMode;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, VmState};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
+use raft_store::budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
+use super::budget::LimitExceeded;
 use super::workspace::Workspace;
 use super::{Script, ScriptCall, convert, lua};
 use crate::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
@@ -20,60 +20,63 @@ use crate::resp::value::Value;
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The name of a script in the messages of its errors, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
-/// The error of a script that took too long.
-const OVER: &str = "the script ran for too long and was stopped; nothing was changed";
 /// The instructions between two looks at the clock. One of them may work on all memory that a script has.
-const LOOK_EVERY: u32 = 200;
+const LOOK_EVERY: u32 = 50;
 /// The most values that `unpack` returns, as in Redis.
 const UNPACKED_MAX: i64 = 8_000;
 /// The longest way that `table.insert` moves the values of a list.
 const LIST_MAX: i64 = 10_000_000;
 
-/// The time that a script may still take.
-pub(super) struct TimeLeft {
-    until: Instant,
-    is_over: Cell<bool>,
-}
+/// The time at which the running script must stop. Lua has it as application data.
+pub(super) struct ScriptDeadline(pub(super) Instant);
 
 /// A Lua machine.
 struct Machine {
     lua: Lua,
+    /// Compiles a text in pieces, so that the time limit can interrupt the compiler.
+    compile: Function,
     /// Calls a script in an environment of its own.
     run: Function,
-    /// The scripts that were compiled here, by their SHA-1.
-    compiled: BTreeMap<String, Function>,
+    /// The scripts that were compiled here, by their SHA-1. They are in Lua's registry, because Rust can reference only
+    /// about 8,000 Lua values directly.
+    compiled: BTreeMap<String, RegistryKey>,
 }
 
 thread_local! {
-    static MACHINE: RefCell<Option<Machine>> = const { RefCell::new(None) };
+    static MACHINE: Cell<Option<Machine>> = const { Cell::new(None) };
 }
 
-/// The end of a script.
-pub(super) struct EndedScript {
-    /// The answer, or the error that ended the script.
-    pub(super) answer: Value,
-    /// Whether the script returned. Otherwise nothing it did may count.
-    pub(super) is_whole: bool,
-    pub(super) workspace: Workspace,
+/// The reason why a script did not return. Its writes and messages must be rolled back.
+pub(super) enum ScriptFailure {
+    /// The script raised this error, or does not compile.
+    Error(Value),
+    /// The script exceeded a limit.
+    Limit(LimitExceeded),
 }
 
-/// Runs a script on this thread.
-pub(super) fn run(call: &ScriptCall, workspace: Workspace) -> EndedScript {
-    MACHINE.with_borrow_mut(|machine| {
-        let made = match machine.take().map_or_else(Machine::new, Ok) {
-            Ok(made) => machine.insert(made),
-            Err(error) => {
-                let answer = Value::err(format_args!("no script can run: {error}"));
-                return EndedScript { answer, is_whole: false, workspace };
-            }
-        };
-        let ended = made.run(call, workspace);
-        // What a large script took is given back with the whole machine.
-        if made.lua.used_memory() > SCRIPT_SPARE_BYTES_MAX {
-            *machine = None;
+impl From<mlua::Error> for ScriptFailure {
+    fn from(error: mlua::Error) -> Self {
+        match error.downcast_ref::<ReplyTooLarge>() {
+            Some(too_large) => Self::Limit(LimitExceeded::Reply(*too_large)),
+            None => Self::Error(Value::err(error)),
         }
-        ended
-    })
+    }
+}
+
+/// Runs a script on this thread, within the time limit of the workspace. Its reply must fit into `budget`.
+pub(super) fn run(
+    call: &ScriptCall,
+    workspace: Workspace,
+    budget: ReplyBudget,
+) -> (Workspace, Result<Value, ScriptFailure>) {
+    let mut machine = match Machine::take(workspace.time_limit()) {
+        Ok(machine) => machine,
+        Err(error) => return (workspace, Err(ScriptFailure::Error(error))),
+    };
+    machine.lua.set_app_data(workspace);
+    let result = machine.compiled(&call.script).and_then(|function| machine.call(function, call, budget));
+    let workspace = machine.lua.remove_app_data::<Workspace>().expect("the workspace was set above");
+    (workspace, machine.finish(result))
 }
 
 /// Checks that a script can be compiled.
@@ -81,87 +84,92 @@ pub(super) fn run(call: &ScriptCall, workspace: Workspace) -> EndedScript {
 /// # Errors
 /// The answer that says why not.
 pub(super) fn check(script: &Script) -> Result<(), Value> {
-    compile(&Lua::new_with(StdLib::NONE, LuaOptions::default()).map_err(Value::err)?, script).map(drop)
+    let mut machine = Machine::take(Instant::now() + SCRIPT_TIME_MAX)?;
+    let result = machine.compiled(script).map(drop);
+    machine.finish(result).map_err(|failure| match failure {
+        ScriptFailure::Error(error) => error,
+        ScriptFailure::Limit(limit) => compile_error(limit),
+    })
 }
 
-fn compile(lua: &Lua, script: &Script) -> Result<Function, Value> {
-    // Lua frees the name while it reads the text, unless somebody holds it (CVE-2025-49844).
-    let _held = lua.create_string(SCRIPT_NAME).map_err(Value::err)?;
-    let chunk = lua.load(&script.code[..]).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text);
-    chunk.into_function().map_err(|error| {
-        let why = match &error {
-            mlua::Error::SyntaxError { message, .. } => message.clone(),
-            other => other.to_string(),
-        };
-        Value::err(format_args!("Error compiling script (new function): {why}"))
-    })
+fn compile_error(why: impl std::fmt::Display) -> Value {
+    Value::err(format_args!("Error compiling script (new function): {why}"))
 }
 
 impl Machine {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
-        lua.set_app_data(TimeLeft { until: Instant::now() + SCRIPT_TIME_MAX, is_over: Cell::new(false) });
         let triggers = HookTriggers::new().every_nth_instruction(LOOK_EVERY);
         lua.set_global_hook(triggers, |lua, _| {
-            lua::spend(lua, LOOK_EVERY.into())?;
+            lua::spend(lua)?;
             Ok(VmState::Continue)
         })?;
-        let run = lua.load(SANDBOX).set_name("@sandbox").call(host(&lua)?)?;
-        Ok(Self { lua, run, compiled: BTreeMap::new() })
+        let (compile, run) = lua.load(SANDBOX).set_name("@sandbox").call(host(&lua)?)?;
+        Ok(Self { lua, compile, run, compiled: BTreeMap::new() })
     }
 
-    fn run(&mut self, call: &ScriptCall, workspace: Workspace) -> EndedScript {
-        let function = match self.compiled(&call.script) {
-            Ok(function) => function,
-            Err(answer) => return EndedScript { answer, is_whole: false, workspace },
-        };
-        self.lua
-            .set_app_data(TimeLeft { until: Instant::now() + SCRIPT_TIME_MAX, is_over: Cell::new(false) });
-        self.lua.set_app_data(workspace);
-        lua::reset(&self.lua);
-        let ended = self.call(function, call);
-        let is_over = self.lua.app_data_ref::<TimeLeft>().is_some_and(|left| left.is_over.get());
-        let workspace = self.lua.remove_app_data::<Workspace>().expect("nobody else takes the workspace");
-        let (answer, is_whole) = match ended {
-            _ if is_over => (Value::err(OVER), false),
-            Ok(ended) => ended,
-            Err(error) => (Value::err(error), false),
-        };
-        EndedScript { answer, is_whole, workspace }
+    /// Takes the machine of this thread for one script. Only [`Self::finish`] puts it back, so a panic discards it.
+    fn take(time_limit: Instant) -> Result<Self, Value> {
+        let machine = MACHINE.take().map_or_else(Self::new, Ok);
+        let machine = machine.map_err(|error| Value::err(format_args!("no script can run: {error}")))?;
+        machine.lua.set_app_data(ScriptDeadline(time_limit));
+        lua::reset(&machine.lua);
+        Ok(machine)
     }
 
-    fn compiled(&mut self, script: &Script) -> Result<Function, Value> {
-        if let Some(function) = self.compiled.get(&script.sha) {
-            return Ok(function.clone());
+    /// Returns the result of a script, unless its time limit has passed. Keeps the machine for the next script.
+    fn finish<T>(self, result: Result<T, ScriptFailure>) -> Result<T, ScriptFailure> {
+        if lua::spend(&self.lua).is_err() {
+            return Err(ScriptFailure::Limit(LimitExceeded::Time));
         }
-        let function = compile(&self.lua, script)?;
+        // Dropping the machine releases the memory of a large script.
+        if self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX {
+            MACHINE.set(Some(self));
+        }
+        result
+    }
+
+    fn compiled(&mut self, script: &Script) -> Result<Function, ScriptFailure> {
+        if let Some(key) = self.compiled.get(&script.sha) {
+            return Ok(self.lua.registry_value(key)?);
+        }
+        let code = self.lua.create_string(&script.code)?;
+        let (function, why): (Option<Function>, Option<LuaString>) =
+            self.compile.call((code, SCRIPT_NAME))?;
+        let Some(function) = function else {
+            let why = why.map(|why| why.to_string_lossy()).unwrap_or_default();
+            return Err(ScriptFailure::Error(compile_error(why)));
+        };
         if self.compiled.len() >= SCRIPTS_COMPILED_MAX {
             self.compiled.clear();
+            self.lua.expire_registry_values();
         }
-        self.compiled.insert(script.sha.clone(), function.clone());
+        self.compiled.insert(script.sha.clone(), self.lua.create_registry_value(&function)?);
         Ok(function)
     }
 
-    /// Calls a script. Returns its answer, and whether it returned one.
-    fn call(&self, function: Function, call: &ScriptCall) -> mlua::Result<(Value, bool)> {
-        let list = |words: &[Bytes]| {
-            let strings = words.iter().map(|word| self.lua.create_string(word));
-            self.lua.create_sequence_from(strings.collect::<mlua::Result<Vec<_>>>()?)
-        };
-        let (keys, arguments) = (list(&call.keys)?, list(&call.arguments)?);
+    /// Calls a script and converts its result.
+    fn call(
+        &self,
+        function: Function,
+        call: &ScriptCall,
+        budget: ReplyBudget,
+    ) -> Result<Value, ScriptFailure> {
+        let keys = convert::strings_to_lua(&self.lua, &call.keys)?;
+        let arguments = convert::strings_to_lua(&self.lua, &call.arguments)?;
         let (succeeded, result): (bool, mlua::Value) = self.run.call((function, keys, arguments))?;
         if succeeded {
-            return Ok((convert::from_lua(&result)?, true));
+            return Ok(convert::from_lua(&self.lua, &result, budget)?);
         }
         let mlua::Value::Table(failure) = result else {
             // Lua has no memory left to say more.
-            return Ok((Value::err(result.to_string()?), false));
+            return Err(ScriptFailure::Error(Value::err(result.to_string()?)));
         };
-        let (text, line): (mlua::LuaString, Option<i64>) = (failure.get("err")?, failure.get("line")?);
+        let (text, line): (LuaString, Option<i64>) = (failure.get("err")?, failure.get("line")?);
         let text = text.to_string_lossy();
         let place = line.map_or(String::new(), |line| format!(", on {SCRIPT_NAME}:{line}."));
-        Ok((Value::Error(format!("{text} script: {}{place}", call.script.sha)), false))
+        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {}{place}", call.script.sha))))
     }
 }
 
@@ -171,21 +179,20 @@ fn host(lua: &Lua) -> mlua::Result<Table> {
     host.set("call", lua.create_function(call)?)?;
     host.set("failed", lua.create_function(failed)?)?;
     host.set("raised", lua.create_function(lua::raised)?)?;
-    let is_over = |lua: &Lua, ()| Ok(lua.app_data_ref::<TimeLeft>().is_some_and(|left| left.is_over.get()));
-    host.set("is_over", lua.create_function(is_over)?)?;
-    host.set("over", OVER)?;
+    host.set("check_time", lua.create_function(|lua, ()| lua::spend(lua))?)?;
     host.set("list_max", LIST_MAX)?;
     host.set("results_max", UNPACKED_MAX)?;
     host.set("libraries", lua::libraries(lua)?)?;
     Ok(host)
 }
 
-/// Carries out a command of a script. Returns the answer, and whether it is an error.
-fn call(lua: &Lua, words: MultiValue) -> mlua::Result<(mlua::Value, bool)> {
+/// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it is an
+/// error.
+fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Value, bool)> {
     let Some(mut workspace) = lua.app_data_mut::<Workspace>() else {
         return Err(mlua::Error::runtime("no script is running"));
     };
-    let answer = match convert::words(words) {
+    let answer = match convert::words((1..=count).map(|at| arguments.raw_get(at))) {
         Ok(words) => workspace.call(&words),
         Err(refused) => refused,
     };
@@ -200,7 +207,7 @@ fn failed(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
     let line = (1..20).find_map(|level| lua.inspect_stack(level, script_line).flatten());
     let text = match &lua::raised(lua, error)? {
         mlua::Value::Table(table) => {
-            table.get::<Option<mlua::LuaString>>("err")?.map(|text| text.to_string_lossy())
+            table.raw_get::<Option<LuaString>>("err")?.map(|text| text.to_string_lossy())
         }
         mlua::Value::String(text) => Some(format!("ERR {}", text.to_string_lossy())),
         _ => None,
@@ -217,17 +224,5 @@ fn script_line(frame: &mlua::debug::Debug) -> Option<usize> {
     frame.current_line().filter(|_| is_script)
 }
 
-impl TimeLeft {
-    /// Returns whether the time is over. From then on it stays so.
-    pub(super) fn is_over(&self) -> bool {
-        if Instant::now() >= self.until {
-            self.is_over.set(true);
-        }
-        self.is_over.get()
-    }
-}
-
-/// Returns the error that stops a script.
-pub(super) fn over() -> mlua::Error {
-    mlua::Error::runtime(OVER)
-}
+#[cfg(test)]
+mod tests;

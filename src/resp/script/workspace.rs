@@ -3,19 +3,24 @@
 //! Nothing is changed in the cluster before [`Workspace::commit`]. That succeeds only if everything that was read is
 //! still so. Then all of it took effect at that moment.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
 use raft_store::budget::ReplyBudget;
-use raft_store::command::{Command, Condition, Rejection, Reply, Txn};
+use raft_store::command::{Access, Command, Condition, Rejection, Reply, Txn};
 use raft_store::key::Key;
 use raft_store::map::{Entry, Trial, ValuePart};
 use raft_store::slot::Slot;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use super::budget::LimitExceeded;
+use super::jobs::panicked;
 use crate::auth::{Caller, Denied};
 use crate::clock;
 use crate::config::Consistency;
 use crate::error::{Error, ErrorKind, Result};
-use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX};
+use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRITE_BYTES_MAX};
 use crate::node::{ChannelMessage, Node, Read};
 use crate::random;
 use crate::resp::data;
@@ -28,6 +33,9 @@ use crate::resp::table::{self, Known, What};
 use crate::resp::value::Value;
 use crate::resp::{errors, guard};
 
+/// The error for a write by a read-only script.
+const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
+
 /// The client for which commands are carried out.
 #[derive(Debug, Clone)]
 pub(super) struct Actor {
@@ -36,20 +44,31 @@ pub(super) struct Actor {
     pub(super) slot: Option<Slot>,
 }
 
+/// A state of a workspace to which it can be rolled back.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Savepoint {
+    commands: usize,
+    messages: usize,
+}
+
 /// Entries that were read, and what commands made of them.
 pub(super) struct Workspace {
     node: Node,
     runtime: Handle,
     deadline: Instant,
+    /// When the current script or transaction must stop. It is never after `deadline`.
+    time_limit: Instant,
     consistency: Consistency,
     trial: Trial,
     /// What goes out once everything has taken effect.
     messages: Vec<ChannelMessage>,
+    /// Limits the memory of buffered writes and messages. A rollback refunds nothing.
+    write_budget: ReplyBudget,
     /// The conditions that hold as long as nobody changes what was read.
     read: Vec<(Key, Condition)>,
     /// How many times entries were read.
     looks: usize,
-    /// The answer to everything, since a read has failed.
+    /// The reason why nothing may be committed. A script cannot clear it by catching the error.
     failed: Option<Value>,
     actor: Actor,
     context: Context,
@@ -72,8 +91,10 @@ impl Workspace {
             trial,
             runtime: Handle::current(),
             deadline,
+            time_limit: deadline,
             consistency,
             messages: Vec::new(),
+            write_budget: ReplyBudget::new(SCRIPT_WRITE_BYTES_MAX),
             read: Vec::new(),
             looks: 0,
             failed: None,
@@ -92,14 +113,35 @@ impl Workspace {
         self.protocol = RespVersion::default();
     }
 
-    /// Returns how much was done so far, for [`Self::go_back`].
-    pub(super) fn done(&self) -> usize {
-        self.trial.done()
+    /// Returns the deadline of the request.
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
     }
 
-    /// Undoes everything that was done since.
-    pub(super) fn go_back(&mut self, done: usize) {
-        self.trial.go_back(done);
+    /// Lets the following commands run for `limit` in total, but not past the deadline.
+    pub(super) fn limit_time(&mut self, limit: Option<Duration>) {
+        self.time_limit = limit.map_or(self.deadline, |limit| self.deadline.min(Instant::now() + limit));
+    }
+
+    /// Returns when the current script or transaction must stop.
+    pub(super) fn time_limit(&self) -> Instant {
+        self.time_limit
+    }
+
+    /// Fails once the time limit has passed.
+    pub(super) fn check_time(&self) -> Result<(), LimitExceeded> {
+        if Instant::now() < self.time_limit { Ok(()) } else { Err(LimitExceeded::Time) }
+    }
+
+    /// Returns the current state, for [`Self::go_back`].
+    pub(super) fn done(&self) -> Savepoint {
+        Savepoint { commands: self.trial.done(), messages: self.messages.len() }
+    }
+
+    /// Rolls back the writes since a savepoint, and discards the messages that were published since.
+    pub(super) fn go_back(&mut self, savepoint: Savepoint) {
+        self.trial.go_back(savepoint.commands);
+        self.messages.truncate(savepoint.messages);
     }
 
     /// Sends the messages that were published.
@@ -114,7 +156,7 @@ impl Workspace {
         self.read.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Returns the answer to everything if a read has failed.
+    /// Returns the reason why nothing may be committed, if there is one.
     pub(super) fn failed(&self) -> Option<&Value> {
         self.failed.as_ref()
     }
@@ -155,7 +197,51 @@ impl Workspace {
 
     /// Carries out a command of a script.
     pub(super) fn call(&mut self, words: &[bytes::Bytes]) -> Value {
-        self.called(words).unwrap_or_else(|refused| refused)
+        // Lua would convert a panic into an error that the script can catch, and then commit half of a command.
+        match catch_unwind(AssertUnwindSafe(|| self.called(words))) {
+            Ok(result) => result.unwrap_or_else(|refused| refused),
+            Err(_) => self.fail(panicked()),
+        }
+    }
+
+    /// Prevents the commit. Returns the reason.
+    fn fail(&mut self, reason: Value) -> Value {
+        self.failed.get_or_insert(reason).clone()
+    }
+
+    /// Charges bytes that stay in memory until the commit.
+    fn charge_write(&mut self, bytes: usize) -> Result<(), Value> {
+        if self.write_budget.charge(bytes).is_ok() {
+            return Ok(());
+        }
+        Err(self.fail(Value::err(format_args!(
+            "writes and messages exceed the limit of {SCRIPT_WRITE_BYTES_MAX} bytes for one script or \
+             transaction; split the work into smaller requests. Nothing was changed"
+        ))))
+    }
+
+    /// Applies a command to the copies of its keys. `prepaid_bytes` were charged for its arguments.
+    fn apply(&mut self, command: &Command, prepaid_bytes: usize) -> Result<Applied, Value> {
+        if self.is_read_only && command.uses().any(|(_, access)| access != Access::Reads) {
+            return Err(Value::err(READ_ONLY));
+        }
+        let bytes_before = self.trial.bytes();
+        let reply = self.trial.run(command);
+        // A short command such as `SETRANGE` can create a large value.
+        let growth = self.trial.bytes().saturating_sub(bytes_before) as usize;
+        if growth > prepaid_bytes {
+            self.charge_write(growth - prepaid_bytes)?;
+        }
+        Ok(Applied { reply, time_ms: self.trial.time_ms() })
+    }
+
+    /// Charges the arguments of a write, which are kept for the commit. Returns their bytes.
+    fn charge_arguments(&mut self, arguments: &[bytes::Bytes]) -> Result<usize, Value> {
+        let used_before = self.write_budget.used_bytes();
+        for argument in arguments {
+            self.charge_write(argument.len())?;
+        }
+        Ok(self.write_budget.used_bytes() - used_before)
     }
 
     fn called(&mut self, words: &[bytes::Bytes]) -> Result<Value, Value> {
@@ -166,6 +252,7 @@ impl Workspace {
             What::Server(Server::Ping) => Ok(greet::ping(&words[1..])),
             What::Server(Server::Time) => Ok(server::time(self.context.wall_ms)),
             What::Server(Server::Publish) => {
+                self.charge_arguments(words)?;
                 self.messages.push((words[1].clone(), words[2].clone()));
                 Ok(Value::Int(0))
             }
@@ -189,8 +276,9 @@ impl Workspace {
         if !is_refused_write && let Some(refusal) = refusal_in_script(known.spec, &words[0], &words[1..]) {
             return Err(refusal);
         }
-        if self.is_read_only && known.spec.writes() {
-            return Err(Value::err("Write commands are not allowed from read-only scripts."));
+        // A read-only script may be executed twice after a lost response, so it must not publish either.
+        if self.is_read_only && (known.spec.writes() || matches!(known.what, What::Server(Server::Publish))) {
+            return Err(Value::err(READ_ONLY));
         }
         Ok(known)
     }
@@ -219,14 +307,17 @@ impl Workspace {
     /// # Errors
     /// The answer to a command that was not carried out.
     pub(super) fn run(&mut self, command: &DataCommand, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
+        self.check_time().map_err(Value::err)?;
         let plan = self.plan(command, arguments)?;
         let time_ms = self.trial.time_ms();
         match plan {
             Plan::Now(value) => Ok(value),
             Plan::Read { keys, part, shape } => {
                 self.need(keys.iter())?;
-                let (mut found, mut budget) = (Few::new(), ReplyBudget::default());
+                let mut budget = ReplyBudget::default();
+                let mut found = Few::new();
                 for key in &keys {
+                    self.check_time().map_err(Value::err)?;
                     let entry = self.trial.entry(key, &part);
                     budget.charge(entry.as_ref().map_or(0, Entry::plain_bytes)).map_err(Value::err)?;
                     found.push(Found { entry, time_ms });
@@ -235,14 +326,18 @@ impl Workspace {
             }
             Plan::Write { commands, shape } => {
                 self.need(commands.iter().flat_map(Command::keys))?;
-                let applied = |command| Applied { reply: self.trial.run(command), time_ms };
-                let applied = commands.iter().map(applied).collect();
+                let prepaid_bytes = self.charge_arguments(arguments)?;
+                let mut applied = Few::new();
+                for command in &commands {
+                    applied.push(self.apply(command, prepaid_bytes)?);
+                }
                 Ok(shape.answer(&self.context, applied))
             }
             Plan::Take(takes, nothing) => {
+                let prepaid_bytes = self.charge_arguments(arguments)?;
                 for TakePlan { command, shape } in takes {
                     self.need(command.keys())?;
-                    let applied = Few::from([Applied { reply: self.trial.run(&command), time_ms }]);
+                    let applied = Few::from([self.apply(&command, prepaid_bytes)?]);
                     match shape.answer(&self.context, applied) {
                         answer if answer.is_null() => {}
                         answer => return Ok(answer),
@@ -287,7 +382,7 @@ impl Workspace {
             return Err(Value::err(refused));
         }
         let loaded = self.runtime.clone().block_on(self.load(missing));
-        loaded.inspect_err(|failed| self.failed = Some(failed.clone()))
+        loaded.map_err(|failed| self.fail(failed))
     }
 
     /// Lets everything take effect, if all that was read is still so. Returns whether it was. `watched` are further

@@ -5,7 +5,6 @@
 
 use std::ffi::CStr;
 use std::fmt::{self, Display};
-use std::mem;
 
 use mlua::{BorrowedBytes, Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
@@ -15,6 +14,8 @@ use super::spend;
 const STEPS_MAX: u64 = 1000;
 /// The longest text that a function builds outside of Lua, where the memory limit of Lua does not count.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
+/// The most bytes of caught errors that may wait for the garbage collector.
+const CAUGHT_ERROR_BYTES_MAX: usize = 16 << 20;
 
 /// The most values that a function returns. Lua has room for 8,000 on its stack.
 pub(super) const RESULTS_MAX: usize = 7_000;
@@ -123,7 +124,8 @@ impl<'a> LuaCall<'a> {
         }
     }
 
-    fn refuse_type(&self, at: usize, expected: &str) -> Error {
+    /// Returns the error for an argument that is not of the `expected` type.
+    pub(super) fn refuse_type(&self, at: usize, expected: &str) -> Error {
         let given = if at > self.count() { "no value" } else { type_name(self.value(at)) };
         self.refuse(at, format_args!("{expected} expected, got {given}"))
     }
@@ -145,7 +147,11 @@ pub(super) fn number(lua: &Lua, value: &Value) -> mlua::Result<Option<f64>> {
     match value {
         Value::Integer(number) => Ok(Some(*number as f64)),
         Value::Number(number) => Ok(Some(*number)),
-        Value::String(_) => lua.coerce_number(value.clone()),
+        Value::String(_) => {
+            // The string may have millions of digits.
+            spend(lua)?;
+            lua.coerce_number(value.clone())
+        }
         _ => Ok(None),
     }
 }
@@ -182,7 +188,16 @@ impl Steps<'_> {
     /// Fails if the time of the script is over.
     pub(super) fn take(&mut self, steps: usize) -> mlua::Result<()> {
         self.taken += steps as u64;
-        if self.taken < STEPS_MAX { Ok(()) } else { spend(self.lua, mem::take(&mut self.taken)) }
+        if self.taken < STEPS_MAX { Ok(()) } else { self.check_time() }
+    }
+
+    /// Checks the time limit now, after work of unknown size.
+    ///
+    /// # Errors
+    /// Fails if the time of the script is over.
+    pub(super) fn check_time(&mut self) -> mlua::Result<()> {
+        self.taken = 0;
+        spend(self.lua)
     }
 }
 
@@ -257,16 +272,33 @@ pub(super) fn raise(lua: &Lua, value: Value) -> Error {
 /// Fails if Lua is out of memory.
 pub(in crate::resp::script) fn raised(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let Value::Error(error) = value else { return Ok(value) };
-    if error.downcast_ref::<RaisedByScript>().is_some() {
-        return Ok(lua.remove_app_data::<Raised>().map_or(Value::Nil, |raised| raised.0));
-    }
-    let mut cause = &*error;
-    while let Error::CallbackError { cause: inner, .. } = cause {
+    let (mut cause, mut traceback_bytes) = (&*error, 0);
+    while let Error::CallbackError { cause: inner, traceback } = cause {
         cause = inner;
+        traceback_bytes += traceback.len();
     }
     let text = match cause {
         Error::RuntimeError(text) => text.clone(),
         other => other.to_string(),
     };
+    collect_caught_errors(lua, traceback_bytes + text.len())?;
+    if error.downcast_ref::<RaisedByScript>().is_some() {
+        return Ok(lua.remove_app_data::<Raised>().map_or(Value::Nil, |raised| raised.0));
+    }
     lua.create_string(text).map(Value::String)
+}
+
+/// The bytes of the errors that scripts caught since the last forced garbage collection.
+struct CaughtErrorBytes(usize);
+
+/// Counts a caught error, and frees the earlier ones if they are large. Their texts are outside of Lua's allocator, so
+/// they neither count towards its limit nor trigger its garbage collector.
+fn collect_caught_errors(lua: &Lua, bytes: usize) -> mlua::Result<()> {
+    let mut total = bytes + lua.app_data_ref::<CaughtErrorBytes>().map_or(0, |caught| caught.0);
+    if total > CAUGHT_ERROR_BYTES_MAX {
+        lua.gc_collect()?;
+        total = 0;
+    }
+    lua.set_app_data(CaughtErrorBytes(total));
+    Ok(())
 }

@@ -61,8 +61,8 @@ impl JsonSettings {
 /// Fails if Lua is out of memory.
 pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let next: Function = lua.globals().get("next")?;
-    library.set("encode", function(lua, move |call| encode(call, &next))?)?;
+    // These functions capture no Lua value: Rust can reference few, and `cjson.new` creates any number of libraries.
+    library.set("encode", function(lua, encode)?)?;
     library.set("decode", function(lua, decode)?)?;
     library.set("new", lua.create_function(|lua, ()| table(lua))?)?;
     library.set("null", Value::NULL)?;
@@ -145,11 +145,12 @@ fn choice(call: &LuaCall, names: &[&str], setting: &mut usize) -> mlua::Result<V
     }
 }
 
-fn encode(call: &LuaCall, next: &Function) -> mlua::Result<LuaString> {
+fn encode(call: &LuaCall) -> mlua::Result<LuaString> {
     if call.count() != 1 {
         return Err(call.refuse(1, "expected 1 argument"));
     }
     let settings = JsonSettings::of(call.lua);
+    let next = &call.lua.globals().get("next")?;
     let mut encoder = Encoder { call, next, settings, output: call.output(0), open: Vec::new() };
     encoder.value(call.value(1))?;
     while let Some(open) = encoder.open.pop() {
@@ -200,6 +201,8 @@ impl Encoder<'_> {
         if depth > DEPTH_MAX.min(self.settings.encode_depth as usize) {
             return Err(self.call.fail(format_args!("Cannot serialise, excessive nesting ({depth})")));
         }
+        // Iterating takes long, even without items, over a table that once had millions.
+        self.output.steps.check_time()?;
         let length = self.array_length(&table)?;
         if length > 0 {
             self.open.push(OpenTable::Array(table, 0, length));
@@ -303,7 +306,7 @@ impl Encoder<'_> {
 }
 
 /// Formats a number as `%.14g` does in C, with `digits` in the place of 14.
-fn significant(number: f64, digits: usize) -> String {
+pub(in crate::resp::script) fn significant(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return number.to_string();
     }

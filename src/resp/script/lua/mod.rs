@@ -7,22 +7,26 @@ mod msgpack;
 mod packed;
 mod patterns;
 mod redis;
+mod standard;
 #[cfg(test)]
 mod tests;
 
 use mlua::{Lua, Table};
+use tokio::time::Instant;
 
-use super::vm::{TimeLeft, over};
+use super::budget::LimitExceeded;
+use super::vm::ScriptDeadline;
 
 pub(super) use calls::raised;
+pub(super) use json::significant;
 
-/// Counts steps that a function takes outside of Lua, where no instruction is counted.
+/// Checks the time limit. Rust code calls this while it works, because Lua counts no instructions meanwhile.
 ///
 /// # Errors
 /// Fails if the script has taken too long.
-pub(super) fn spend(lua: &Lua, _steps: u64) -> mlua::Result<()> {
-    match lua.app_data_ref::<TimeLeft>() {
-        Some(left) if left.is_over() => Err(over()),
+pub(super) fn spend(lua: &Lua) -> mlua::Result<()> {
+    match lua.app_data_ref::<ScriptDeadline>() {
+        Some(deadline) if Instant::now() >= deadline.0 => Err(mlua::Error::runtime(LimitExceeded::Time)),
         _ => Ok(()),
     }
 }
@@ -37,6 +41,7 @@ pub(super) fn libraries(lua: &Lua) -> mlua::Result<Table> {
     let globals = lua.globals();
     let string: Table = globals.get("string")?;
     patterns::install(lua, &string)?;
+    standard::install(lua)?;
     let libraries = lua.create_table()?;
     libraries.set("string", string)?;
     for name in ["math", "table"] {

@@ -91,6 +91,8 @@ fn pack_number(output: &mut LuaOutput, number: f64) -> mlua::Result<()> {
 
 /// Writes a table as an array if its keys are the numbers from 1 to its length, and as a map otherwise.
 fn pack_table(output: &mut LuaOutput, table: &Table, depth: usize) -> mlua::Result<()> {
+    // Iterating takes long, even without items, over a table that once had millions.
+    output.steps.check_time()?;
     let (mut count, mut greatest) = (0, Some(0));
     for pair in table.pairs::<Value, Value>() {
         output.steps.take(1)?;

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::calls::{LuaCall, LuaOutput, Steps, function, raise, type_name, until_nul};
+use super::spend;
 
 /// The most parts of a text that a pattern captures.
 const CAPTURES_MAX: usize = 32;
@@ -32,6 +33,8 @@ end";
 
 /// Returns one value of a function, because `pcall` has no room on the stack for many.
 const CALL: &str = "return function(call, ...) return (call(...)) end";
+/// Looks up a key in a table whose metamethods may run code of the script.
+const INDEX: &str = "return function(table, key) return table[key] end";
 
 /// Replaces the functions of the library `string` that take patterns.
 ///
@@ -47,7 +50,8 @@ pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     // Its name in Lua 5.0.
     string.set("gfind", gmatch)?;
     let call = lua.load(CALL).set_name("=gsub").eval()?;
-    let callbacks = Callbacks { pcall: lua.globals().get("pcall")?, call, held: Cell::new(0) };
+    let index = lua.load(INDEX).set_name("=gsub").eval()?;
+    let callbacks = Callbacks { pcall: lua.globals().get("pcall")?, call, index, held: Cell::new(0) };
     string.set("gsub", function(lua, move |call| gsub(call, &callbacks))?)
 }
 
@@ -143,6 +147,7 @@ struct Callbacks {
     /// Lua's `pcall`. It keeps the value that a function raises, which `mlua` turns into text.
     pcall: Function,
     call: Function,
+    index: Function,
     /// The bytes in the unfinished results of the calls of `gsub` that are under way.
     held: Cell<usize>,
 }
@@ -327,6 +332,7 @@ impl<'a> Matcher<'a> {
             return Err(self.call.fail("missing '[' after '%f' in pattern"));
         }
         let end = self.end_of_item(item)?;
+        self.steps.take(end - item)?;
         let set = &self.pattern[item + 1..end - 1];
         let before = at.checked_sub(1).map_or(0, |before| self.text[before]);
         let after = self.text.get(at).copied().unwrap_or(0);
@@ -438,7 +444,11 @@ impl<'a> Matcher<'a> {
     /// Writes what `gsub` puts in the place of a match.
     fn replace(&self, whole: Place, output: &mut LuaOutput, callbacks: &Callbacks) -> mlua::Result<()> {
         let value = match self.call.value(3) {
-            Value::Table(table) => table.get(self.value(0, whole)?)?,
+            Value::Table(table) if table.metatable().is_none() => table.raw_get(self.value(0, whole)?)?,
+            table @ Value::Table(_) => {
+                let args = vec![table.clone(), self.value(0, whole)?];
+                callbacks.call(self.call.lua, &callbacks.index, args, output.len())?
+            }
             Value::Function(function) => {
                 callbacks.call(self.call.lua, function, self.values(Some(whole))?, output.len())?
             }
@@ -488,6 +498,8 @@ impl Callbacks {
         args: Vec<Value>,
         output_bytes: usize,
     ) -> mlua::Result<Value> {
+        // The arguments may be long captures, and the function may be one that counts no instructions.
+        spend(lua)?;
         let args =
             [&self.call, function].map(|function| Value::Function(function.clone())).into_iter().chain(args);
         let held = self.held.replace(self.held.get() + output_bytes);

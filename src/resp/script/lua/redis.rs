@@ -4,6 +4,7 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
 use super::super::sha1_hex;
 use super::super::workspace::Workspace;
+use crate::limits::SCRIPT_LOG_BYTES_MAX;
 use crate::resp::encode::RespVersion;
 use crate::resp::server::greet::REDIS_VERSION;
 
@@ -70,8 +71,11 @@ fn sha1hex(_: &Lua, text: Variadic<LuaString>) -> mlua::Result<String> {
 fn log(_: &Lua, (level, text): (i64, Variadic<LuaString>)) -> mlua::Result<()> {
     let name = usize::try_from(level).ok().and_then(|level| LEVELS.get(level));
     let level = name.ok_or_else(|| mlua::Error::runtime("Invalid log level."))?;
-    let text: Vec<String> = text.iter().map(|part| part.to_string_lossy()).collect();
-    tracing::debug!(target: "script", level, "{}", text.join(" "));
+    let mut line = Vec::new();
+    for part in text {
+        line.extend(part.as_bytes().iter().chain(b" ").take(SCRIPT_LOG_BYTES_MAX - line.len()));
+    }
+    tracing::debug!(target: "script", level, "{}", String::from_utf8_lossy(&line).trim_end());
     Ok(())
 }
 
@@ -89,7 +93,8 @@ fn set_protocol(lua: &Lua, version: i64) -> mlua::Result<()> {
 
 /// Returns whether the client of the script may use a command with these arguments.
 fn may_call(lua: &Lua, words: MultiValue) -> mlua::Result<bool> {
-    let words = super::super::convert::words(words).map_err(|_| mlua::Error::runtime("wrong arguments"))?;
+    let words = super::super::convert::words(words.into_iter().map(Ok))
+        .map_err(|_| mlua::Error::runtime("wrong arguments"))?;
     let workspace = lua.app_data_ref::<Workspace>();
     let may = workspace.and_then(|workspace| workspace.may_call(&words));
     may.ok_or_else(|| mlua::Error::runtime("Invalid command passed to redis.acl_check_cmd()"))

@@ -1,0 +1,212 @@
+//! The limits of scripts on time and memory, and what scripts must not be able to do.
+
+use crate::support::{Cluster, Redis};
+
+const REPLY_TOO_LARGE: &str = "reply exceeds the limit of 68157440 bytes";
+const WRITES_TOO_LARGE: &str = "-ERR writes and messages exceed the limit of 68157440 bytes";
+const TOO_SLOW: &str = "execution exceeded the time limit of 3 seconds";
+/// Defines `s`, a string of 1 MB.
+const MEGABYTE: &str = "local s = ('x'):rep(1e3):rep(1e3)";
+
+async fn start() -> (Cluster, Redis) {
+    let cluster = Cluster::single().await;
+    let redis = Redis::connect(cluster.servers[0].resp).await;
+    (cluster, redis)
+}
+
+async fn eval(redis: &mut Redis, script: &str) -> String {
+    redis.ask_words(&["EVAL", script, "0"]).await
+}
+
+#[track_caller]
+fn assert_error(reply: &str, expected: &str) {
+    assert!(reply.starts_with('-') && reply.contains(expected), "expected {expected:?}, got {reply:.300}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conversions_of_shared_strings_are_limited() {
+    let (cluster, mut redis) = start().await;
+    for (script, expected) in [
+        ("for i = 1, 1e5 do t[i] = s end return t", REPLY_TOO_LARGE),
+        ("for i = 1, 1e3 do t[i] = {err = s} end return t", REPLY_TOO_LARGE),
+        ("for i = 1, 1e3 do t[i] = s end return {map = t}", REPLY_TOO_LARGE),
+        ("for i = 1, 1e3 do t[{ok = s}] = 1 end return {set = t}", REPLY_TOO_LARGE),
+        ("for i = 1, 7e3 do t[i] = s end redis.call('RPUSH', 'l', unpack(t))", "command arguments exceed"),
+        ("for i = 1, 7e3 do t[i] = s end redis.acl_check_cmd('DEL', unpack(t))", "wrong arguments"),
+        ("for i = 1, 7e3 do t[i] = 'k' end redis.call('MGET', unpack(t))", REPLY_TOO_LARGE),
+        ("for i = 1, 7e3 do t[i] = s end cmsgpack.pack(t)", "result is longer than"),
+        ("for i = 1, 7e3 do t[i] = s end table.concat(t)", "result is longer than"),
+    ] {
+        let script = format!("{MEGABYTE} local t = {{}} redis.call('SET', 'k', s) {script}");
+        assert_error(&eval(&mut redis, &script).await, expected);
+        assert_eq!(redis.ask("DBSIZE").await, ":0", "{script}");
+    }
+    let log = format!("{MEGABYTE} local t = {{}} for i = 1, 7e3 do t[i] = s end redis.log(0, unpack(t))");
+    assert_eq!(eval(&mut redis, &log).await, "nil");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buffered_writes_and_messages_are_limited() {
+    let (cluster, mut redis) = start().await;
+    for command in ["'SET', 'k', s", "'PUBLISH', 'channel', s", "'COPY', 'source', 'copy'"] {
+        // Catching the error does not let the script commit.
+        let script = format!(
+            "{MEGABYTE} redis.call('SET', 'source', s) \
+             for i = 1, 80 do redis.pcall({command}) redis.pcall('DEL', 'copy') end"
+        );
+        assert_error(&eval(&mut redis, &script).await, WRITES_TOO_LARGE);
+        assert_eq!(redis.ask("DBSIZE").await, ":0", "{command}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_with_scripts_has_one_reply_budget() {
+    let (cluster, mut redis) = start().await;
+    assert_eq!(redis.ask("SETRANGE big 999999 x").await, ":1000000");
+    let (returns, raises) = ("return redis.call('GET', 'big')", "error(redis.call('GET', 'big'), 0)");
+    for command in [&["GET", "big"][..], &["EVAL", returns, "0"], &["EVAL", raises, "0"]] {
+        redis.ask("MULTI").await;
+        redis.ask_words(&["EVAL", "redis.call('SET', 'k', 1)", "0"]).await;
+        for _ in 0..70 {
+            assert_eq!(redis.ask_words(command).await, "+QUEUED");
+        }
+        let reply = redis.ask("EXEC").await;
+        assert_error(&reply, &format!("-EXECABORT Transaction discarded: {REPLY_TOO_LARGE}"));
+        assert_eq!(redis.ask("EXISTS k").await, ":0");
+    }
+    cluster.stop().await;
+}
+
+/// The replies exceed the limit of one batch, so the pipeline is split. This also happens on the way to the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_scripts_with_large_replies_each_run_once() {
+    let cluster = Cluster::of(2).await;
+    let script = "return{redis.call('INCR',KEYS[1]),('x'):rep(1e3):rep(1e3)}";
+    let pipeline = crate::support::request(&format!("EVAL {script} 1 counter")).repeat(12);
+    let mut count = 0;
+    for server in &cluster.servers {
+        let mut redis = Redis::connect(server.resp).await;
+        redis.send(&pipeline).await;
+        for _ in 0..12 {
+            count += 1;
+            let reply = redis.answer().await;
+            assert!(reply.starts_with(&format!("[:{count}, \"xxx")), "{reply:.200}");
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_script_text_bypasses_command_checks() {
+    let cluster = Cluster::of(2).await;
+    let script = "return redis.pcall(unpack(ARGV))";
+    for server in &cluster.servers {
+        let mut redis = Redis::connect(server.resp).await;
+        // With a key, one of the nodes forwards the script to the other.
+        for keys in [&["0"][..], &["1", "k"]] {
+            for _ in 0..4 {
+                let reply = redis.ask_words(&[&["EVAL", script], keys, &["PFMERGE"]].concat()).await;
+                assert_eq!(reply, "-ERR Wrong number of args calling Redis command from script");
+            }
+            for command in [&["SET", "k", "v"][..], &["PFMERGE", "k"], &["PUBLISH", "channel", "message"]] {
+                let reply = redis.ask_words(&[&["EVAL_RO", script], keys, command].concat()).await;
+                assert_eq!(reply, "-ERR Write commands are not allowed from read-only scripts.");
+            }
+        }
+        assert_eq!(redis.ask("EXISTS k").await, ":0");
+        assert_eq!(redis.ask("PFMERGE merged").await, "+OK");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_limit_covers_the_whole_transaction() {
+    let (cluster, mut redis) = start().await;
+    redis.ask("MULTI").await;
+    redis.ask("SET k 1").await;
+    for _ in 0..100 {
+        assert_eq!(eval(&mut redis, "while true do end").await, "+QUEUED");
+    }
+    assert_error(&redis.ask("EXEC").await, &format!("-EXECABORT Transaction discarded: {TOO_SLOW}"));
+    assert_eq!(eval(&mut redis, "return redis.call('EXISTS', 'k')").await, ":0");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_limit_covers_script_load() {
+    let (cluster, mut redis) = start().await;
+    let slow_to_compile = format!("local a return {}a", "a or ".repeat(200_000));
+    assert_error(&redis.ask_words(&["SCRIPT", "LOAD", &slow_to_compile]).await, TOO_SLOW);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rolled_back_script_publishes_nothing() {
+    let (cluster, mut redis) = start().await;
+    let mut subscriber = Redis::connect(cluster.servers[0].resp).await;
+    subscriber.ask("SUBSCRIBE channel").await;
+    let writes =
+        |message: &str| format!("redis.call('SET', 'k', 1) redis.call('PUBLISH', 'channel', '{message}')");
+    let too_large = format!("{MEGABYTE} local t = {{}} for i = 1, 100 do t[i] = s end return t");
+
+    assert_error(&eval(&mut redis, &format!("{} error('failed')", writes("raised"))).await, "failed");
+    assert_error(&eval(&mut redis, &format!("{} {too_large}", writes("large"))).await, REPLY_TOO_LARGE);
+
+    redis.ask("MULTI").await;
+    eval(&mut redis, &writes("aborted")).await;
+    redis.ask("PUBLISH channel aborted").await;
+    eval(&mut redis, &too_large).await;
+    assert_error(&redis.ask("EXEC").await, "EXECABORT");
+
+    redis.ask("WATCH watched").await;
+    redis.ask("SET watched 1").await;
+    redis.ask("MULTI").await;
+    eval(&mut redis, &writes("conflict")).await;
+    assert_eq!(redis.ask("EXEC").await, "nil");
+    assert_eq!(redis.ask("EXISTS k").await, ":0");
+
+    redis.ask("MULTI").await;
+    eval(&mut redis, &writes("first")).await;
+    eval(&mut redis, &format!("{} error('failed')", writes("between"))).await;
+    eval(&mut redis, &writes("last")).await;
+    assert!(redis.ask("EXEC").await.starts_with("[nil, -ERR"));
+    for message in ["first", "last"] {
+        assert_eq!(subscriber.answer().await, format!("[\"message\", \"channel\", \"{message}\"]"));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_handle_more_elements_than_the_lua_stack() {
+    let (cluster, mut redis) = start().await;
+    let fields: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
+    let pairs: Vec<&str> = fields.iter().flat_map(|field| [field.as_str(), "v"]).collect();
+    assert_eq!(redis.ask_words(&[&["HSET", "h"], &pairs[..]].concat()).await, ":10000");
+    assert_eq!(
+        redis.ask_words(&["EVAL", "return #redis.call('hgetall', KEYS[1])", "1", "h"]).await,
+        ":20000"
+    );
+    assert_eq!(redis.ask_words(&[&["EVAL", "return #ARGV", "0"], &pairs[..]].concat()).await, ":20000");
+    let push = "return redis.call('RPUSH', 'l', unpack(ARGV))";
+    assert_eq!(redis.ask_words(&[&["EVAL", push, "0"], &pairs[..7_999]].concat()).await, ":7999");
+    let numbers =
+        "redis.call('RPUSH', 'n', 1, 0.1, 1e17, -2.5e-7, 2^53) return redis.call('LRANGE', 'n', 0, -1)";
+    let expected = r#"["1", "0.10000000000000001", "1e+17", "-2.4999999999999999e-07", "9007199254740992"]"#;
+    assert_eq!(eval(&mut redis, numbers).await, expected);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn error_codes_of_scripts_do_not_grow_the_statistics() {
+    let (cluster, mut redis) = start().await;
+    eval(&mut redis, "return {err = ('X'):rep(1e5)}").await;
+    for number in 0..200 {
+        eval(&mut redis, &format!("return {{err = 'CODE{number} text'}}")).await;
+    }
+    let statistics = redis.ask("INFO errorstats").await;
+    assert_eq!(statistics.matches("errorstat_").count(), 128, "{statistics:.300}");
+    assert!(statistics.contains("errorstat_ERR:count=74"), "{statistics:.300}");
+    cluster.stop().await;
+}
