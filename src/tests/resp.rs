@@ -1,5 +1,6 @@
 //! The Redis protocol over real connections: order, bounds, transactions, redirections, stop.
 
+mod amplification;
 mod bounds;
 mod compressed;
 mod databases;

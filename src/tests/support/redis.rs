@@ -61,6 +61,24 @@ impl Redis {
         })
     }
 
+    /// Reads the next reply without keeping it. Returns its size on the wire, and the errors in it.
+    pub(crate) async fn skip_reply(&mut self) -> (usize, Vec<String>) {
+        let (mut bytes, mut errors, mut missing) = (0, Vec::new(), 1);
+        while missing > 0 {
+            let mut line = String::new();
+            assert_ne!(self.stream.read_line(&mut line).await.unwrap(), 0, "the connection is open");
+            bytes += line.len();
+            missing -= 1;
+            match (&line[..1], line[1..].trim_end().parse::<usize>()) {
+                ("*", Ok(count)) => missing += count,
+                ("$", Ok(len)) => bytes += self.stream.read_exact(&mut vec![0; len + 2]).await.unwrap(),
+                ("-", _) => errors.push(line),
+                _ => {}
+            }
+        }
+        (bytes, errors)
+    }
+
     async fn many(&mut self, count: i64, between: &str) -> String {
         let mut parts = Vec::new();
         for _ in 0..count {
