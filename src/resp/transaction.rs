@@ -161,7 +161,9 @@ async fn plan_all<'a>(queued: &[(Context, &'a Frame)]) -> Result<(Vec<QueuedPart
     for (context, frame) in queued {
         let planned = commands.len();
         parts.push(part(context, frame, &mut commands));
-        bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
+        // The size of a read is an estimate of its reply, which is not part of the proposal.
+        let writes = commands[planned..].iter().filter(|command| !matches!(command, Command::Get(_)));
+        bytes += writes.map(Command::bytes).sum::<usize>();
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(Value::Error(format!(
                 "EXECABORT Transaction discarded: its values exceed the limit of {PROPOSAL_BYTES_MAX} bytes; split it"

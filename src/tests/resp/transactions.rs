@@ -213,3 +213,15 @@ async fn exec_with_arguments_ends_the_transaction() {
     assert_eq!(redis.ask("EXISTS k").await, ":0");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_do_not_count_towards_the_size_of_a_transaction() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    redis.ask("MULTI").await;
+    for _ in 0..100 {
+        queued(redis.ask("GET missing").await);
+    }
+    assert_eq!(redis.ask("EXEC").await, format!("[{}]", ["nil"; 100].join(", ")));
+    cluster.stop().await;
+}
