@@ -96,6 +96,8 @@ pub struct Config {
     pub replace_after: u64,
     /// Bytes that the maps and the log of this node may hold in memory; past it writes answer `quota-exceeded`.
     pub memory_max: u64,
+    /// Limit for the buffers of all clients, in bytes. 0 derives it from `memory_max`.
+    pub client_memory_max: u64,
     /// Longest value accepted, in bytes.
     pub value_max: usize,
     /// Size of a segment of the log, in bytes.
@@ -156,6 +158,7 @@ impl Default for Config {
             rebalance: true,
             replace_after: 300_000,
             memory_max: 4 << 30,
+            client_memory_max: 0,
             value_max: raft_store::limits::VALUE_BYTES_MAX_DEFAULT,
             log_segment: 64 << 20,
             snapshot_log: 64 << 20,

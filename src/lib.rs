@@ -15,6 +15,8 @@ pub mod backup;
 #[cfg(feature = "server")]
 pub mod cli;
 pub mod client;
+#[cfg(feature = "server")]
+mod client_memory;
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod config;

@@ -57,7 +57,7 @@ impl Grant {
 
     /// Returns whether a verb about the cluster as a whole is allowed.
     pub fn allows_cluster(&self, verb: Verb) -> bool {
-        !verb.is_about_keys() && self.any(|rule| rule.names(verb))
+        !verb.is_about_keys() && !verb.is_about_channels() && self.any(|rule| rule.names(verb))
     }
 
     /// Returns whether the grant allows to read or write any key at all.
@@ -121,6 +121,28 @@ impl Caller {
         self.check(Grant::allows_some_keys, "this token allows neither to read nor to write any key")
     }
 
+    /// Checks whether the caller may publish or subscribe to any channel at all.
+    ///
+    /// # Errors
+    /// `Denied::Forbidden`.
+    pub fn some_channels(&self) -> Result<(), Denied> {
+        let is_allowed = self.has_rule(|rule| rule.names(Verb::Publish) || rule.names(Verb::Subscribe));
+        if is_allowed { Ok(()) } else { Err(Denied::Forbidden("this token allows no channel")) }
+    }
+
+    /// Returns whether the caller is unrestricted, or has a rule for which `allows` returns `true`.
+    pub fn has_rule(&self, allows: impl Fn(&Rule) -> bool) -> bool {
+        self.rules().is_none_or(|rules| rules.iter().any(allows))
+    }
+
+    /// Returns the rules of the caller's token, or `None` if the caller is unrestricted.
+    pub fn rules(&self) -> Option<&[Rule]> {
+        match self {
+            Self::Granted(grant) => grant.rules.as_deref(),
+            Self::Trusted => None,
+        }
+    }
+
     /// Checks whether the caller may use `verb` on the cluster as a whole.
     ///
     /// # Errors
@@ -128,7 +150,9 @@ impl Caller {
     pub fn cluster(&self, verb: Verb) -> Result<(), Denied> {
         let why = match verb {
             Verb::Metrics => "this needs a token that allows `metrics`",
-            Verb::Read | Verb::Write | Verb::Admin => "this needs a token that allows `admin`",
+            Verb::Read | Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin => {
+                "this needs a token that allows `admin`"
+            }
         };
         self.check(|grant| grant.allows_cluster(verb), why)
     }
@@ -144,6 +168,8 @@ impl Caller {
 const fn forbidden_keys(verb: Verb) -> &'static str {
     match verb {
         Verb::Read => "this token does not allow to read these keys",
-        Verb::Write | Verb::Admin | Verb::Metrics => "this token does not allow to write this key",
+        Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin | Verb::Metrics => {
+            "this token does not allow to write this key"
+        }
     }
 }

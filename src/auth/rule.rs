@@ -1,8 +1,8 @@
-//! The rules of a token. A rule allows verbs, either on the keys of a namespace that begin with a prefix, or
-//! on the cluster as a whole.
+//! The rules of a token. A rule allows verbs, either on the keys of a namespace that begin with a prefix, on
+//! the channels that match a pattern, or on the cluster as a whole.
 //!
-//! Examples of rules as text: `read,write on default prefix user:`, `read on *`, `admin`, `metrics`. A prefix
-//! extends to the end of the text, whatever characters it has.
+//! Examples of rules as text: `read,write on default prefix user:`, `read on *`,
+//! `publish,subscribe on channels news.*`, `admin`, `metrics`. A prefix or a pattern extends to the end of the text, whatever characters it has.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,6 +23,10 @@ pub enum Verb {
     Read,
     /// Change keys. A change that reveals the old value also needs `Read`.
     Write,
+    /// Publish messages to channels.
+    Publish,
+    /// Subscribe to channels.
+    Subscribe,
     /// See and change the cluster and its tokens.
     Admin,
     /// Read the metrics.
@@ -30,7 +34,8 @@ pub enum Verb {
 }
 
 /// All verbs.
-const VERBS: [Verb; 4] = [Verb::Read, Verb::Write, Verb::Admin, Verb::Metrics];
+const VERBS: [Verb; 6] =
+    [Verb::Read, Verb::Write, Verb::Publish, Verb::Subscribe, Verb::Admin, Verb::Metrics];
 
 impl Verb {
     /// Returns the name of the verb.
@@ -38,14 +43,21 @@ impl Verb {
         match self {
             Self::Read => "read",
             Self::Write => "write",
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
             Self::Admin => "admin",
             Self::Metrics => "metrics",
         }
     }
 
-    /// Returns whether the verb is about keys, and not about the cluster as a whole.
+    /// Returns whether the verb is about keys.
     pub const fn is_about_keys(self) -> bool {
         matches!(self, Self::Read | Self::Write)
+    }
+
+    /// Returns whether the verb is about channels.
+    pub const fn is_about_channels(self) -> bool {
+        matches!(self, Self::Publish | Self::Subscribe)
     }
 
     fn named(text: &str) -> Option<Self> {
@@ -76,8 +88,11 @@ impl Keys {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     verbs: BTreeSet<Verb>,
-    /// The keys, or `None` for the cluster as a whole.
+    /// The keys, if the verbs are about keys.
     on: Option<Keys>,
+    /// The glob pattern of the channels, if the verbs are about channels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    channels: Option<String>,
 }
 
 /// The reason why a text is not a rule.
@@ -87,7 +102,7 @@ pub enum RuleError {
     #[error("a rule has at most {TOKEN_RULE_BYTES_MAX} bytes")]
     TooLong,
     /// The text has a word that is not a verb where a verb belongs.
-    #[error("`{0}` is none of read, write, admin, metrics")]
+    #[error("`{0}` is none of read, write, publish, subscribe, admin, metrics")]
     NoVerb(String),
     /// The text mixes verbs about keys with verbs about the cluster, or gives keys to the latter.
     #[error("admin and metrics are about the whole cluster: give them a rule without `on`")]
@@ -95,6 +110,11 @@ pub enum RuleError {
     /// The text does not name the keys.
     #[error("read and write need `on NAMESPACE`, such as `read,write on default prefix user:`")]
     NoKeys,
+    /// The text names no channels, or mixes verbs about channels with others.
+    #[error(
+        "publish and subscribe need a rule of their own with `on channels PATTERN`, such as `publish,subscribe on channels news.*`"
+    )]
+    NoChannels,
     /// The text after the namespace is not a prefix.
     #[error("after the namespace comes nothing or `prefix TEXT`, not `{0}`")]
     NoPrefix(String),
@@ -115,12 +135,19 @@ impl Rule {
         let (verbs, rest) = text.split_once(' ').unwrap_or((text, ""));
         let verb = |name: &str| Verb::named(name).ok_or_else(|| RuleError::NoVerb(name.to_owned()));
         let verbs = verbs.split(',').map(verb).collect::<Result<BTreeSet<_>, _>>()?;
+        if verbs.iter().any(|verb| verb.is_about_channels()) {
+            let pattern = rest.strip_prefix("on channels ").filter(|pattern| !pattern.is_empty());
+            if pattern.is_none() || !verbs.iter().all(|verb| verb.is_about_channels()) {
+                return Err(RuleError::NoChannels);
+            }
+            return Ok(Self { verbs, on: None, channels: pattern.map(str::to_owned) });
+        }
         let about_keys = verbs.iter().filter(|verb| verb.is_about_keys()).count();
         match rest.strip_prefix("on ") {
             _ if about_keys != 0 && about_keys != verbs.len() => Err(RuleError::Mixed),
             Some(_) if about_keys == 0 => Err(RuleError::Mixed),
-            Some(keys) => Ok(Self { verbs, on: Some(parse_keys(keys, number)?) }),
-            None if about_keys == 0 && rest.is_empty() => Ok(Self { verbs, on: None }),
+            Some(keys) => Ok(Self { verbs, on: Some(parse_keys(keys, number)?), channels: None }),
+            None if about_keys == 0 && rest.is_empty() => Ok(Self { verbs, on: None, channels: None }),
             None if about_keys == 0 => Err(RuleError::Mixed),
             None => Err(RuleError::NoKeys),
         }
@@ -130,6 +157,16 @@ impl Rule {
     /// key is a valid prefix too.
     pub fn covers(&self, verb: Verb, namespace: NamespaceId, prefix: &[u8]) -> bool {
         self.verbs.contains(&verb) && self.on.as_ref().is_some_and(|keys| keys.cover(namespace, prefix))
+    }
+
+    /// Returns whether the rule allows `verb` on at least some keys of a namespace.
+    pub fn covers_some(&self, verb: Verb, namespace: NamespaceId) -> bool {
+        self.on.as_ref().is_some_and(|keys| self.covers(verb, namespace, keys.prefix.as_bytes()))
+    }
+
+    /// Returns the glob pattern of the channels on which the rule allows `verb`.
+    pub fn channels(&self, verb: Verb) -> Option<&str> {
+        self.channels.as_deref().filter(|_| self.verbs.contains(&verb))
     }
 
     /// Returns whether the rule allows `verb` at all, even if only on some keys.
@@ -157,6 +194,9 @@ impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verbs: Vec<&str> = self.verbs.iter().map(|verb| verb.name()).collect();
         f.write_str(&verbs.join(","))?;
+        if let Some(pattern) = &self.channels {
+            return write!(f, " on channels {pattern}");
+        }
         let Some(Keys { namespace, prefix, .. }) = &self.on else { return Ok(()) };
         write!(f, " on {namespace}")?;
         if prefix.is_empty() { Ok(()) } else { write!(f, " prefix {prefix}") }
@@ -177,8 +217,14 @@ mod tests {
 
     #[test]
     fn a_rule_is_shown_as_it_is_written() {
-        let texts =
-            ["read on default", "read,write on other prefix user:", "write on *", "admin", "admin,metrics"];
+        let texts = [
+            "read on default",
+            "read,write on other prefix user:",
+            "write on *",
+            "admin",
+            "admin,metrics",
+            "publish,subscribe on channels news.* x",
+        ];
         for text in texts {
             assert_eq!(rule(text).to_string(), text);
         }
@@ -197,6 +243,11 @@ mod tests {
             ("admin default", RuleError::Mixed),
             ("admin,read on default", RuleError::Mixed),
             ("read,metrics", RuleError::Mixed),
+            ("publish", RuleError::NoChannels),
+            ("subscribe on default", RuleError::NoChannels),
+            ("subscribe on channels ", RuleError::NoChannels),
+            ("read,subscribe on channels *", RuleError::NoChannels),
+            ("admin,publish on channels *", RuleError::NoChannels),
             ("read on none", RuleError::NoNamespace("none".into())),
             ("read on ", RuleError::NoNamespace(String::new())),
             ("read on default user:", RuleError::NoPrefix("user:".into())),

@@ -36,7 +36,7 @@ pub(super) enum TokenCommand {
         /// Name of its user in the Redis protocol [default: its name]
         #[arg(long)]
         user: Option<String>,
-        /// What it allows, such as `read,write on default prefix user:`, `read on *`, `admin` or `metrics`; repeatable
+        /// What it allows, such as `read,write on default prefix user:`, `read on *`, `publish,subscribe on channels news.*`, `admin` or `metrics`; repeatable
         #[arg(long, value_name = "RULE", required = true)]
         allow: Vec<String>,
         /// How long it is valid, such as 12h or 30d [default: until it is deleted]

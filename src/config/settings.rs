@@ -203,6 +203,13 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| put(&mut s.node.memory_max, size(t)),
     },
     Setting {
+        name: "client-memory-max",
+        value: "SIZE",
+        default: Some("0"),
+        help: "Limit for all client buffers; above it the largest clients are disconnected. 0: an eighth of --memory-max, at least 96MiB",
+        apply: |s, t| put(&mut s.node.client_memory_max, size(t)),
+    },
+    Setting {
         name: "value-max",
         value: "SIZE",
         default: Some("1MiB"),

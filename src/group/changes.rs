@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use raft_store::command::SkipVersions;
+use raft_store::command::{Invalidation, SkipVersions};
 use raft_store::map::{TtlMap, WatchedChange, WhatChanged};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -59,8 +59,13 @@ impl WatchedKeys {
             (WhatChanged::Flushed(Some(namespace), _), _) => {
                 wanted.is_empty() || wanted.starts_with(&namespace.to_be_bytes())
             }
-            (WhatChanged::Invalidated(invalidation, _), _) => {
-                wanted.is_empty() || wanted.starts_with(&invalidation.namespace().to_be_bytes())
+            // A prefix is part of key names, so a watcher of other keys must not see it.
+            (WhatChanged::Invalidated(Invalidation::Prefix(namespace, prefix), _), _) => {
+                let prefix = [&namespace.to_be_bytes()[..], prefix].concat();
+                wanted.starts_with(&prefix) || matches!(self, Self::Prefix(_)) && prefix.starts_with(wanted)
+            }
+            (WhatChanged::Invalidated(Invalidation::Tag(namespace, _), _), _) => {
+                wanted.is_empty() || wanted.starts_with(&namespace.to_be_bytes())
             }
             (WhatChanged::Flushed(None, _) | WhatChanged::TookSlots(_), _) => true,
         }
@@ -73,6 +78,9 @@ pub(crate) struct ChangesAfter {
     /// Where the last page ended. Without it, the answer is the present end.
     pub(crate) after: Option<ChangePlace>,
     pub(crate) keys: WatchedKeys,
+    /// Whether a linearizable read waits for prepared cross-group transactions. Their clients get the reply before all
+    /// participants have applied the writes.
+    pub(crate) waits_for_txns: bool,
 }
 
 /// A change, with its place.
@@ -217,7 +225,7 @@ mod tests {
 
     fn after(index: u64, item: u32, keys: &[u8]) -> ChangesAfter {
         let keys = WatchedKeys::Prefix([&[0, 0], keys].concat());
-        ChangesAfter { after: Some(ChangePlace { index, item }), keys }
+        ChangesAfter { after: Some(ChangePlace { index, item }), keys, waits_for_txns: false }
     }
 
     fn versions(page: Option<ChangesPage>) -> Option<Vec<u64>> {
@@ -239,6 +247,18 @@ mod tests {
         assert_eq!(page(one), Some(vec![1]));
         let ahead = recent.page(&map, 2, &after(7, 3, b"")).unwrap();
         assert_eq!((ahead.changes.len(), ahead.end), (0, ChangePlace { index: 7, item: 3 }), "it is behind");
+    }
+
+    #[test]
+    fn prefix_invalidation_is_hidden_from_watchers_of_other_keys() {
+        let what = WhatChanged::Invalidated(
+            Invalidation::Prefix(0, "user:1".into()),
+            raft_store::map::SlotSet::all(),
+        );
+        let change = WatchedChange { what, version: 1, time_ms: 0 };
+        let sees = |prefix: &[u8]| after(0, 0, prefix).keys.include(&change);
+        assert!(sees(b"") && sees(b"user:") && sees(b"user:12") && !sees(b"user:2") && !sees(b"other"));
+        assert!(!WatchedKeys::One(b"\0\0user".into()).include(&change));
     }
 
     #[test]

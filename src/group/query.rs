@@ -200,7 +200,7 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
         GroupQuery::Keys(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Page(_) | GroupQuery::Count(_) => map.undecided_since_any(),
-        GroupQuery::Changes(_) => None,
+        GroupQuery::Changes(request) => map.undecided_since_any().filter(|_| request.waits_for_txns),
     }
 }
 

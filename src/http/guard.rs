@@ -147,6 +147,10 @@ fn admit(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
     match access {
         RouteAccess::Admin => caller.cluster(Verb::Admin)?,
         RouteAccess::Metrics => caller.cluster(Verb::Metrics)?,
+        // `PUBLISH` needs no permission for any key.
+        RouteAccess::Keys if request.uri().path().starts_with("/v1/redis") => {
+            caller.some_channels().or_else(|_| caller.some_keys())?;
+        }
         RouteAccess::Keys => caller.some_keys()?,
         RouteAccess::Open | RouteAccess::Health => {}
     }

@@ -26,10 +26,12 @@ use tokio::time::timeout;
 use super::browsers::Names;
 use super::guard::Remote;
 use super::linger::Linger;
+use super::memory::{ChargedStream, charge_request, charge_response};
 use super::metrics::HttpMetrics;
 use super::track::Tracked;
 use super::{App, Before, router, router_before};
 use crate::accept::{accept, close, finish};
+use crate::client_memory::ClientAccount;
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
 use crate::node::Starting;
 use crate::tls::{ClientListener, Door, HTTP_SAYS, Port, Stream};
@@ -123,14 +125,21 @@ async fn enter(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
-    let remote = routes.asks_for_tokens().then(|| stream.peer_addr().ok()).flatten();
+    let addr = stream.peer_addr().ok();
+    let remote = addr.filter(|_| routes.asks_for_tokens());
     let passed = tokio::select! {
         biased;
         passed = door.pass(stream) => passed,
         () = stopped(&mut stopping) => None,
     };
-    if let Some(stream) = passed {
-        connection(stream, remote, routes, stopping).await;
+    let Some(stream) = passed else { return };
+    let account = routes.starting.client_memory().open_account();
+    tokio::select! {
+        biased;
+        () = account.evicted() => {
+            tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
+        }
+        () = account.scope(connection(stream, remote, routes, account.clone(), stopping)) => {}
     }
 }
 
@@ -138,11 +147,13 @@ async fn connection(
     stream: Stream,
     remote: Option<SocketAddr>,
     routes: Arc<ServedRoutes>,
+    account: Arc<ClientAccount>,
     mut stopping: watch::Receiver<bool>,
 ) {
+    let stream = ChargedStream::new(stream, &account);
     let service = service_fn(move |mut request: Request<Incoming>| {
         remote.map(|remote| request.extensions_mut().insert(Remote(remote.ip())));
-        answer(routes.clone(), request)
+        answer(routes.clone(), account.clone(), request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -172,13 +183,21 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-async fn answer(routes: Arc<ServedRoutes>, request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn answer(
+    routes: Arc<ServedRoutes>,
+    account: Arc<ClientAccount>,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible> {
     let (parts, body) = request.into_parts();
-    let body = match body.is_end_stream() {
-        true => Body::empty(),
-        false => Body::new(Linger::new(Body::new(body), &parts.headers)),
+    let (body, _charge) = if body.is_end_stream() {
+        (Body::empty(), None)
+    } else {
+        let (body, charge) =
+            charge_request(Body::new(Linger::new(Body::new(body), &parts.headers)), &account);
+        (body, Some(charge))
     };
-    Ok(routes.current().answer(Request::from_parts(parts, body)).await)
+    let response = routes.current().answer(Request::from_parts(parts, body)).await;
+    Ok(response.map(|body| charge_response(body, account)))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!
 //! | Part | Files |
 //! |---|---|
-//! | Connections | `listen`, `linger` |
+//! | Connections | `listen`, `linger`, `memory` |
 //! | Every request | `track` (request id, problems, metrics), `browsers`, `guard` (tokens), `request_id`, `problem`, `metrics` |
 //! | Parsing | `path`, `query`, `duration`, `ttl`, `etag`, `body`, `fields`, `value` |
 //! | Data | `call`, `answer`, `backup`, `kv`, `raw`, `fill`, `once`, `scan`, `batch`, `txn`, `invalidate`, `locks`, `redis` |
@@ -36,6 +36,7 @@ mod linger;
 mod listen;
 mod locks;
 mod log;
+mod memory;
 mod metrics;
 mod mirror;
 mod namespaces;

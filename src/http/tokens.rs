@@ -25,6 +25,7 @@ const ID_SEGMENT: usize = 2;
 pub(super) struct TokenBody {
     name: String,
     user: Option<String>,
+    /// The rules, such as `read,write on default prefix user:`, `publish,subscribe on channels news.*`, `admin` or `metrics`.
     allow: Vec<String>,
     expires_in_ms: Option<u64>,
     /// The most operations a second with it, through each node. Over HTTP, a request is one operation.

@@ -1,6 +1,7 @@
 //! Every bound of the server, by name. A request that exceeds one is refused with a clear error.
 
 mod backup;
+mod clients;
 mod placement;
 mod replication;
 mod scripts;
@@ -9,6 +10,7 @@ mod watching;
 use std::time::Duration;
 
 pub use backup::*;
+pub use clients::*;
 pub use placement::*;
 pub use replication::*;
 pub use scripts::*;
@@ -87,14 +89,8 @@ pub const IDLE_SEARCH_PARTS: usize = 256;
 /// Most keys of which a replica tells its group's leader at once that they were read. If there are more, all keys count as
 /// read.
 pub const IDLE_NEWS_MAX: usize = 65_536;
-/// Most channels and patterns to which one connection subscribes.
-pub const SUBSCRIPTIONS_MAX: usize = 65_536;
-/// Most messages that wait for one subscriber. If there are more, its connection ends.
-pub const SUBSCRIBER_MESSAGES_MAX: usize = 16_384;
 /// Most events about keys that wait on a node to be told to subscribers. Later ones are lost.
 pub const KEY_EVENTS_WAITING_MAX: usize = 100_000;
-/// Most bytes of messages that wait for one subscriber: Redis's default.
-pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// How long a node waits for others to take a message for their subscribers.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client that was told of a part may take to fetch it, before the next client is told.
@@ -217,10 +213,6 @@ pub const RESP_AHEAD_BYTES_MAX: usize = raft_store::limits::PACKED_BYTES_TARGET 
 pub const TURN_MAX: Duration = Duration::from_micros(500);
 /// Bytes of values after which a batch of `GET`s releases the lock of the map, so that writes get a turn.
 pub const RESP_IN_PLACE_BYTES_MAX: usize = 256 << 10;
-/// Most bytes of answers that may wait on a connection before no more of its commands are read.
-pub const RESP_OUTPUT_BYTES_MAX: usize = 64 << 20;
-/// How long a client may take to read any of the answers that wait for it.
-pub const RESP_STALL_MAX: Duration = Duration::from_secs(30);
 /// Most unused buffers that a thread keeps, for its connections to share.
 pub const RESP_SPARE_BUFFERS_MAX: usize = 128;
 /// Largest unused buffer that a thread keeps, in bytes.
@@ -248,8 +240,7 @@ pub const RESP_KEEPALIVE: Duration = Duration::from_secs(300);
 pub const RESP_QUEUED_COMMANDS_MAX: usize = 10_000;
 /// Most bytes of the commands of one transaction that wait for `EXEC`.
 pub const RESP_QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Most words of a command about connections or the server. There is a bound because each word may ask for a
-/// whole description.
+/// Most arguments of a server command whose cost for each argument is high, such as `COMMAND DOCS` or `CONFIG GET`.
 pub const RESP_SERVER_WORDS_MAX: usize = 1024;
 /// Longest name of a connection or of its library, in bytes.
 pub const RESP_NAME_BYTES_MAX: usize = 256;

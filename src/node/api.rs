@@ -148,12 +148,22 @@ impl Node {
 
     /// Carries out many reads. Those of one group are sent together.
     pub async fn read_many(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
+        self.read_at_least(reads, usize::MAX, deadline).await
+    }
+
+    /// Executes the reads of a pipeline. To limit its memory, those after the first `required` may fail with `too-large`.
+    pub async fn read_at_least(
+        &self,
+        reads: Vec<Read>,
+        required: usize,
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
         let Some(first) = reads.first() else { return Vec::new() };
         asks(Kind::Read, reads.len(), Some((&first.key).into()));
         if let Err(error) = self.parts.requests.let_through(reads.iter().map(|read| read.key.namespace())) {
             return vec![Err(error.without_outcome()); reads.len()];
         }
-        let found = self.parts.requests.read_many(&reads, deadline).await;
+        let found = self.parts.requests.read_at_least(&reads, required, deadline).await;
         self.parts.requests.lookups.count(&found);
         self.parts.requests.operations.read(&reads, &found);
         found

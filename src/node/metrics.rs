@@ -60,6 +60,16 @@ impl NodeParts {
             self.storage.memory_bytes(),
         );
         text.one("quorate_memory_max_bytes", "gauge", "The bound on that.", self.cluster.config.memory_max);
+        let clients = &self.client_memory;
+        text.one("quorate_client_memory_bytes", "gauge", "Bytes in client buffers.", clients.used());
+        text.one(
+            "quorate_client_memory_max_bytes",
+            "gauge",
+            "The limit for client buffers.",
+            clients.limit(),
+        );
+        let help = "Clients disconnected because client buffers exceeded their limit.";
+        text.one("quorate_evicted_clients_total", "counter", help, clients.evicted_clients());
         let evicts = u64::from(self.cluster.evicts());
         text.one("quorate_evicts", "gauge", "1 while keys make room when the bound is near.", evicts);
         let schedule = self.requests.doc().and_then(|doc| doc.backups.clone());

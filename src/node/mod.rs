@@ -40,6 +40,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::client_memory::ClientMemory;
 use crate::trace::SlowLog;
 use cluster::Cluster;
 use loader::Loaders;
@@ -58,10 +59,10 @@ pub use mirrored::{
     encode_states,
 };
 pub use once::RequestName;
-pub use redis::{ChannelMessage, JsonCommands, RedisCommands};
+pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 pub use requests::{
-    DeliveredChange, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent, WatchSpec,
-    Watcher,
+    DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent,
+    WatchSpec, Watcher,
 };
 pub use startup::Starting;
 pub use stop::StopError;
@@ -87,6 +88,8 @@ struct NodeParts {
     cluster: Arc<Cluster>,
     /// Fetches missing keys.
     loaders: Loaders,
+    /// The memory of the clients of both protocols.
+    client_memory: Arc<ClientMemory>,
     /// The log of slow requests.
     slow: SlowLog,
     /// The functions that return the metrics of the adapters.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use raft_store::NodeId;
+use raft_store::key::Key;
+use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use super::{Node, peer};
+use super::{GroupChanges, Node, WatchCursor, peer};
 use crate::auth::Caller;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::BROADCAST_TIMEOUT;
@@ -30,6 +31,9 @@ pub struct JsonCommands {
 /// A channel, and a message for its subscribers.
 pub type ChannelMessage = (Bytes, Bytes);
 
+/// A keyspace notification. Only subscribers that may read the key receive the message.
+pub type KeyEventMessage = (Key, ChannelMessage);
+
 /// The Redis protocol, as the node sees it.
 pub trait RedisCommands: Send + Sync {
     /// Carries out commands. Returns for each `{"result": …}` or `{"error": …}`, or one error for a transaction that
@@ -44,6 +48,9 @@ pub trait RedisCommands: Send + Sync {
 
     /// Sends messages to the subscribers of channels on all nodes.
     fn publish(&self, messages: Vec<ChannelMessage>) -> BoxFuture<'static, ()>;
+
+    /// Sends keyspace notifications to the subscribers on all nodes.
+    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()>;
 }
 
 impl Node {
@@ -55,6 +62,27 @@ impl Node {
     /// Returns the Redis protocol, until the node stops.
     pub fn redis(&self) -> Option<Arc<dyn RedisCommands>> {
         self.parts.redis.lock().clone()
+    }
+
+    /// Returns the number of clients that were disconnected because client buffers exceeded their limit.
+    pub fn evicted_clients(&self) -> u64 {
+        self.parts.client_memory.evicted_clients()
+    }
+
+    /// Returns the data groups that this node knows.
+    pub fn data_groups(&self) -> Vec<GroupId> {
+        self.parts.requests.doc().map(|doc| doc.groups.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
+    /// acknowledged before the call. Returns `None` if the changes are unavailable.
+    pub async fn changes_after(
+        &self,
+        group: GroupId,
+        cursor: &WatchCursor,
+        deadline: Instant,
+    ) -> Option<GroupChanges> {
+        self.parts.requests.changes_after(group, cursor, deadline).await
     }
 
     /// Tells the Redis protocol of all other nodes something. Returns the answers of those that can be reached.

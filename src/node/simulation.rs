@@ -66,7 +66,8 @@ impl Node {
         let transport = Transport::bind(TransportConfig { node, listen, net, pulse }).await?;
         let disk = DiskWatch::new(&config, Arc::new(move |_| free_bytes()));
         let (security, loads) = (Security::default(), Loads::begin(&snapshots));
-        let opened = Opened { identity, transport, security, log, snapshots, loads, disk };
+        let client_memory = Arc::default();
+        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
         Self::start_with(config, http, opened, &StartProgress::new()).await
     }
 

@@ -21,10 +21,11 @@ use super::startup::{StartPhase, StartProgress};
 use super::storage::lost::open_log;
 use super::storage::{DiskWatch, IdentityFile, Storage, free_bytes};
 use super::{Node, NodeParts};
+use crate::client_memory::ClientMemory;
 use crate::clock::boot_ns;
 use crate::config::Config;
 use crate::group::{GroupDeps, Pace, send_keepalives, settings};
-use crate::limits::{log_memory_max, pulse};
+use crate::limits::{client_memory_default, log_memory_max, pulse};
 use crate::random;
 use crate::tasks::count_panics;
 use crate::tls::Security;
@@ -41,6 +42,7 @@ pub(super) struct Opened {
     pub(super) snapshots: SnapshotStore,
     pub(super) loads: Loads,
     pub(super) disk: DiskWatch,
+    pub(super) client_memory: Arc<ClientMemory>,
 }
 
 impl Node {
@@ -49,6 +51,7 @@ impl Node {
         config: Config,
         http: SocketAddr,
         security: Security,
+        client_memory: Arc<ClientMemory>,
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
         count_panics();
@@ -61,7 +64,7 @@ impl Node {
             .with_context(|| format!("listening for peers on {listen}"))?;
         let (log, snapshots, loads) = open_stores(&config, member, progress.clone()).await?;
         let disk = DiskWatch::new(&config, Arc::new(free_bytes));
-        let opened = Opened { identity, transport, security, log, snapshots, loads, disk };
+        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
         Self::start_with(config, http, opened, &progress).await
     }
 
@@ -72,7 +75,11 @@ impl Node {
         opened: Opened,
         progress: &StartProgress,
     ) -> anyhow::Result<Self> {
-        let Opened { identity, transport, security, log, snapshots, loads, disk } = opened;
+        let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
+        client_memory.set_limit(match config.client_memory_max {
+            0 => client_memory_default(config.memory_max, config.value_max),
+            configured => configured,
+        });
         let raft = settings(config.heartbeat, config.election_min, config.election_max);
         let deps = GroupDeps {
             node: config.id,
@@ -110,6 +117,7 @@ impl Node {
             storage,
             requests,
             cluster,
+            client_memory,
             slow,
             exposed: Mutex::default(),
             redis: Arc::default(),

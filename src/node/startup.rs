@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Node;
+use crate::client_memory::ClientMemory;
 use crate::config::Config;
 use crate::limits::START_REPORT_INTERVAL;
 use crate::tls::Security;
@@ -93,6 +94,7 @@ pub struct Starting {
     progress: Arc<StartProgress>,
     node: Arc<OnceLock<Node>>,
     security: Option<Security>,
+    client_memory: Arc<ClientMemory>,
 }
 
 impl Default for Starting {
@@ -103,14 +105,20 @@ impl Default for Starting {
 
 impl From<Node> for Starting {
     fn from(node: Node) -> Self {
-        Self { node: Arc::new(OnceLock::from(node)), ..Self::new() }
+        let client_memory = node.parts.client_memory.clone();
+        Self { node: Arc::new(OnceLock::from(node)), client_memory, ..Self::new() }
     }
 }
 
 impl Starting {
     /// Returns a node on which nothing has begun yet.
     pub fn new() -> Self {
-        Self { progress: Arc::new(StartProgress::new()), node: Arc::default(), security: None }
+        Self {
+            progress: Arc::new(StartProgress::new()),
+            node: Arc::default(),
+            security: None,
+            client_memory: Arc::default(),
+        }
     }
 
     /// Returns a node on which nothing has begun yet, but whose listeners already use these certificates.
@@ -128,12 +136,18 @@ impl Starting {
             Some(security) => security.clone(),
             None => Security::load(&config)?,
         };
+        let client_memory = self.client_memory.clone();
         let node = tokio::select! {
-            node = Node::start_reporting(config, http, security, self.progress.clone()) => node?,
+            node = Node::start_reporting(config, http, security, client_memory, self.progress.clone()) => node?,
             never = self.progress.report() => match never {},
         };
         self.progress.end();
         Ok(self.node.get_or_init(|| node).clone())
+    }
+
+    /// Returns the accounting of client memory. It also covers connections that are accepted while the node starts.
+    pub(crate) fn client_memory(&self) -> &Arc<ClientMemory> {
+        &self.client_memory
     }
 
     /// Returns the node, once it has started.

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 use super::table;
 use super::value::Value;
+use crate::auth::Caller;
+use crate::client_memory::{ClientAccount, ClientMemory};
 
 /// The value that stands for no command called yet.
 const NO_COMMAND: usize = usize::MAX;
@@ -30,6 +32,10 @@ pub(super) struct RespClient {
     pub(super) name: Mutex<Bytes>,
     /// The name of the user.
     pub(super) user: Mutex<Bytes>,
+    /// The permissions of the connection, or `None` while it is not authenticated.
+    pub(super) caller: Mutex<Option<Caller>>,
+    /// The memory of the connection.
+    pub(super) account: Arc<ClientAccount>,
     /// The library that the client says it uses: name and version.
     pub(super) library: Mutex<[Bytes; 2]>,
     /// The protocol version that the connection speaks.
@@ -52,6 +58,26 @@ pub(super) struct RespClient {
 }
 
 impl RespClient {
+    /// Returns whether the connection is authenticated and its permissions pass a check.
+    pub(super) fn may(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
+        self.caller.lock().as_ref().is_some_and(check)
+    }
+
+    /// Returns whether two connections have the same rules, so that either may see the keys of the other.
+    pub(super) fn has_permissions_of(&self, other: &Self) -> bool {
+        let other = other.caller.lock().clone();
+        other.is_some_and(|other| self.may(|caller| caller.rules() == other.rules()))
+    }
+
+    /// Returns an unrestricted client that belongs to no listener.
+    #[cfg(test)]
+    pub(super) fn for_test() -> Arc<Self> {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Clients::new(Arc::default()).enter(addr, addr);
+        *client.caller.lock() = Some(Caller::Trusted);
+        client
+    }
+
     /// Records that commands came, the last of them in this row of the command table.
     pub(super) fn called(&self, row: Option<usize>) {
         self.last_ms.store(self.since.elapsed().as_millis() as u64, Relaxed);
@@ -132,13 +158,19 @@ fn text(bytes: &Bytes) -> std::borrow::Cow<'_, str> {
 }
 
 /// All open connections of a listener.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Clients {
+    memory: Arc<ClientMemory>,
     open: Mutex<BTreeMap<u64, Arc<RespClient>>>,
     last_id: AtomicU64,
 }
 
 impl Clients {
+    /// Creates an empty list, whose connections are charged to `memory`.
+    pub(super) fn new(memory: Arc<ClientMemory>) -> Self {
+        Self { memory, open: Mutex::default(), last_id: AtomicU64::new(0) }
+    }
+
     /// Adds a new connection.
     pub(super) fn enter(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
         let client = Arc::new(RespClient {
@@ -147,6 +179,8 @@ impl Clients {
             local,
             name: Mutex::default(),
             user: Mutex::new(Bytes::from_static(super::session::USER_DEFAULT.as_bytes())),
+            caller: Mutex::new(None),
+            account: self.memory.open_account(),
             library: Mutex::default(),
             protocol: AtomicI64::new(super::encode::RespVersion::Resp2.number()),
             database: AtomicU16::new(0),

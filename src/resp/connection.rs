@@ -8,10 +8,13 @@
 //!   commands until the client has read its answers.
 //! - A client that reads no answers for `RESP_STALL_MAX` is disconnected.
 //! - An idle connection holds no buffers.
+//! - All buffers are charged to the node's limit for client memory. An evicted connection closes at once.
 
+mod buffers;
 mod linger;
 mod receive;
 mod spare;
+mod streamed;
 
 use std::future::poll_fn;
 use std::io;
@@ -29,16 +32,20 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::RespShared;
 use super::blocked::BlockedCommand;
 use super::clients::RespClient;
+use super::guard;
 use super::hub::PushedMessage;
 use super::parse::{Frame, Limits, Parser, ProtocolError};
-use super::session::{Face, Session};
+use super::session::{ARGUMENT_BYTES, Face, Session};
 use super::value::Value;
+use crate::client_memory::MemoryCharge;
 use crate::limits::{
     RESP_AHEAD_BYTES_MAX, RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT,
-    RESP_OUTPUT_BYTES_MAX, RESP_READ_BYTES, RESP_STALL_MAX, TRACKING_WITHIN,
+    RESP_OUTPUT_BYTES_MAX, RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_BYTES,
+    RESP_SPARE_BUFFER_BYTES_MAX, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN,
 };
 use crate::tls::Stream;
 use crate::turn::Turn;
+use streamed::StreamedMessage;
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -53,6 +60,8 @@ enum End {
     Asked,
     /// The client does not read its answers.
     Stalled,
+    /// The buffers of all clients exceed their limit, and those of this one are among the largest.
+    Evicted,
 }
 
 /// A connection with its buffers.
@@ -61,6 +70,14 @@ struct Connection {
     parser: Parser,
     input: BytesMut,
     output: BytesMut,
+    /// The rest of a large message, which follows `output`.
+    streamed: Option<StreamedMessage>,
+    /// The peak size of `input` since it was allocated.
+    input_charge: MemoryCharge,
+    /// The memory of the arguments that were taken from `input`.
+    arguments_charge: MemoryCharge,
+    /// Whether the client has read nothing since a pause of its pipeline timed out.
+    is_not_reading: bool,
     /// The deadline by which the client must have read some of its answers.
     stalled_at: Option<Instant>,
     /// Whether the listener is stopping.
@@ -86,9 +103,21 @@ pub(super) async fn serve(
     let listed = Leave(shared.clone(), face, client.id);
     let session = Session::new(client.clone(), face, &shared.config);
     let mut connection = Connection::new(stream, session, shared);
-    let end = connection.serve(pin!(orders(&client, stopping))).await;
-    drop(listed);
-    connection.end(end).await
+    let served = async {
+        let end = connection.serve(pin!(orders(&client, stopping))).await;
+        drop(listed);
+        connection.end(end).await
+    };
+    // Eviction cancels a running command too, because it may wait for a long time and keep its memory.
+    let result = tokio::select! {
+        biased;
+        () = client.account.evicted() => Ok(()),
+        result = client.account.scope(served) => result,
+    };
+    if client.account.is_evicted() {
+        tracing::warn!(addr = %client.addr, "disconnected a Redis client: client buffers exceed --client-memory-max");
+    }
+    result
 }
 
 /// Removes the client from the list of connections when dropped, however the connection ends.
@@ -126,6 +155,10 @@ impl Connection {
             parser,
             input,
             output,
+            input_charge: session.client.account.buffer(),
+            arguments_charge: session.client.account.buffer(),
+            streamed: None,
+            is_not_reading: false,
             stalled_at: None,
             stopping: false,
             late: false,
@@ -137,7 +170,9 @@ impl Connection {
 
     async fn serve(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> End {
         loop {
+            self.input_charge.grow_to(self.input.len());
             let (frames, fault) = self.batch();
+            self.charge_arguments(&frames);
             let idle = frames.is_empty() && fault.is_none();
             if let Err(end) = self.carry_out(&frames, orders.as_mut()).await {
                 return end;
@@ -180,12 +215,26 @@ impl Connection {
         (frames, None)
     }
 
+    /// Charges the commands of a batch and the incomplete command after them.
+    fn charge_arguments(&mut self, frames: &[Frame]) {
+        let (mut count, mut bytes) = self.parser.stored_arguments();
+        let mut batch_bytes = 0;
+        for frame in frames {
+            count += frame.len();
+            batch_bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
+        }
+        // Commands that arrived in one piece are still in the allocation of `input`.
+        bytes += batch_bytes.saturating_sub(self.input_charge.bytes());
+        self.arguments_charge.set(bytes + count * ARGUMENT_BYTES);
+    }
+
     /// Answers a command that was too long to be kept.
     fn refuse(&mut self, error: ProtocolError) {
         self.session.spoil_transaction();
         self.session.commands += 1;
         let answer = Value::err(error);
         self.shared.metrics.refused(None, &answer);
+        self.prepare_output();
         self.session.answer(&answer, &mut self.output);
     }
 
@@ -210,7 +259,8 @@ impl Connection {
 
     /// Returns the most bytes to read before the commands in them are parsed.
     fn ahead_max(&self) -> usize {
-        if self.is_stranger() { RESP_READ_BYTES } else { RESP_AHEAD_BYTES_MAX }
+        let is_limited = self.is_stranger() || self.shared.starting.client_memory().is_under_pressure();
+        if is_limited { RESP_READ_BYTES } else { RESP_AHEAD_BYTES_MAX }
     }
 
     /// Carries out commands and sends as much of the answers as the client takes.
@@ -221,10 +271,11 @@ impl Connection {
     ) -> Result<(), End> {
         let mut at = 0;
         if !frames.is_empty() {
-            spare::furnish(&mut self.output);
+            self.prepare_output();
         }
         while at < frames.len() {
             at = super::run::advance(&self.shared, &mut self.session, frames, at, &mut self.output).await;
+            self.session.charge_state();
             self.send()?;
             if self.session.closing {
                 return Err(End::Asked);
@@ -234,7 +285,19 @@ impl Connection {
                 self.sent_more().await?;
             }
             if at < frames.len() || !self.input.is_empty() {
+                self.pause_for_reader().await?;
                 self.turn.give_way().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Pauses a pipeline while the client reads its replies, so that a client that reads uses little memory.
+    async fn pause_for_reader(&mut self) -> Result<(), End> {
+        while self.output.len() >= RESP_OUTPUT_PAUSE_BYTES && !self.is_not_reading {
+            match timeout(RESP_OUTPUT_PAUSE_TIMEOUT, self.sent_more()).await {
+                Ok(sent) => sent?,
+                Err(_) => self.is_not_reading = true,
             }
         }
         Ok(())
@@ -261,10 +324,11 @@ impl Connection {
         }
         let ahead_max = self.ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
+        let input_charge = &mut self.input_charge;
         let left = poll_fn(|cx| {
             while input.len() < ahead_max {
                 match ready!(receive::poll_receive(stream, parser, input, ahead_max, cx)) {
-                    Ok(1..) => {}
+                    Ok(1..) => input_charge.grow_to(input.len()),
                     Ok(0) | Err(_) => return Poll::Ready(()),
                 }
             }
@@ -297,6 +361,10 @@ impl Connection {
     fn send(&mut self) -> Result<(), End> {
         // Behind what the client does not take, it would not hear in time of the keys that it keeps.
         let stall_max = if self.session.tracking.is_some() { TRACKING_WITHIN } else { RESP_STALL_MAX };
+        // The replies of an evicted client may be incomplete.
+        if !self.session.reserve_output(self.output.len()) {
+            return Err(End::Evicted);
+        }
         match self.send_now() {
             Ok(()) => self.stalled_at = None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -304,6 +372,7 @@ impl Connection {
             }
             Err(_) => return Err(End::Gone),
         }
+        buffers::shrink(&mut self.output, &mut self.session.output_charge, RESP_OUTPUT_PAUSE_BYTES);
         Ok(())
     }
 
@@ -313,9 +382,13 @@ impl Connection {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 sent => {
                     self.output.advance(sent);
-                    self.stalled_at = None;
+                    (self.stalled_at, self.is_not_reading) = (None, false);
                     self.shared.metrics.bytes_out.fetch_add(sent as u64, Relaxed);
                 }
+            }
+            if let Some(streamed) = self.streamed.take_if(|_| self.output.is_empty()) {
+                self.streamed = streamed.write_chunk(&mut self.output);
+                self.session.output_charge.grow_to(self.output.len());
             }
         }
         self.stream.try_flush()
@@ -333,6 +406,9 @@ impl Connection {
         }
         let (unsent, waiting, ahead_max) = (self.unsent(), self.output.len(), self.ahead_max());
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
+        // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
+        let takes_messages = self.session.tracking.is_some()
+            || waiting < SUBSCRIBER_OUTPUT_BYTES_MAX && self.streamed.is_none();
         let subscriptions = &mut self.session.subscriptions;
         let ready = poll_fn(|cx| {
             if let Poll::Ready(order) = orders.as_mut().poll(cx) {
@@ -341,7 +417,8 @@ impl Connection {
             if unsent && stream.poll_writable(cx)?.is_ready() {
                 return Poll::Ready(Ok(Ready::Writable));
             }
-            if waiting < RESP_OUTPUT_BYTES_MAX
+            if takes_messages
+                && waiting < RESP_OUTPUT_BYTES_MAX
                 && let Some(subscriptions) = subscriptions
                 && let Poll::Ready(message) = subscriptions.poll(cx)
             {
@@ -376,9 +453,25 @@ impl Connection {
 
     /// Sends a message to the client.
     fn hear(&mut self, message: PushedMessage) -> Result<(), End> {
-        spare::furnish(&mut self.output);
-        self.session.hear(message, &self.shared.hub, &mut self.output);
+        if !self.shared.node().is_some_and(|node| guard::may_receive(node.gate(), &self.session)) {
+            return Err(End::Ordered);
+        }
+        self.prepare_output();
+        match message {
+            PushedMessage::Published(message) if message.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
+                self.streamed = Some(StreamedMessage::begin(message, &self.session, &mut self.output));
+            }
+            message => self.session.hear(message, &self.shared.hub, &mut self.output),
+        }
         self.send()
+    }
+
+    /// Makes `output` ready for the next reply or message.
+    fn prepare_output(&mut self) {
+        spare::furnish(&mut self.output);
+        if let Some(streamed) = self.streamed.take() {
+            streamed.write_remaining(&mut self.output);
+        }
     }
 
     /// Reads what the client had sent when the listener began to stop. If a command is incomplete, waits a
@@ -400,19 +493,23 @@ impl Connection {
 
     /// Gives back the buffers that an idle connection does not need.
     fn give_back(&mut self) {
-        for buffer in [&mut self.input, &mut self.output] {
+        let input = (&mut self.input, &mut self.input_charge);
+        for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
             if buffer.is_empty() {
                 spare::hand_on(buffer);
+                charge.set(0);
+            } else {
+                buffers::shrink(buffer, charge, RESP_SPARE_BUFFER_BYTES_MAX);
             }
         }
     }
 
     /// Sends the last answers and closes.
-    async fn end(mut self, end: End) -> io::Result<()> {
+    async fn end(&mut self, end: End) -> io::Result<()> {
         (self.session.tracking, self.session.subscriptions) = (None, None);
         let addr = self.session.client.addr;
         match end {
-            End::Gone => return Ok(()),
+            End::Gone | End::Evicted => return Ok(()),
             End::Stalled => {
                 self.shared.metrics.stalled.fetch_add(1, Relaxed);
                 let bytes = self.output.len();
@@ -429,6 +526,7 @@ impl Connection {
                     ),
                     _ => tracing::debug!(%addr, %error, "closing a connection of the Redis protocol"),
                 }
+                self.prepare_output();
                 self.session.answer(&Value::err(error), &mut self.output);
             }
             // An idle client has no command under way, so closing the connection cannot cost it an answer.

@@ -122,6 +122,16 @@ pub(super) fn array(out: &mut BytesMut, len: usize) {
     length(out, b'*', len);
 }
 
+/// Appends the beginning of a push message. `len` values must follow.
+pub(super) fn push(out: &mut BytesMut, len: usize, protocol: RespVersion) {
+    length(out, if protocol == RespVersion::Resp3 { b'>' } else { b'*' }, len);
+}
+
+/// Appends the beginning of a bulk string. `len` bytes and a line end must follow.
+pub(super) fn bulk_length(out: &mut BytesMut, len: usize) {
+    length(out, b'$', len);
+}
+
 fn many(out: &mut BytesMut, kind: u8, values: &[Value], protocol: RespVersion) {
     length(out, kind, values.len());
     values.iter().for_each(|value| put(out, value, protocol));

@@ -1,8 +1,12 @@
-//! Access control: which commands need no token, which need one that allows `admin`, and which rights a plan
-//! needs for its keys.
+//! Access control: checks each command, its channels and the keys of its plan against the connection's token.
 //!
 //! The token of a connection is checked again before each run of commands. If it was deleted or has expired,
 //! the connection loses its rights and its transaction. The error texts are those of Redis 7.0.
+
+pub(super) mod channels;
+mod permissions;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_store::map::KeyRef;
@@ -10,12 +14,13 @@ use raft_store::map::KeyRef;
 use super::data::spec::Spec;
 use super::errors;
 use super::plan::{Context, Keyspace, Plan};
-use super::server::Server;
+use super::server::no_subcommand;
 use super::session::Session;
 use super::table::What;
 use super::value::Value;
-use crate::auth::{Caller, Denied, Gate, GuardedProtocol, Now, Verb};
+use crate::auth::{Caller, Denied, Gate, Grant, GuardedProtocol, Now, Verb};
 use crate::clock;
+use permissions::{MissingPermission, Permission};
 
 /// The error for a client that has not authenticated.
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -24,19 +29,9 @@ const WRONG_PASS: &str = "WRONGPASS invalid username-password pair or user is di
 /// The error for a key that the token does not allow.
 pub(super) const NO_KEY: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
-
-/// The right that a command about connections or the server needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Needs {
-    /// Nothing: clients authenticate or leave with this command.
-    Nothing,
-    /// Any token.
-    Token,
-    /// A token that allows `admin`.
-    Admin,
-    /// A token that allows reading the command's keys.
-    Keys,
-}
+/// The error for a channel that the token does not allow.
+const NO_CHANNEL: &str =
+    "NOPERM this user has no permissions to access one of the channels used as arguments";
 
 /// Returns the time in the form that the gate needs.
 pub(super) fn now(wall_ms: u64) -> Now {
@@ -54,6 +49,8 @@ pub(super) fn caller(gate: &Gate, session: &mut Session, context: &Context) -> R
         Ok(()) => gate.may_go_on(&grant, clock::boot_ns()).map(|()| Caller::Granted(grant)),
         Err(Denied::Unsure) => Err(Denied::Unsure),
         Err(_) => {
+            // A client must not keep waiting for messages or invalidations that will never come.
+            session.closing |= session.subscriptions.is_some();
             session.sign_out();
             Err(Denied::Missing)
         }
@@ -71,25 +68,28 @@ pub(super) fn check_command(
     if matches!(caller, Ok(Caller::Trusted)) {
         return Ok(());
     }
-    let needs = match what {
-        What::Server(server) => needs(server, arguments),
-        What::Data(_) => Needs::Token,
-    };
-    let decision = match (needs, caller) {
-        (Needs::Nothing, _) => return Ok(()),
-        (_, Err(denied)) => Err(denied.clone()),
-        (Needs::Token, Ok(_)) => Ok(()),
-        (Needs::Admin, Ok(caller)) => caller.cluster(Verb::Admin),
-        (Needs::Keys, Ok(caller)) => {
-            arguments.iter().try_for_each(|key| caller.keys(Verb::Read, context.namespace, key))
-        }
-    };
-    gate.count(GuardedProtocol::Resp, decision.as_ref().err());
-    decision.map_err(|denied| match (denied, needs) {
-        (Denied::Forbidden(_), Needs::Keys) => Value::Error(NO_KEY.to_owned()),
-        (Denied::Forbidden(_), _) => no_command(spec, arguments),
-        (denied, _) => answer(&denied),
+    let permission = Permission::of(what, spec, arguments);
+    if permission == Permission::Nothing {
+        return Ok(());
+    }
+    let caller = caller.as_ref().map_err(|denied| {
+        gate.count(GuardedProtocol::Resp, Some(denied));
+        answer(denied)
+    })?;
+    let decision = permission.check(caller, context.namespace, spec, arguments);
+    gate.count(GuardedProtocol::Resp, decision.is_err().then_some(&Denied::Forbidden("")));
+    decision.map_err(|missing| match missing {
+        MissingPermission::Command => no_command(spec, arguments),
+        MissingPermission::Key => Value::Error(NO_KEY.to_owned()),
+        MissingPermission::Channel => Value::Error(NO_CHANNEL.to_owned()),
     })
+}
+
+/// Returns whether the token of a connection is still valid. A subscriber sends no commands, so its token is checked
+/// before each message.
+pub(super) fn may_receive(gate: &Gate, session: &Session) -> bool {
+    let is_valid = |grant: &Arc<Grant>| gate.recheck(grant, now(clock::wall_ms())).is_ok();
+    !gate.is_on() || session.grant.as_ref().is_some_and(is_valid)
 }
 
 /// Returns whether the caller may read or write a key. If not, [`check_command`] and [`check_plan`] make the
@@ -154,60 +154,6 @@ fn check_keyspace(caller: &Caller, context: &Context, keyspace: &Keyspace) -> Re
     caller.keys(Verb::Read, context.namespace, &prefix.unwrap_or_default())
 }
 
-fn needs(server: Server, arguments: &[Bytes]) -> Needs {
-    let word = arguments.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
-    match (server, word.as_slice()) {
-        (Server::Auth | Server::Hello | Server::Quit | Server::Reset, _) => Needs::Nothing,
-        (Server::Watch, _) => Needs::Keys,
-        (Server::Debug | Server::Slowlog, _) | (Server::Client, b"list" | b"kill") => Needs::Admin,
-        // Clients ask for settings when they connect.
-        (Server::Config, b"get" | b"help") => Needs::Token,
-        (Server::Config, _) => Needs::Admin,
-        (
-            Server::Acl
-            | Server::Asking
-            | Server::CacheAbsent
-            | Server::CacheGet
-            | Server::CacheInvalidate
-            | Server::CacheOnce
-            | Server::CacheSet
-            | Server::Client
-            | Server::Cluster
-            | Server::Command
-            | Server::Discard
-            | Server::Echo
-            | Server::Eval
-            | Server::EvalRo
-            | Server::Evalsha
-            | Server::EvalshaRo
-            | Server::Exec
-            | Server::Function
-            | Server::Info
-            | Server::LockAcquire
-            | Server::LockRelease
-            | Server::Multi
-            | Server::Ping
-            | Server::Psubscribe
-            | Server::Publish
-            | Server::Pubsub
-            | Server::Punsubscribe
-            | Server::Readonly
-            | Server::Readwrite
-            | Server::Script
-            | Server::Select
-            | Server::Spublish
-            | Server::Ssubscribe
-            | Server::Subscribe
-            | Server::Sunsubscribe
-            | Server::Time
-            | Server::Unsubscribe
-            | Server::Unwatch
-            | Server::Wait,
-            _,
-        ) => Needs::Token,
-    }
-}
-
 /// Returns the error that answers a refused client.
 pub(super) fn answer(denied: &Denied) -> Value {
     Value::Error(match denied {
@@ -222,11 +168,13 @@ pub(super) fn answer(denied: &Denied) -> Value {
 
 /// Returns the error that refuses a command, with the command's full name.
 fn no_command(spec: &Spec, arguments: &[Bytes]) -> Value {
-    let name = match (spec.name, arguments.first()) {
-        (name @ ("config" | "client" | "debug"), Some(word)) => {
-            format!("{name}|{}", super::outcome::quoted(word).to_ascii_lowercase())
-        }
-        (name, _) => name.to_owned(),
+    let name = match arguments.first().filter(|_| !spec.subcommands.is_empty()) {
+        None => spec.name,
+        Some(word) => match spec.subcommand(word) {
+            Some(subcommand) => subcommand.name,
+            // Client libraries probe for newer subcommands and expect this error.
+            None => return no_subcommand(&spec.name.to_ascii_uppercase(), word),
+        },
     };
     Value::Error(format!("NOPERM this user has no permissions to run the '{name}' command"))
 }

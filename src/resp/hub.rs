@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_store::key::Key;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -17,7 +18,12 @@ use super::clients::RespClient;
 use super::data::glob::Glob;
 use super::tracking::INVALIDATIONS;
 use super::value::Value;
+use crate::auth::Verb;
+use crate::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use crate::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIPTIONS_MAX};
+
+/// The memory of a subscription besides its name, in bytes: its entries in the connection's set and in the hub.
+const SUBSCRIPTION_BYTES: usize = 256;
 
 /// How a client names what it wants to hear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,15 +53,27 @@ pub(super) enum PushedMessage {
 #[derive(Debug)]
 pub(super) struct PublishedMessage {
     topic: Topic,
+    payload: Arc<MessagePayload>,
+}
+
+/// The part of a published message that all its recipients share.
+#[derive(Debug)]
+struct MessagePayload {
     channel: Bytes,
     text: Bytes,
+    charge: MemoryCharge,
 }
+
+/// A message in a mailbox, with the charge to its recipient.
+type QueuedMessage = (PushedMessage, MemoryCharge);
 
 impl PushedMessage {
     fn bytes(&self) -> usize {
         match self {
-            Self::Published(message) => message.channel.len() + message.text.len(),
-            Self::Changed(keys) | Self::Redirected(keys) => keys.iter().flatten().map(Bytes::len).sum(),
+            Self::Published(message) => message.payload.charge.bytes(),
+            Self::Changed(keys) | Self::Redirected(keys) => {
+                keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()
+            }
         }
     }
 }
@@ -63,14 +81,25 @@ impl PushedMessage {
 impl PublishedMessage {
     /// Returns the message as clients get it.
     pub(super) fn to_value(&self) -> Value {
-        let [channel, text] = [&self.channel, &self.text].map(|bytes| Value::Bulk(bytes.clone()));
-        Value::Push(match self.topic.0 {
+        Value::Push(self.elements())
+    }
+
+    /// Returns the length of the text, in bytes.
+    pub(super) fn text_bytes(&self) -> usize {
+        self.payload.text.len()
+    }
+
+    /// Returns the elements of [`Self::to_value`]. The last one is the text.
+    pub(super) fn elements(&self) -> Vec<Value> {
+        let [channel, text] =
+            [&self.payload.channel, &self.payload.text].map(|bytes| Value::Bulk(bytes.clone()));
+        match self.topic.0 {
             TopicKind::Channel => vec![Value::text("message"), channel, text],
             TopicKind::Shard => vec![Value::text("smessage"), channel, text],
             TopicKind::Pattern => {
                 vec![Value::text("pmessage"), Value::Bulk(self.topic.1.clone()), channel, text]
             }
-        })
+        }
     }
 }
 
@@ -78,22 +107,35 @@ impl PublishedMessage {
 #[derive(Debug)]
 pub(super) struct Mailbox {
     pub(super) number: u64,
-    messages: mpsc::Sender<PushedMessage>,
+    messages: mpsc::Sender<QueuedMessage>,
     /// The bytes of the waiting messages.
     bytes: AtomicUsize,
     /// Since when the connection has taken none of those that wait.
     waits_since: Mutex<Option<Instant>>,
-    client: Arc<RespClient>,
+    pub(super) client: Arc<RespClient>,
 }
 
 impl Mailbox {
     /// Adds a message, or ends the connection if too many wait.
     pub(super) fn put(&self, message: PushedMessage) {
-        let waiting = self.bytes.fetch_add(message.bytes(), Relaxed) + message.bytes();
+        let (bytes, account) = (message.bytes(), &self.client.account);
+        let waiting = self.bytes.fetch_add(bytes, Relaxed) + bytes;
         self.waits_since.lock().get_or_insert_with(Instant::now);
-        if waiting > SUBSCRIBER_BYTES_MAX || self.messages.try_send(message).is_err() {
+        if waiting > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
+            return self.client.end();
+        }
+        let charge = match message {
+            PushedMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
+            _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
+        };
+        if self.messages.try_send((message, charge)).is_err() {
             self.client.end();
         }
+    }
+
+    /// Returns whether the connection's token allows it to read a key.
+    pub(super) fn may_read(&self, key: &Key) -> bool {
+        self.client.may(|caller| caller.key(Verb::Read, key).is_ok())
     }
 
     /// Returns how long the connection has taken no message although some wait.
@@ -108,25 +150,54 @@ impl Mailbox {
 }
 
 /// All subscribers of this node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Hub {
     topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
     last: AtomicU64,
+    /// The account for the payloads of queued messages.
+    account: Arc<ClientAccount>,
 }
 
 impl Hub {
+    /// Creates a hub without subscribers, whose messages are charged to `memory`.
+    pub(super) fn new(memory: &Arc<ClientMemory>) -> Self {
+        Self { topics: Mutex::default(), last: AtomicU64::new(0), account: memory.shared_account() }
+    }
+
     /// Gives a message to the subscribers of this node. Returns how many there were.
     pub(super) fn publish(&self, is_shard: bool, channel: &Bytes, text: &Bytes) -> usize {
+        self.deliver(is_shard, channel, text, |_| true)
+    }
+
+    /// Gives a keyspace notification to the subscribers of this node that may read its key.
+    pub(super) fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes) {
+        self.deliver(false, channel, text, |mailbox| mailbox.may_read(key));
+    }
+
+    /// Copies a message, because a short argument would keep the whole buffer of its sender alive.
+    fn payload(&self, channel: &[u8], text: &[u8]) -> Arc<MessagePayload> {
+        let charge = self.account.charge(size_of::<MessagePayload>() + channel.len() + text.len(), 0);
+        let (channel, text) = (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(text));
+        Arc::new(MessagePayload { channel, text, charge })
+    }
+
+    fn deliver(
+        &self,
+        is_shard: bool,
+        channel: &Bytes,
+        text: &Bytes,
+        is_allowed: impl Fn(&Mailbox) -> bool,
+    ) -> usize {
         let topics = self.topics.lock();
         let kind = if is_shard { TopicKind::Shard } else { TopicKind::Channel };
         let direct = topics.get_key_value(&(kind, channel.clone()));
         let patterns = topics.range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()));
         let matching = patterns.filter(|((_, pattern), _)| !is_shard && Glob::new(pattern).matches(channel));
-        let mut count = 0;
+        let (mut count, mut payload) = (0, None);
         for (topic, mailboxes) in direct.into_iter().chain(matching) {
-            for mailbox in mailboxes {
-                let (topic, channel, text) = (topic.clone(), channel.clone(), text.clone());
-                mailbox.put(PushedMessage::Published(PublishedMessage { topic, channel, text }));
+            for mailbox in mailboxes.iter().filter(|mailbox| is_allowed(mailbox)) {
+                let payload = payload.get_or_insert_with(|| self.payload(channel, text)).clone();
+                mailbox.put(PushedMessage::Published(PublishedMessage { topic: topic.clone(), payload }));
                 count += 1;
             }
         }
@@ -166,7 +237,9 @@ pub(super) struct Subscriptions {
     hub: Arc<Hub>,
     topics: BTreeSet<Topic>,
     mailbox: Arc<Mailbox>,
-    messages: mpsc::Receiver<PushedMessage>,
+    messages: mpsc::Receiver<QueuedMessage>,
+    /// The memory of `topics`, in bytes.
+    topic_bytes: usize,
 }
 
 impl Subscriptions {
@@ -176,7 +249,13 @@ impl Subscriptions {
         let number = hub.last.fetch_add(1, Relaxed);
         let (bytes, waits_since, client) = (AtomicUsize::new(0), Mutex::default(), client.clone());
         let mailbox = Mailbox { number, messages: sender, bytes, waits_since, client };
-        Self { hub: hub.clone(), topics: BTreeSet::new(), mailbox: Arc::new(mailbox), messages }
+        Self {
+            hub: hub.clone(),
+            topics: BTreeSet::new(),
+            mailbox: Arc::new(mailbox),
+            messages,
+            topic_bytes: 0,
+        }
     }
 
     /// Subscribes. Returns the number of subscriptions of this kind, or `None` if there are too many.
@@ -189,6 +268,7 @@ impl Subscriptions {
             }
             self.hub.topics.lock().entry(topic.clone()).or_default().push(self.mailbox.clone());
             self.topics.insert(topic);
+            self.topic_bytes += SUBSCRIPTION_BYTES + name.len();
             self.of_client(kind).fetch_add(1, Relaxed);
         }
         Some(self.count(kind))
@@ -199,6 +279,7 @@ impl Subscriptions {
         let topic = (kind, Bytes::copy_from_slice(name));
         if self.topics.remove(&topic) {
             self.hub.leave(&topic, self.mailbox.number);
+            self.topic_bytes -= SUBSCRIPTION_BYTES + name.len();
             self.of_client(kind).fetch_sub(1, Relaxed);
         }
         self.count(kind)
@@ -220,8 +301,35 @@ impl Subscriptions {
 
     /// Returns the number of subscriptions. As in Redis, those to channels and to patterns are counted together.
     pub(super) fn count(&self, kind: TopicKind) -> usize {
-        let is_shard = |kind| kind == TopicKind::Shard;
-        self.topics.iter().filter(|(other, _)| is_shard(*other) == is_shard(kind)).count()
+        let shards = self.of_client(TopicKind::Shard).load(Relaxed);
+        if kind == TopicKind::Shard { shards } else { self.topics.len() - shards }
+    }
+
+    /// Returns the memory of the subscriptions, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.topic_bytes
+    }
+
+    /// Returns whether every subscription passes a check.
+    pub(super) fn all(&self, check: impl Fn(TopicKind, &[u8]) -> bool) -> bool {
+        self.topics.iter().all(|(kind, name)| check(*kind, name))
+    }
+
+    /// Returns the number of queued messages.
+    pub(super) fn queued(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// Returns the next message, if one is queued.
+    pub(super) fn try_next(&mut self) -> Option<PushedMessage> {
+        let queued = self.messages.try_recv().ok()?;
+        Some(self.dequeue(queued))
+    }
+
+    fn dequeue(&self, (message, _charge): QueuedMessage) -> PushedMessage {
+        self.mailbox.bytes.fetch_sub(message.bytes(), Relaxed);
+        *self.mailbox.waits_since.lock() = (!self.messages.is_empty()).then(Instant::now);
+        message
     }
 
     /// Returns where messages for the connection are put.
@@ -232,11 +340,7 @@ impl Subscriptions {
     /// Returns the next message, or waits for one.
     pub(super) fn poll(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<PushedMessage> {
         match self.messages.poll_recv(cx) {
-            std::task::Poll::Ready(Some(message)) => {
-                self.mailbox.bytes.fetch_sub(message.bytes(), Relaxed);
-                *self.mailbox.waits_since.lock() = (!self.messages.is_empty()).then(Instant::now);
-                std::task::Poll::Ready(message)
-            }
+            std::task::Poll::Ready(Some(queued)) => std::task::Poll::Ready(self.dequeue(queued)),
             _ => std::task::Poll::Pending,
         }
     }
@@ -256,17 +360,14 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
-    use crate::resp::clients::Clients;
-
-    fn client() -> Arc<RespClient> {
-        let addr = "127.0.0.1:1".parse().unwrap();
-        Clients::default().enter(addr, addr)
-    }
 
     #[tokio::test]
     async fn who_is_subscribed_hears_each_message_once_for_each_subscription() {
-        let hub = Arc::new(Hub::default());
-        let (mut one, mut other) = (Subscriptions::new(&hub, &client()), Subscriptions::new(&hub, &client()));
+        let hub = Arc::new(Hub::new(&Arc::default()));
+        let (mut one, mut other) = (
+            Subscriptions::new(&hub, &RespClient::for_test()),
+            Subscriptions::new(&hub, &RespClient::for_test()),
+        );
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Pattern, b"n*"), Some(2));
@@ -285,7 +386,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_subscriber_that_does_not_listen_is_ended() {
-        let (hub, client) = (Arc::new(Hub::default()), client());
+        let (hub, client) = (Arc::new(Hub::new(&Arc::default())), RespClient::for_test());
         let mut slow = Subscriptions::new(&hub, &client);
         slow.add(TopicKind::Channel, b"c");
         for _ in 0..=SUBSCRIBER_MESSAGES_MAX {

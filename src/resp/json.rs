@@ -19,7 +19,11 @@ use super::value::Value;
 use super::{Resp, RespShared, run, script};
 use crate::auth::Caller;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
-use crate::node::{ChannelMessage, JsonCommands, RedisCommands};
+use crate::node::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
+
+/// The error for a request whose replies were dropped by client eviction.
+const EVICTED: &str =
+    "UNKNOWN The replies were dropped because client buffers exceed --client-memory-max; request less data";
 
 impl RedisCommands for Resp {
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
@@ -42,6 +46,14 @@ impl RedisCommands for Resp {
             pubsub::publish_everywhere(node, &shared.hub, false, &messages).await;
         })
     }
+
+    fn publish_key_events(&self, events: Vec<KeyEventMessage>) -> BoxFuture<'static, ()> {
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            let Some(node) = shared.node() else { return };
+            pubsub::publish_key_events(node, &shared.hub, &events).await;
+        })
+    }
 }
 
 async fn answers(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
@@ -55,7 +67,9 @@ async fn answers(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
         commands.insert(0, word("MULTI"));
         commands.push(word("EXEC"));
     }
-    let out = carry_out(shared, caller, &commands).await;
+    let Some(out) = carry_out(shared, caller, &commands).await else {
+        return vec![json!({ "error": EVICTED }); if is_transaction { 1 } else { count }];
+    };
     let mut reader = AnswerReader { left: &out, base64 };
     if !is_transaction {
         return (0..count).map(|_| reader.result()).collect();
@@ -75,8 +89,8 @@ fn refused(frame: &Frame) -> Option<Value> {
     }
 }
 
-/// Carries out commands and returns their answers, encoded.
-async fn carry_out(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> BytesMut {
+/// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
+async fn carry_out(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
     let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = shared.clients(Face::Plain).enter(nowhere, nowhere);
     let _listed = Leave(shared.clone(), Face::Plain, client.id);
@@ -87,13 +101,16 @@ async fn carry_out(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) 
     let (mut out, mut at) = (BytesMut::new(), 0);
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
         at = run::advance(&shared, &mut session, commands, at, &mut out).await;
+        if session.client.account.is_evicted() {
+            return None;
+        }
         // Nobody waits for parts over HTTP.
         session.blocked.iter_mut().for_each(|blocked| blocked.end(Value::NullArray));
     }
     for _ in at..commands.len() {
         session.answer(&Value::err("not carried out: the answers before this one are too long"), &mut out);
     }
-    out
+    Some(out)
 }
 
 /// Reads answers in version 2 of the protocol.

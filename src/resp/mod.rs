@@ -87,16 +87,18 @@ impl Resp {
     /// Creates the Redis protocol of `node`, which may still be starting. Until the node has started, every
     /// command is answered with `LOADING`.
     pub fn new(config: Config, node: impl Into<Starting>) -> Self {
+        let starting: Starting = node.into();
+        let memory = starting.client_memory().clone();
         let shared = RespShared {
-            starting: node.into(),
+            starting,
             config,
             metrics: RespMetrics::new(),
-            plain: Clients::default(),
-            cluster: Clients::default(),
+            plain: Clients::new(memory.clone()),
+            cluster: Clients::new(memory.clone()),
             routes: KnownTopology::default(),
             scripts: Arc::default(),
-            hub: Arc::default(),
-            tracker: Arc::default(),
+            hub: Arc::new(Hub::new(&memory)),
+            tracker: Arc::new(Tracker::new(&memory)),
             since: Instant::now(),
         };
         Self { shared: Arc::new(shared) }

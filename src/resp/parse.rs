@@ -206,6 +206,12 @@ impl Parser {
         kept.and_then(|open| open.next).map_or(0, |len| len.saturating_sub(buffer.len()))
     }
 
+    /// Returns the number of arguments that the parser stores for an incomplete command, and their total bytes.
+    pub(super) fn stored_arguments(&self) -> (usize, usize) {
+        let Some(open) = self.open.as_ref().filter(|open| open.too_long.is_none()) else { return (0, 0) };
+        (open.arguments.len(), open.bytes.saturating_sub(open.next.unwrap_or(0)))
+    }
+
     /// Returns whether a command has begun but is incomplete.
     pub fn is_within_command(&self) -> bool {
         self.open.is_some()

@@ -9,6 +9,7 @@ mod gets;
 mod loads;
 mod scripts;
 mod sets;
+mod tracked;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -24,7 +25,6 @@ use super::RespShared;
 use super::blocked::{AfterTry, BlockedCommand, after_try};
 use super::data::collections::{from_now_on, last_id};
 use super::data::spec::{DataCommand, Spec};
-use super::hub::PushedMessage;
 use super::outcome::{of_read, of_write, unknown, was_full};
 use super::parse::Frame;
 use super::plan::{Context, Few, Keyspace, Plan, ReadShape, TakePlan, WriteShape};
@@ -37,10 +37,10 @@ use super::{encode, errors, guard, keyspace, route, transaction};
 use crate::auth::{Caller, Denied};
 use crate::error::Result;
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, RESP_IN_PLACE_BYTES_MAX, RESP_RUN_WRITE_BYTES_MAX, RESP_SERVER_WORDS_MAX,
-    RESP_SPARE_ARGUMENTS_MAX, RESP_TXNS_TOGETHER_MAX,
+    REQUEST_TIMEOUT_DEFAULT, RESP_BATCH_COMMANDS_MAX, RESP_IN_PLACE_BYTES_MAX, RESP_RUN_WRITE_BYTES_MAX,
+    RESP_SERVER_WORDS_MAX, RESP_SPARE_ARGUMENTS_MAX, RESP_TXNS_TOGETHER_MAX,
 };
-use crate::node::{LoadedKey, Node, Read, ReadOk, Served};
+use crate::node::{LoadedKey, Node, Read, Served};
 use crate::random;
 use crate::trace::{self, Protocol, Traced};
 use crate::turn::Turn;
@@ -116,9 +116,14 @@ pub(super) async fn advance(
     let context = session.context();
     let caller = guard::caller(node.gate(), session, &context);
     let is_let_in = caller.is_ok();
-    let is_tracking = session.tracking.is_some();
+    if is_let_in {
+        session.write_queued_messages(&shared.hub, out);
+    }
+    let (is_tracking, replies_at) = (session.tracking.is_some(), out.len());
+    let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
     if let Some(tracking) = &mut session.tracking {
-        tracking.ask(&frames[at..], session.queue.as_ref().map(|queue| &queue.frames[..]));
+        let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
+        frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
     let is_followed = trace::enabled() || shared.config.log_keys || is_tracking;
     let (gets, noted) = match is_followed {
@@ -144,10 +149,11 @@ pub(super) async fn advance(
         runner.invalidate_uncached(out);
         (next, noted, key, runner.operation, None)
     };
-    if let Some(tracking) = &mut session.tracking {
-        for key in tracking.overtaken() {
-            session.hear(PushedMessage::Changed(Some(vec![key])), &shared.hub, out);
-        }
+    if session.tracking.is_some() {
+        Box::pin(tracked::write_invalidations(shared, node, session, out, replies_at)).await;
+    }
+    if next == at + session.run_commands_max {
+        session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
     }
     session.commands += (next - at) as u64;
     if is_let_in {
@@ -303,7 +309,7 @@ impl Runner<'_> {
             return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
         }
         if frame.len() > RESP_SERVER_WORDS_MAX
-            && matches!(known.what, What::Server(server) if server.is_brief())
+            && matches!(known.what, What::Server(server) if server.is_brief(&frame[1..]))
         {
             return Err(Value::err(format_args!("too many arguments for '{}' command", known.spec.name)));
         }
@@ -316,7 +322,7 @@ impl Runner<'_> {
             )));
         }
         let (gate, called) = (self.node.gate(), (known.what, known.spec));
-        guard::check_command(gate, &self.caller, called, &self.context, &frame[1..])?;
+        guard::check_command(gate, &self.caller, called, &self.queue_context(), &frame[1..])?;
         if self.session.face == Face::Cluster {
             route::check(self.shared, self.node, self.session, known.spec, frame)?;
         }
@@ -349,11 +355,16 @@ impl Runner<'_> {
         Ok(PreparedCommand::Step(Step::Queued, Few::new(), Few::new()))
     }
 
+    /// Returns the context of the next command, which a queued `SELECT` may have changed.
+    fn queue_context(&self) -> Context {
+        let selected = self.session.queue.as_ref().and_then(|queue| queue.namespace);
+        Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
+    }
+
     /// Queues a command, unless no transaction can hold it. `EXEC` reports other errors, as in Redis.
     fn queue_data(&mut self, command: &DataCommand, frame: &Frame) -> Result<PreparedCommand, Value> {
         let name = command.spec.name.to_ascii_uppercase();
-        let selected = self.session.queue.as_ref().and_then(|queue| queue.namespace);
-        let context = Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context };
+        let context = self.queue_context();
         let plan = command.plan(&context, &frame[1..]);
         if let Ok(plan) = &plan {
             guard::check_plan(self.node.gate(), &self.caller, &command.spec, &context, plan)?;
@@ -491,28 +502,18 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the keys that are about to be read, if the client hears of their changes.
-    fn tracked(&self, reads: &[Read]) -> Vec<Key> {
-        let reads = reads.iter().filter(|_| self.session.tracking.is_some());
-        reads.map(|read| read.key.clone()).collect()
-    }
-
-    /// Notes which versions the client gets of these keys.
-    fn note_versions(&mut self, tracked: &[Key], found: &[Result<ReadOk>]) {
-        let Some(tracking) = &mut self.session.tracking else { return };
-        for (key, found) in tracked.iter().zip(found) {
-            found.iter().for_each(|found| tracking.answer(key.user_key(), found.version));
-        }
-    }
-
     /// Sends the requests of a run to the node and writes the answers. Returns how many commands were
     /// answered. Commands whose replies did not fit into the batch are left for the next run.
     async fn finish(&mut self, run: CommandRun, out: &mut BytesMut) -> usize {
         let (reads, writes, deadline) = (run.reads, run.writes, self.deadline());
         let tracked = self.tracked(&reads);
+        let count = |(_, step): &(_, Step)| if let Step::Read(count, _) = step { Some(*count) } else { None };
+        let first_command_reads = run.steps.iter().find_map(count);
         let uncached = self.uncached_for(&reads);
-        let mut found =
-            if reads.is_empty() { Vec::new() } else { self.node.read_many(reads, deadline).await };
+        let mut found = match first_command_reads {
+            Some(required) => self.node.read_at_least(reads, required, deadline).await,
+            None => Vec::new(),
+        };
         uncached.complete(&mut found);
         let written = self.write(&writes, !run.needs_replies).await;
         self.note_versions(&tracked, &found);
@@ -543,6 +544,7 @@ impl Runner<'_> {
                 Step::Read(count, shape) => {
                     let mut parts = found.as_slice().iter().take(count);
                     if !std::mem::take(&mut first_read) && parts.any(was_full) {
+                        self.session.run_commands_max = answered + 1;
                         return answered;
                     }
                     of_read(&self.context, found.by_ref().take(count), shape)
@@ -564,9 +566,14 @@ impl Runner<'_> {
     /// Writes an answer. An array of many large values is written in pieces, so that other tasks get their
     /// turn.
     async fn answer(&mut self, answer: &Value, out: &mut BytesMut) {
-        let protocol = self.session.protocol;
+        let (protocol, bytes) = (self.session.protocol, answer.bytes());
+        if self.session.replies == ReplyMode::On && !self.session.reserve_output(out.len() + bytes) {
+            return;
+        }
         match answer {
-            Value::Array(values) if self.session.replies == ReplyMode::On && is_large(values) => {
+            Value::Array(values)
+                if self.session.replies == ReplyMode::On && bytes > RESP_IN_PLACE_BYTES_MAX =>
+            {
                 let mut turn = Turn::begin();
                 encode::array(out, values.len());
                 for value in values {
@@ -585,11 +592,6 @@ impl CommandRun {
     fn excludes(&self, spec: &Spec) -> bool {
         if spec.writes() { !self.reads.is_empty() } else { !self.writes.is_empty() }
     }
-}
-
-/// Returns whether copying these values takes long.
-fn is_large(values: &[Value]) -> bool {
-    values.iter().map(Value::bytes).sum::<usize>() > RESP_IN_PLACE_BYTES_MAX
 }
 
 /// Returns whether a command would be carried out together with the writes, or the reads, before it.

@@ -12,16 +12,18 @@ use raft_store::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
 use super::blocked::BlockedCommand;
 use super::clients::RespClient;
 use super::encode::{self, RespVersion};
+use super::guard::channels::may_subscribe;
 use super::hub::{Hub, PushedMessage, Subscriptions};
 use super::parse::Frame;
 use super::plan::Context;
 use super::table::What;
 use super::tracking::{Tracking, invalidation};
 use super::value::Value;
-use crate::auth::Grant;
+use crate::auth::{Caller, Grant};
+use crate::client_memory::MemoryCharge;
 use crate::clock;
 use crate::config::{Config, Consistency};
-use crate::limits::{RESP_QUEUED_BYTES_MAX, RESP_QUEUED_COMMANDS_MAX};
+use crate::limits::{RESP_BATCH_COMMANDS_MAX, RESP_QUEUED_BYTES_MAX, RESP_QUEUED_COMMANDS_MAX};
 use crate::random;
 
 /// The kind of listener that accepted a connection.
@@ -49,7 +51,7 @@ pub(super) enum ReplyMode {
 pub(super) const USER_DEFAULT: &str = "default";
 
 /// The memory that a stored argument takes besides its bytes: its handle, and what the allocator adds.
-const ARGUMENT_BYTES: usize = size_of::<Bytes>() + 32;
+pub(super) const ARGUMENT_BYTES: usize = size_of::<Bytes>() + 32;
 
 /// Keys, each with a condition that holds until somebody changes the key.
 pub(super) type Watched = Vec<(Key, Condition)>;
@@ -126,6 +128,17 @@ pub(super) struct Session {
     pub(super) wrote_early: bool,
     /// Whether the client has used `WAIT`. It gets no early answers then.
     pub(super) counts_replicas: bool,
+    /// The most commands in the next run. It is lowered while replies are large, so that fewer reads are repeated.
+    pub(super) run_commands_max: usize,
+    /// The peak size of the reply buffer since it was allocated.
+    pub(super) output_charge: MemoryCharge,
+    /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
+    state_charge: MemoryCharge,
+    /// The number of watched keys when their memory was last computed, and that memory in bytes.
+    watched_size: (usize, usize),
+    /// The same for `executed_ahead`.
+    executed_size: (usize, usize),
+    requires_token: bool,
     value_bytes_max: usize,
     consistency_default: Consistency,
 }
@@ -133,7 +146,14 @@ pub(super) struct Session {
 impl Session {
     /// Creates the state of a new connection.
     pub(super) fn new(client: Arc<RespClient>, face: Face, config: &Config) -> Self {
+        *client.caller.lock() = (!config.auth).then_some(Caller::Trusted);
         Self {
+            run_commands_max: RESP_BATCH_COMMANDS_MAX,
+            output_charge: client.account.buffer(),
+            state_charge: client.account.buffer(),
+            watched_size: (0, 0),
+            executed_size: (0, 0),
+            requires_token: config.auth,
             client,
             face,
             namespace: DEFAULT_NAMESPACE,
@@ -200,13 +220,49 @@ impl Session {
         let value = match message {
             PushedMessage::Published(message) => Some(message.to_value()),
             PushedMessage::Redirected(keys) => Some(invalidation(keys, self.protocol)),
-            PushedMessage::Changed(keys) => {
-                self.tracking.as_ref().and_then(|tracking| tracking.tell(keys, self.protocol, hub))
-            }
+            PushedMessage::Changed(keys) => self
+                .tracking
+                .as_ref()
+                .and_then(|tracking| tracking.tell(keys, &self.client, self.protocol, hub)),
         };
         if let Some(value) = value {
             encode::put(out, &value, self.protocol);
         }
+    }
+
+    /// Writes the messages that are queued for the connection now.
+    pub(super) fn write_queued_messages(&mut self, hub: &Hub, out: &mut BytesMut) {
+        for _ in 0..self.subscriptions.as_ref().map_or(0, Subscriptions::queued) {
+            let Some(message) = self.subscriptions.as_mut().and_then(Subscriptions::try_next) else { return };
+            self.hear(message, hub, out);
+            if !self.reserve_output(out.len()) {
+                return;
+            }
+        }
+    }
+
+    /// Charges a reply buffer of this size. Returns `false` if the client is evicted: its replies will not be sent.
+    pub(super) fn reserve_output(&mut self, bytes: usize) -> bool {
+        self.output_charge.grow_to(bytes);
+        !self.client.account.is_evicted()
+    }
+
+    /// Charges the memory that the session keeps between commands.
+    pub(super) fn charge_state(&mut self) {
+        if self.watched_size.0 != self.watched.len() {
+            let bytes = self.watched.iter().map(|(key, _)| key.as_bytes().len() + ARGUMENT_BYTES).sum();
+            self.watched_size = (self.watched.len(), bytes);
+        }
+        let executed = self.executed_ahead.len();
+        // Summing after each of these replies is sent would take quadratic time.
+        if executed == 0 || executed > self.executed_size.0 {
+            self.executed_size.1 = self.executed_ahead.values().map(Value::bytes).sum();
+        }
+        self.executed_size.0 = executed;
+        let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
+        let subscribed = self.subscriptions.as_ref().map_or(0, Subscriptions::bytes);
+        let prefixes = self.tracking.as_ref().map_or(0, |tracking| tracking.prefix_bytes);
+        self.state_charge.set(queued + self.watched_size.1 + self.executed_size.1 + subscribed + prefixes);
     }
 
     /// Changes the protocol version.
@@ -260,17 +316,28 @@ impl Session {
         self.grant.as_ref().map_or(USER_DEFAULT, |grant| &grant.user)
     }
 
-    /// Gives the connection the rights of a token.
+    /// Gives the connection the rights of a token. The connection closes if the token has other rules than its previous
+    /// one and it tracks keys, or has a subscription that the new rules do not allow.
     pub(super) fn sign_in(&mut self, grant: Arc<Grant>) {
+        let caller = Caller::Granted(grant.clone());
+        if !self.client.may(|before| before.rules() == caller.rules()) {
+            let is_allowed =
+                |topics: &Subscriptions| topics.all(|kind, name| may_subscribe(&caller, kind, name));
+            if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
+                (self.tracking, self.subscriptions, self.closing) = (None, None, true);
+            }
+        }
+        *self.client.caller.lock() = Some(caller);
         *self.client.user.lock() = Bytes::from(grant.user.clone());
         self.grant = Some(grant);
     }
 
-    /// Takes all rights from the connection, and drops the transaction and the watched keys it had with them.
+    /// Takes all rights from the connection, and drops its transaction, watched keys and subscriptions.
     pub(super) fn sign_out(&mut self) {
         self.end_transaction();
         self.watched.clear();
-        self.grant = None;
+        (self.tracking, self.subscriptions, self.grant) = (None, None, None);
+        *self.client.caller.lock() = (!self.requires_token).then_some(Caller::Trusted);
         *self.client.user.lock() = Bytes::from_static(USER_DEFAULT.as_bytes());
     }
 
@@ -282,7 +349,6 @@ impl Session {
         self.replies = ReplyMode::On;
         self.consistency = self.consistency_default;
         self.readonly = false;
-        (self.tracking, self.subscriptions) = (None, None);
         *self.client.name.lock() = Bytes::new();
     }
 }

@@ -6,54 +6,42 @@
 //! Versions tell which changes a client has seen. While it reads a key, changes of it are only noted. The answer says which version
 //! it has, and what is newer is told behind it. So no client keeps a value that an earlier invalidation was about, and none hears
 //! of a change that its value has already.
+//!
+//! A client receives invalidations only for keys that its token may read.
+
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_store::GroupId;
+use raft_store::key::NamespaceId;
+use raft_store::limits::KEY_BYTES_MAX;
 use raft_store::map::{RemovalCause, SlotSet, WatchedChange, WhatChanged};
 use raft_store::slot::slot_of;
-use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::clients::RespClient;
 use super::hub::{Mailbox, PushedMessage};
-use crate::limits::{TRACKED_KEYS_MAX, TRACKING_CONFIRMED_EVERY, TRACKING_LOOKS_EVERY, TRACKING_WITHIN};
-use crate::node::{Node, WatchEvent, WatchSpec, Watcher};
+use crate::auth::Verb;
+use crate::client_memory::ClientMemory;
+use crate::limits::{
+    TRACKED_KEYS_MAX, TRACKING_CONFIRMED_EVERY, TRACKING_LOOKS_EVERY, TRACKING_MEMORY_DIVISOR,
+    TRACKING_WITHIN,
+};
+use crate::node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use table::{Knowing, KnownKey, TrackedKeys};
 
-/// What a client knows of a key.
+/// How a command of a tracking client uses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum KnownKey {
-    /// It reads or writes the key just now. This is the newest version that the key got meanwhile.
-    Asks(u64),
-    /// It knows the key as of this version of the key's group.
-    AsOf(u64),
-}
-
-/// Those who know a key, by the numbers of their mailboxes, in order.
-#[derive(Debug, Default)]
-struct Knowing(SmallVec<[(u64, KnownKey); 1]>);
-
-impl Knowing {
-    fn get(&mut self, number: u64) -> Option<&mut KnownKey> {
-        let place = self.0.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        Some(&mut self.0[place].1)
-    }
-
-    fn set(&mut self, number: u64, known: KnownKey) {
-        match self.0.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(place) => self.0[place].1 = known,
-            Err(place) => self.0.insert(place, (number, known)),
-        }
-    }
-
-    fn remove(&mut self, number: u64) {
-        self.0.retain(|(other, _)| *other != number);
-    }
+pub(super) enum TrackedAccess {
+    /// The client may cache the reply.
+    Read,
+    /// The client writes the key and wants no invalidation for that (`NOLOOP`).
+    SilentWrite,
 }
 
 /// A client that tracks keys.
@@ -63,13 +51,22 @@ pub(super) struct TrackingClient {
     /// Who hears in its place.
     pub(super) redirect: Option<Arc<RespClient>>,
     /// The beginnings of keys whose changes are all told. `None`: only those of keys that the client has read.
+    /// They are sorted and do not overlap.
     pub(super) prefixes: Option<Vec<Bytes>>,
 }
 
 impl TrackingClient {
     /// Returns the place of the prefix for which all changes of this key are told.
     fn prefix_of(&self, key: &[u8]) -> Option<usize> {
-        self.prefixes.as_ref()?.iter().position(|prefix| key.starts_with(prefix))
+        let prefixes = self.prefixes.as_ref()?;
+        let index = prefixes.partition_point(|prefix| &prefix[..] <= key).checked_sub(1)?;
+        key.starts_with(&prefixes[index]).then_some(index)
+    }
+
+    /// Returns whether the client may read any key of a namespace. `None` stands for all namespaces.
+    fn may_read_in(&self, namespace: Option<NamespaceId>) -> bool {
+        let Some(namespace) = namespace else { return true };
+        self.mailbox.client.may(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
     }
 }
 
@@ -88,24 +85,34 @@ pub(super) struct Tracker {
     confirmed: watch::Sender<Option<Instant>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct TrackerState {
+    memory: Arc<ClientMemory>,
+    /// The changes up to here have been processed, by the background task or by [`Tracker::catch_up`].
+    cursor: WatchCursor,
     is_followed: bool,
     keys_max: usize,
     clients: BTreeMap<u64, TrackingClient>,
     /// Those of them who want to hear of all keys with some prefixes.
     with_prefixes: BTreeSet<u64>,
-    keys: BTreeMap<Bytes, Knowing>,
-}
-
-impl Default for Tracker {
-    fn default() -> Self {
-        let state = TrackerState { keys_max: TRACKED_KEYS_MAX, ..TrackerState::default() };
-        Self { state: Mutex::new(state), confirmed: watch::Sender::new(None) }
-    }
+    keys: TrackedKeys,
 }
 
 impl Tracker {
+    /// Creates a tracker without clients, whose table is charged to `memory`.
+    pub(super) fn new(memory: &Arc<ClientMemory>) -> Self {
+        let state = TrackerState {
+            memory: memory.clone(),
+            cursor: WatchCursor::default(),
+            is_followed: false,
+            keys_max: TRACKED_KEYS_MAX,
+            clients: BTreeMap::new(),
+            with_prefixes: BTreeSet::new(),
+            keys: TrackedKeys::new(memory.shared_account().buffer()),
+        };
+        Self { state: Mutex::new(state), confirmed: watch::Sender::new(None) }
+    }
+
     /// Tells a client from now on what changes. Waits until that is sure.
     pub(super) async fn join(self: &Arc<Self>, node: &Node, client: TrackingClient) {
         let mut confirmed = self.confirmed.subscribe();
@@ -134,41 +141,71 @@ impl Tracker {
         state.clients.remove(&number);
         state.with_prefixes.remove(&number);
         if state.clients.is_empty() {
-            state.keys.clear();
+            state.keys.update_all(|_, knowing| *knowing = Knowing::default());
         }
     }
 
-    /// Notes that a client begins to read or write a key. With `if_known`, only if it has read the key before. Returns whether it
-    /// was noted.
-    pub(super) fn ask(&self, number: u64, key: &Bytes, if_known: bool) -> bool {
+    /// Records that a command of a client begins to use a key. Returns whether [`Self::answer`] must follow.
+    pub(super) fn ask(&self, number: u64, key: &[u8], access: TrackedAccess) -> bool {
         let mut state = self.state.lock();
-        if !state.keys.contains_key(key) {
-            if if_known {
-                return false;
-            }
-            // Copied, because the argument shares the buffer it was read into.
-            state.keys.insert(Bytes::copy_from_slice(key), Knowing::default());
-            state.make_room(Some(key));
-        }
-        let Some(knowing) = state.keys.get_mut(key) else { return false };
-        if if_known && knowing.get(number).is_none() {
+        let Some(client) = state.clients.get(&number).filter(|_| key.len() <= KEY_BYTES_MAX) else {
+            return false;
+        };
+        let is_broadcast = client.prefixes.is_some();
+        if is_broadcast && client.prefix_of(key).is_none() {
             return false;
         }
-        knowing.set(number, KnownKey::Asks(0));
+        let cached = match (access, state.keys.get(key, number)) {
+            (_, Some(KnownKey::Asks { .. })) => return true,
+            (TrackedAccess::SilentWrite, None) if !is_broadcast => return false,
+            (TrackedAccess::SilentWrite, _) => None,
+            (TrackedAccess::Read, Some(KnownKey::AsOf(version))) => Some(version),
+            // In broadcast mode the client may have any version.
+            (TrackedAccess::Read, None) => is_broadcast.then_some(0),
+        };
+        state.keys.update(key, |knowing| knowing.set(number, KnownKey::Asks { newest: 0, cached }));
+        state.make_room(Some(key));
         true
     }
 
-    /// Notes that a client has its answer about a key, which is as of this version. Returns whether the key has changed again.
-    pub(super) fn answer(&self, number: u64, key: &Bytes, as_of: u64) -> bool {
+    /// Records that a client has its reply about a key, with this version. Returns whether an invalidation must follow it.
+    pub(super) fn answer(&self, number: u64, key: &[u8], as_of: u64) -> bool {
         let mut state = self.state.lock();
-        // Whoever is not there any more was told to forget the key, behind this answer.
-        let Some(knowing) = state.keys.get_mut(key) else { return false };
-        let Some(KnownKey::Asks(newest)) = knowing.get(number).copied() else { return false };
-        match newest > as_of {
-            true => knowing.remove(number),
-            false => knowing.set(number, KnownKey::AsOf(as_of)),
-        }
+        // The key was evicted from the table, so later changes would go unnoticed.
+        let Some(KnownKey::Asks { newest, cached }) = state.keys.get(key, number) else { return true };
+        let oldest = cached.map_or(as_of, |cached| cached.min(as_of));
+        state.keys.update(key, |knowing| {
+            if newest > as_of { knowing.remove(number) } else { knowing.set(number, KnownKey::AsOf(oldest)) }
+        });
         newest > as_of
+    }
+
+    /// Returns whether a client gets an invalidation when this key changes.
+    pub(super) fn is_tracked(&self, number: u64, key: &[u8]) -> bool {
+        let state = self.state.lock();
+        let has_prefix = state.clients.get(&number).is_some_and(|client| client.prefix_of(key).is_some());
+        key.len() <= KEY_BYTES_MAX && (has_prefix || state.keys.get(key, number).is_some())
+    }
+
+    /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that failed.
+    pub(super) async fn catch_up(&self, node: &Node, group: GroupId, deadline: Instant) -> bool {
+        let mut groups = vec![group];
+        while let Some(group) = groups.pop() {
+            let cursor = self.state.lock().cursor.clone();
+            let Some(page) = node.changes_after(group, &cursor, deadline).await else { return false };
+            for delivered in &page.changes {
+                // The write may have been applied before its slot migrated.
+                if let WhatChanged::TookSlots(from) = delivered.change().what {
+                    groups.push(from);
+                }
+            }
+            self.state.lock().process(page.changes);
+            groups.extend((!page.is_last).then_some(group));
+            if !groups.is_empty() && Instant::now() >= deadline {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns how many keys are remembered at the most.
@@ -186,10 +223,9 @@ impl Tracker {
     /// Returns the number of clients, of keys they keep, of pairs of these, and of prefixes.
     pub(super) fn counts(&self) -> [usize; 4] {
         let state = self.state.lock();
-        let pairs = state.keys.values().map(|knowing| knowing.0.len()).sum();
         let prefixes =
             state.clients.values().filter_map(|client| client.prefixes.as_ref()).map(Vec::len).sum();
-        [state.clients.len(), state.keys.len(), pairs, prefixes]
+        [state.clients.len(), state.keys.count(), state.keys.pairs(), prefixes]
     }
 
     /// Tells clients what changes while there are any.
@@ -198,15 +234,21 @@ impl Tracker {
         loop {
             match timeout(TRACKING_LOOKS_EVERY, watcher.next()).await {
                 Ok(WatchEvent::Changed(first)) => {
-                    let (mut state, mut invalidated) = (self.state.lock(), InvalidatedKeys::new());
-                    state.change(first.change(), first.logged(), &mut invalidated);
-                    while let Some(WatchEvent::Changed(next)) = watcher.next_ready() {
-                        state.change(next.change(), next.logged(), &mut invalidated);
-                    }
-                    invalidated.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
+                    let more = std::iter::from_fn(|| match watcher.next_ready() {
+                        Some(WatchEvent::Changed(next)) => Some(next),
+                        _ => None,
+                    });
+                    self.state.lock().process([first].into_iter().chain(more));
                 }
-                Ok(WatchEvent::Reset) => self.state.lock().flush(&SlotSet::all(), u64::MAX),
-                Ok(WatchEvent::Progress(at)) => drop(self.confirmed.send_replace(Some(at))),
+                Ok(WatchEvent::Reset) => {
+                    let mut state = self.state.lock();
+                    state.flush(None, &SlotSet::all(), u64::MAX);
+                    state.cursor = watcher.cursor().clone();
+                }
+                Ok(WatchEvent::Progress(at)) => {
+                    self.state.lock().cursor.pass_all(watcher.cursor());
+                    self.confirmed.send_replace(Some(at));
+                }
                 Err(_) => {}
             }
             if looked.elapsed() >= TRACKING_LOOKS_EVERY {
@@ -232,42 +274,57 @@ impl TrackerState {
         self.clients.insert(number, client);
     }
 
-    fn tell(&self, number: u64, keys: Vec<Bytes>) {
-        if let Some(client) = self.clients.get(&number) {
-            client.mailbox.put(PushedMessage::Changed(Some(keys)));
+    /// Queues the invalidations for those of these changes that have not been processed yet.
+    fn process(&mut self, changes: impl IntoIterator<Item = DeliveredChange>) {
+        let mut invalidated = InvalidatedKeys::new();
+        for delivered in changes {
+            if self.cursor.advance(&delivered) {
+                self.change(delivered.change(), delivered.logged(), &mut invalidated);
+            }
         }
+        invalidated.into_iter().for_each(|((_, number, _), keys)| notify(&self.clients, number, keys));
     }
 
-    /// Lets clients forget some keys, but not this one, while they keep too many. The key behind it in order goes, so that it is
-    /// not always the same ones.
-    fn make_room(&mut self, but: Option<&Bytes>) {
-        while self.keys.len() > self.keys_max {
-            let after = but.and_then(|but| self.keys.range((Excluded(but.clone()), Unbounded)).next());
-            let next = after.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone());
-            let Some(key) = next.filter(|key| Some(key) != but) else { return };
-            let knowing = self.keys.remove(&key).unwrap_or_default();
-            knowing.0.iter().for_each(|(number, _)| self.tell(*number, vec![key.clone()]));
+    /// Evicts keys other than `but` from the table while it is too large, and invalidates them. The victim is the next
+    /// key in order, so that it is not always the same one.
+    fn make_room(&mut self, but: Option<&[u8]>) {
+        let bytes_max = self.memory.limit() / TRACKING_MEMORY_DIVISOR;
+        while self.keys.count() > self.keys_max || self.keys.bytes() > bytes_max {
+            let Some(key) = self.keys.next_after(but).filter(|key| Some(&key[..]) != but) else { return };
+            self.keys.update(&key, |knowing| {
+                knowing.invalidate(
+                    u64::MAX,
+                    |_| true,
+                    |number| notify(&self.clients, number, vec![key.clone()]),
+                );
+                *knowing = Knowing::default();
+            });
         }
     }
 
     /// Finds those who know the key, or want to hear of all such keys.
     fn change(&mut self, change: &WatchedChange, logged: Logged, invalidated: &mut InvalidatedKeys) {
-        let key = match &change.what {
-            WhatChanged::Put(key) | WhatChanged::Removed(key, _) => Bytes::copy_from_slice(key.user_key()),
-            WhatChanged::Flushed(_, slots) | WhatChanged::Invalidated(_, slots) => {
-                return self.flush(slots, change.version);
+        let changed = match &change.what {
+            WhatChanged::Put(key) | WhatChanged::Removed(key, _) => key,
+            WhatChanged::Flushed(namespace, slots) => return self.flush(*namespace, slots, change.version),
+            WhatChanged::Invalidated(invalidation, slots) => {
+                return self.flush(Some(invalidation.namespace()), slots, change.version);
             }
             // Its keys are as they were.
             WhatChanged::TookSlots(_) => return,
         };
+        let key = Bytes::copy_from_slice(changed.user_key());
         // A key that leaves by itself leaves the version as it is.
         let leaves =
             matches!(change.what, WhatChanged::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
         let version = change.version + u64::from(leaves);
-        let mut knowing = self.keys.remove(&key).unwrap_or_default();
+        // Clients that have disconnected count as affected, which removes their entries.
+        let may_read =
+            |number| self.clients.get(&number).is_none_or(|client| client.mailbox.may_read(changed));
         for number in &self.with_prefixes {
             if let Some(prefix) = self.clients.get(number).and_then(|client| client.prefix_of(&key))
-                && knowing.get(*number).is_none()
+                && self.keys.get(&key, *number).is_none()
+                && may_read(*number)
             {
                 let to = (logged, *number, prefix);
                 // What one entry changed comes together.
@@ -279,44 +336,25 @@ impl TrackerState {
                 }
             }
         }
-        knowing.0.retain(|(number, known)| match known {
-            KnownKey::Asks(newest) => {
-                *newest = version.max(*newest);
-                true
-            }
-            KnownKey::AsOf(as_of) if *as_of >= version => true,
-            KnownKey::AsOf(_) => {
-                // One that read the key is told of it alone.
-                self.tell(*number, vec![key.clone()]);
-                false
-            }
+        self.keys.update(&key, |knowing| {
+            knowing.invalidate(version, may_read, |number| notify(&self.clients, number, vec![key.clone()]));
         });
-        if !knowing.0.is_empty() {
-            self.keys.insert(key, knowing);
-        }
     }
 
-    /// Tells those who know a key in these slots as of an earlier version, or want to hear of all, to forget everything.
-    fn flush(&mut self, slots: &SlotSet, version: u64) {
-        let mut hearing: BTreeSet<u64> = BTreeSet::new();
-        self.keys.retain(|key, knowing| {
+    /// Invalidates the whole cache of the clients that have an older version of a key in these slots, or use broadcast
+    /// mode. Clients that may read nothing in `namespace` are not affected.
+    fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, version: u64) {
+        let mut notified: BTreeSet<u64> = BTreeSet::new();
+        let may_read = |number| self.clients.get(&number).is_none_or(|client| client.may_read_in(namespace));
+        self.keys.update_all(|key, knowing| {
             if slots.contains(slot_of(key)) {
-                knowing.0.retain(|(number, known)| match known {
-                    KnownKey::AsOf(as_of) if *as_of >= version => true,
-                    KnownKey::AsOf(_) => {
-                        hearing.insert(*number);
-                        false
-                    }
-                    KnownKey::Asks(newest) => {
-                        *newest = version.max(*newest);
-                        true
-                    }
+                knowing.invalidate(version, may_read, |number| {
+                    notified.insert(number);
                 });
             }
-            !knowing.0.is_empty()
         });
         for (number, client) in &self.clients {
-            if client.prefixes.is_some() || hearing.contains(number) {
+            if client.prefixes.is_some() && may_read(*number) || notified.contains(number) {
                 client.mailbox.put(PushedMessage::Changed(None));
             }
         }
@@ -334,6 +372,13 @@ impl TrackerState {
     }
 }
 
+/// Queues an invalidation for a client, unless it has disconnected.
+fn notify(clients: &BTreeMap<u64, TrackingClient>, number: u64, keys: Vec<Bytes>) {
+    if let Some(client) = clients.get(&number) {
+        client.mailbox.put(PushedMessage::Changed(Some(keys)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
@@ -342,7 +387,6 @@ mod tests {
     use raft_store::key::Key;
 
     use super::*;
-    use crate::resp::clients::Clients;
     use crate::resp::hub::{Hub, Subscriptions};
 
     /// Each is in a log entry of its own.
@@ -359,29 +403,28 @@ mod tests {
 
     impl Told {
         fn new(prefixes: Option<Vec<Bytes>>) -> Self {
-            let addr = "127.0.0.1:1".parse().unwrap();
             let subscriptions =
-                Subscriptions::new(&Arc::new(Hub::default()), &Clients::default().enter(addr, addr));
-            let (tracker, mailbox) = (Tracker::default(), subscriptions.mailbox().clone());
+                Subscriptions::new(&Arc::new(Hub::new(&Arc::default())), &RespClient::for_test());
+            let (tracker, mailbox) = (Tracker::new(&Arc::default()), subscriptions.mailbox().clone());
             let client = TrackingClient { mailbox, redirect: None, prefixes };
             tracker.state.lock().add(client);
             Self(tracker, subscriptions)
         }
 
         fn ask(&self, key: &'static str) {
-            assert!(self.0.ask(self.1.mailbox().number, &Bytes::from_static(key.as_bytes()), false));
+            assert!(self.0.ask(self.1.mailbox().number, key.as_bytes(), TrackedAccess::Read));
         }
 
         /// Returns whether the client has to forget what it was just answered.
         fn answer(&self, key: &'static str, as_of: u64) -> bool {
-            self.0.answer(self.1.mailbox().number, &Bytes::from_static(key.as_bytes()), as_of)
+            self.0.answer(self.1.mailbox().number, key.as_bytes(), as_of)
         }
 
         /// Returns the keys of each message about these changes. `*` stands for all keys.
         fn hears(&mut self, changes: &[(WatchedChange, Logged)]) -> Vec<String> {
             let (mut state, mut invalidated) = (self.0.state.lock(), InvalidatedKeys::new());
             changes.iter().for_each(|(change, logged)| state.change(change, *logged, &mut invalidated));
-            invalidated.into_iter().for_each(|((_, number, _), keys)| state.tell(number, keys));
+            invalidated.into_iter().for_each(|((_, number, _), keys)| notify(&state.clients, number, keys));
             drop(state);
             let mut heard = Vec::new();
             while let Some(message) = poll_fn(|cx| self.1.poll(cx)).now_or_never() {
@@ -444,8 +487,32 @@ mod tests {
     fn keys_make_room_for_others() {
         let mut client = Told::new(None);
         client.ask("a");
+        assert!(!client.answer("a", 1));
         client.ask("b");
+        client.ask("c");
         client.0.set_keys_max(1);
         assert_eq!(client.hears(&[]), ["a"]);
+        assert_eq!((client.answer("b", 1), client.answer("c", 1)), (true, false));
+    }
+
+    #[test]
+    fn second_read_does_not_suppress_the_invalidation_of_the_first() {
+        let mut client = Told::new(None);
+        for version in [5, 6] {
+            client.ask("a");
+            assert!(!client.answer("a", version));
+        }
+        assert_eq!(client.hears(&[put("a", 6)]), ["a"]);
+    }
+
+    #[test]
+    fn table_is_limited_in_bytes() {
+        let client = Told::new(None);
+        let memory = client.0.state.lock().memory.clone();
+        memory.set_limit(1 << 20);
+        for key in 0..1000 {
+            client.0.ask(client.1.mailbox().number, format!("{key:1000}").as_bytes(), TrackedAccess::Read);
+        }
+        assert!((200_000..=1 << 18).contains(&memory.used()), "{}", memory.used());
     }
 }

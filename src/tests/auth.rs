@@ -3,6 +3,7 @@
 mod commands;
 mod endpoints;
 mod http;
+mod isolation;
 mod life;
 mod logs;
 mod redis;

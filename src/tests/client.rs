@@ -149,3 +149,16 @@ async fn a_near_cache_keeps_its_bound_when_the_leaders_are_gone() {
     let is_refused = async || cache.get("k").await.is_err().then_some(());
     eventually("what may be too old is not served", is_refused).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn near_cache_reads_its_own_writes() {
+    let cluster = Cluster::of(3).await;
+    let cache = NearCache::new(client(&cluster), NearOptions::default());
+    let version = async || cache.get("k").await.unwrap().entry.map(|entry| entry.version);
+    for value in 0..20 {
+        let written = cache.put("k", value.to_string()).await.unwrap();
+        assert_eq!(version().await, Some(written.version));
+    }
+    cache.delete("k").await.unwrap();
+    assert_eq!(version().await, None);
+}

@@ -2,12 +2,14 @@
 
 mod amplification;
 mod bounds;
+mod client_memory;
 mod compressed;
 mod databases;
 mod figures;
 mod foreign;
 mod hostile;
 mod in_place;
+mod long_commands;
 mod many;
 mod pipelines;
 mod queues;

@@ -25,10 +25,15 @@ impl Cluster {
             let Some(doc) = self.doc() else { continue };
             let is_led = |group| self.storage.replicas.get(group).is_some_and(|replica| replica.leads());
             let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
-            let messages: Vec<_> = led.flat_map(|event| doc.messages_about(&event)).collect();
+            let mut messages = Vec::new();
+            for event in led {
+                messages.extend(
+                    doc.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
+                );
+            }
             let subscribers = redis.lock().clone().filter(|_| !messages.is_empty());
             if let Some(subscribers) = subscribers {
-                subscribers.publish(messages).await;
+                subscribers.publish_key_events(messages).await;
             }
         }
     }

@@ -229,17 +229,18 @@ fn place(input: &mut Decoder) -> Result<ChangePlace, DecodeError> {
     Ok(ChangePlace { index: input.u64()?, item: input.u32()? })
 }
 
-fn put_changes_after(out: &mut Vec<u8>, ChangesAfter { after, keys }: &ChangesAfter) {
+fn put_changes_after(out: &mut Vec<u8>, ChangesAfter { after, keys, waits_for_txns }: &ChangesAfter) {
     put_option(out, *after, put_place);
     let (WatchedKeys::One(bytes) | WatchedKeys::Prefix(bytes)) = keys;
     out.push(u8::from(matches!(keys, WatchedKeys::One(_))));
     put_bytes(out, bytes);
+    out.push(u8::from(*waits_for_txns));
 }
 
 fn changes_after(input: &mut Decoder) -> Result<ChangesAfter, DecodeError> {
     let after = input.option(place)?;
     let kind = if input.bool()? { WatchedKeys::One } else { WatchedKeys::Prefix };
-    Ok(ChangesAfter { after, keys: kind(input.bytes()?.to_vec()) })
+    Ok(ChangesAfter { after, keys: kind(input.bytes()?.to_vec()), waits_for_txns: input.bool()? })
 }
 
 fn put_changes(out: &mut Vec<u8>, ChangesPage { changes, end, version }: &ChangesPage) {

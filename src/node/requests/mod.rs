@@ -48,7 +48,7 @@ use watchers::ChangeTail;
 pub(in crate::node) use handover::HandedOver;
 pub use import::ImportCounts;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
-pub use watchers::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
+pub use watchers::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
 /// The cluster's document as this node has it; `None` before it has any.
 pub(in crate::node) type DocReceiver = watch::Receiver<Option<Arc<ClusterDoc>>>;

@@ -11,9 +11,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
 use super::route::{is_again, millis_until, moving, proof};
+use crate::client_memory::current_client_buffer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Findings, GroupQuery};
-use crate::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
+use crate::limits::{
+    NO_LEADER_RETRY_AFTER_MS, READ_ANSWER_BYTES_MAX, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX,
+};
 use crate::node::peer::{GroupAnswer, GroupRead};
 use crate::node::{Consistency, Read, ReadOk};
 use crate::trace;
@@ -25,7 +28,19 @@ impl Requests {
     /// Carries out reads. A read that met an outdated slot table, or did not fit into an answer, is sent again until
     /// the deadline.
     pub(in crate::node) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        self.read_at_least(reads, reads.len(), deadline).await
+    }
+
+    /// Like [`Self::read_many`] for the first `required` reads. The others fail with `too-large` once the results are as
+    /// large as one response of a group.
+    pub(in crate::node) async fn read_at_least(
+        &self,
+        reads: &[Read],
+        required: usize,
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
         let (mut results, mut missing): (ReadResults, _) = (vec![None; reads.len()], reads.len());
+        let mut charge = None;
         loop {
             let asked = self.sort_reads(reads, &mut results).into_iter().map(|((group, _), places)| {
                 let consistency = reads[places[0]].consistency;
@@ -47,7 +62,17 @@ impl Requests {
                 self.await_table().await;
             }
             missing = left;
-            refuse_if_full(&mut results);
+            // The results stay in memory during the next round trip.
+            let bytes = result_bytes(&results);
+            charge = charge.or_else(current_client_buffer);
+            if let Some(charge) = &mut charge {
+                charge.set(bytes);
+            }
+            let has_required = results.iter().take(required).all(Option::is_some);
+            let bytes_max = if has_required { READ_ANSWER_BYTES_MAX } else { READ_BATCH_BYTES_MAX };
+            if bytes >= bytes_max {
+                refuse_remaining(&mut results, bytes_max);
+            }
         }
     }
 
@@ -90,14 +115,14 @@ impl Requests {
     }
 }
 
-/// Ends a request whose results hold as much as they may: reads without a result get an error.
-fn refuse_if_full(results: &mut ReadResults) {
-    let held = results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.plain_bytes()));
-    if held.sum::<usize>() < READ_BATCH_BYTES_MAX {
-        return;
-    }
-    let detail =
-        format!("the answers before this one hold {READ_BATCH_BYTES_MAX} bytes; ask for fewer keys at once");
+/// Returns the size of the values in the results so far.
+fn result_bytes(results: &ReadResults) -> usize {
+    results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.plain_bytes())).sum()
+}
+
+/// Fails the reads without a result, because the others have reached `bytes_max`.
+fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {
+    let detail = format!("the results before this one exceed {bytes_max} bytes; request fewer keys at once");
     let full = Error::of_read(ErrorKind::TooLarge, detail);
     results.iter_mut().filter(|result| result.is_none()).for_each(|result| *result = Some(Err(full.clone())));
 }

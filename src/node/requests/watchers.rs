@@ -23,10 +23,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Requests;
 use crate::error::ErrorKind;
-use crate::group::WatchedKeys;
-use crate::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
+use crate::group::{ChangesAfter, PlacedChange, WatchedKeys};
+use crate::limits::{CHANGES_PAGE_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
 use crate::node::{Consistency, Read, ReadOk};
-use follower::{ChangeFollower, KeyNews};
+use follower::{ChangeFollower, KeyNews, read_page};
 use tail::{Inbox, NEWS_TOGETHER_MAX, NewsBatch};
 
 pub use cursor::WatchCursor;
@@ -76,6 +76,25 @@ impl DeliveredChange {
     }
 }
 
+/// One page of the changes of a group.
+#[derive(Debug)]
+pub struct GroupChanges {
+    /// The changes, in log order.
+    pub changes: Vec<DeliveredChange>,
+    /// Whether the page reaches the end of the group's log.
+    pub is_last: bool,
+}
+
+impl WatchCursor {
+    /// Moves the cursor past a change. Returns `false` if it was already past it.
+    pub fn advance(&mut self, delivered: &DeliveredChange) -> bool {
+        let KeyNews { group, place, .. } = *delivered.news();
+        let is_new = self.place(group) < place;
+        self.pass(group, place);
+        is_new
+    }
+}
+
 /// What a watcher is told.
 #[derive(Debug)]
 pub enum WatchEvent {
@@ -121,6 +140,25 @@ enum WatchPhase {
 }
 
 impl Requests {
+    /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
+    /// acknowledged before the call. Returns `None` if the leader is unavailable or has compacted some of the changes.
+    pub(in crate::node) async fn changes_after(
+        &self,
+        group: GroupId,
+        cursor: &WatchCursor,
+        deadline: Instant,
+    ) -> Option<GroupChanges> {
+        let (after, keys) = (Some(cursor.place(group)), WatchedKeys::Prefix(Vec::new()));
+        let request = ChangesAfter { after, keys, waits_for_txns: true };
+        let page = read_page(self, group, request, Consistency::Linearizable, deadline).await.ok()??;
+        let news =
+            page.changes.into_iter().map(|PlacedChange { place, change }| KeyNews { group, place, change });
+        let batch = Arc::new(NewsBatch { news: news.collect(), text: OnceLock::new() });
+        let delivered = |place| DeliveredChange { batch: batch.clone(), place, entry: None, time_ms: 0 };
+        let count = batch.news.len();
+        Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
+    }
+
     /// Begins to watch keys: from `cursor` on, or from now on.
     pub(in crate::node) fn watch(self: &Arc<Self>, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
         let keys = match &watch.key {
@@ -192,11 +230,8 @@ impl Watcher {
     /// Returns the next event if no waiting is needed for it.
     pub fn next_ready(&mut self) -> Option<WatchEvent> {
         while let Some(delivered) = self.ready.pop_front() {
-            let cursor = self.cursor.get_or_insert_default();
-            let KeyNews { group, place, .. } = *delivered.news();
             // What the inbox got first may have been read from the groups too.
-            if cursor.place(group) < place {
-                cursor.pass(group, place);
+            if self.cursor.get_or_insert_default().advance(&delivered) {
                 return Some(WatchEvent::Changed(delivered));
             }
         }

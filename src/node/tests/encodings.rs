@@ -79,8 +79,9 @@ fn query() -> impl Strategy<Value = GroupQuery> {
     let watched = (any::<bool>(), vec(any::<u8>(), 0..9));
     let watched =
         watched.prop_map(|(one, keys)| if one { WatchedKeys::One(keys) } else { WatchedKeys::Prefix(keys) });
-    let changes = (option::of(place()), watched)
-        .prop_map(|(after, keys)| GroupQuery::Changes(ChangesAfter { after, keys }));
+    let changes = (option::of(place()), watched).prop_map(|(after, keys)| {
+        GroupQuery::Changes(ChangesAfter { after, keys, waits_for_txns: after.is_some() })
+    });
     prop_oneof![keys, walk, count, compare, changes]
 }
 

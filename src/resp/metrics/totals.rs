@@ -95,6 +95,7 @@ impl RespMetrics {
             ("rejected_connections", count(&self.refused)),
             ("expired_keys", node.expired_keys()),
             ("evicted_keys", node.evicted_keys()),
+            ("evicted_clients", node.evicted_clients()),
             ("keyspace_hits", hits),
             ("keyspace_misses", misses),
             ("total_error_replies", errors.values().sum()),

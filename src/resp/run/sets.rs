@@ -39,8 +39,8 @@ impl Runner<'_> {
         guard::count(self.node.gate(), &self.caller, sets.len());
         self.operation = known.spec.name;
         self.session.client.called(Some(known.row));
-        let took = self.began.elapsed();
         let written = self.write(&sets, true).await;
+        let took = self.began.elapsed();
         if let Some(tracking) = &mut self.session.tracking {
             for (set, written) in sets.iter().zip(&written) {
                 let version = written.as_ref().ok().and_then(|written| version_of(&written.reply));

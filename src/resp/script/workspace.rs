@@ -252,6 +252,14 @@ impl Workspace {
             What::Server(Server::Ping) => Ok(greet::ping(&words[1..])),
             What::Server(Server::Time) => Ok(server::time(self.context.wall_ms)),
             What::Server(Server::Publish) => {
+                let called = (known.what, known.spec);
+                guard::check_command(
+                    self.node.gate(),
+                    &self.actor.caller,
+                    called,
+                    &self.context,
+                    &words[1..],
+                )?;
                 self.charge_arguments(words)?;
                 self.messages.push((words[1].clone(), words[2].clone()));
                 Ok(Value::Int(0))

@@ -77,6 +77,7 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("lazyfree-lazy-user-flush", text("no")),
         ("maxclients", config.resp_connections.to_string()),
         (MAX_BYTES, maxmemory(call).to_string()),
+        ("maxmemory-clients", call.shared.starting.client_memory().limit().to_string()),
         (POLICY, text(policy_name(call.node.settings_of(call.session.namespace).eviction))),
         (EVENTS, call.node.key_events_of(call.session.namespace).to_string()),
         ("port", call.session.client.local.port().to_string()),
@@ -248,6 +249,7 @@ fn by_start(name: &str) -> &'static str {
             "can't set immutable config: --resp and --resp-cluster set it when the node starts"
         }
         "maxclients" => "can't set immutable config: --resp-connections sets it when the node starts",
+        "maxmemory-clients" => "can't set immutable config: --client-memory-max sets it when the node starts",
         "proto-max-bulk-len" => "can't set immutable config: --value-max sets it when the node starts",
         _ => "can't set immutable config",
     }

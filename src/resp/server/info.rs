@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::client_args::is;
 use super::greet::REDIS_VERSION;
 use super::{Call, cluster, config};
+use crate::auth::Verb;
 use crate::limits::VIEW_TIMEOUT;
 use crate::node::KeyCount;
 use crate::resp::keyspace;
@@ -37,6 +38,8 @@ const SECTIONS: &[Section] = &[
     ("Quorate", true, quorate),
 ];
 const KEYSPACE: &str = "Keyspace";
+/// The sections that show the activity of other clients. They need `metrics` or `admin`.
+const RESTRICTED: [&str; 3] = ["Stats", "Commandstats", "Errorstats"];
 
 /// `INFO [section …]`.
 pub(super) async fn run(call: &Call<'_>) -> Value {
@@ -54,12 +57,20 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     };
     let totals = call.shared.metrics.since_reset(call.node);
     for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| asked(name, *default)) {
-        section(name, lines(call, &totals));
+        if !RESTRICTED.contains(name) || may_see_metrics(call) {
+            section(name, lines(call, &totals));
+        }
     }
     if asked(KEYSPACE, true) {
         section(KEYSPACE, keys(call).await);
     }
     Value::Verbatim(text)
+}
+
+fn may_see_metrics(call: &Call<'_>) -> bool {
+    call.session
+        .client
+        .may(|caller| caller.cluster(Verb::Metrics).is_ok() || caller.cluster(Verb::Admin).is_ok())
 }
 
 fn line(name: &str, value: impl Display) -> String {
@@ -103,6 +114,7 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("used_memory", call.node.memory_bytes()),
         line("maxmemory", config::maxmemory(call)),
         line("maxmemory_policy", config::policy_name(call.node.settings_of(call.session.namespace).eviction)),
+        line("mem_clients_normal", call.shared.starting.client_memory().used()),
         line("number_of_cached_scripts", call.shared.scripts.count()),
     ]
 }
@@ -167,10 +179,12 @@ async fn keys(call: &Call<'_>) -> InfoLines {
     let line = |(number, KeyCount { keys, expiring, ttl_ms, .. }): (NamespaceId, KeyCount)| {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
     };
+    let is_visible = |number: NamespaceId| {
+        let may_read = call.session.client.may(|caller| caller.keys(Verb::Read, number, b"").is_ok());
+        number < call.context.databases && (may_read || may_see_metrics(call))
+    };
     match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {
-        Ok(counts) => {
-            counts.into_iter().filter(|(number, _)| *number < call.context.databases).map(line).collect()
-        }
+        Ok(counts) => counts.into_iter().filter(|(number, _)| is_visible(*number)).map(line).collect(),
         Err(error) => vec![format!("# Not known now: {}", error.detail)],
     }
 }

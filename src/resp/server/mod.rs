@@ -94,9 +94,16 @@ pub(super) struct Call<'a> {
 }
 
 impl Server {
-    /// Returns whether the common limit on the number of words applies. `WATCH` and scripts have limits of their own.
-    pub(super) fn is_brief(self) -> bool {
-        self != Self::Watch && !commands::is_call(self)
+    /// Returns whether `RESP_SERVER_WORDS_MAX` applies to a call with these arguments. The exempt commands take a list of
+    /// keys, channels or scripts, or another command, and their cost is linear in its size.
+    pub(super) fn is_brief(self, arguments: &[Bytes]) -> bool {
+        let has = |name: &str| arguments.first().is_some_and(|word| client_args::is(word, name));
+        match self {
+            Self::CacheInvalidate | Self::CacheOnce | Self::Pubsub | Self::Script | Self::Watch => false,
+            Self::Client => !has("tracking"),
+            Self::Command => !has("getkeys") && !has("getkeysandflags"),
+            _ => !self.is_about_messages() && !commands::is_call(self),
+        }
     }
 
     /// Returns whether the commands behind this one on a connection mean something else without it.
@@ -177,10 +184,10 @@ pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
         Server::Multi => transaction::multi(call),
         Server::Ping if call.session.only_hears() => greet::pong(call.arguments),
         Server::Ping => greet::ping(call.arguments),
-        Server::Psubscribe => pubsub::subscribe(call, TopicKind::Pattern),
+        Server::Psubscribe => pubsub::subscribe(call, TopicKind::Pattern).await,
         Server::Publish => pubsub::publish(call, false).await,
         Server::Pubsub => pubsub::pubsub(call).await,
-        Server::Punsubscribe => pubsub::unsubscribe(call, TopicKind::Pattern),
+        Server::Punsubscribe => pubsub::unsubscribe(call, TopicKind::Pattern).await,
         Server::Quit => greet::quit(call),
         Server::Readonly => greet::readonly(call, true),
         Server::Readwrite => greet::readonly(call, false),
@@ -189,11 +196,11 @@ pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
         Server::Select => greet::select(call),
         Server::Slowlog => slowlog::run(call),
         Server::Spublish => pubsub::publish(call, true).await,
-        Server::Ssubscribe => pubsub::subscribe(call, TopicKind::Shard),
-        Server::Subscribe => pubsub::subscribe(call, TopicKind::Channel),
-        Server::Sunsubscribe => pubsub::unsubscribe(call, TopicKind::Shard),
+        Server::Ssubscribe => pubsub::subscribe(call, TopicKind::Shard).await,
+        Server::Subscribe => pubsub::subscribe(call, TopicKind::Channel).await,
+        Server::Sunsubscribe => pubsub::unsubscribe(call, TopicKind::Shard).await,
         Server::Time => admin::time(call.context.wall_ms),
-        Server::Unsubscribe => pubsub::unsubscribe(call, TopicKind::Channel),
+        Server::Unsubscribe => pubsub::unsubscribe(call, TopicKind::Channel).await,
         Server::Unwatch => greet::unwatch(call),
         Server::Wait => admin::wait(call),
         Server::Watch => transaction::watch(call).await,

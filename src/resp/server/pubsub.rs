@@ -5,15 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_store::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use raft_store::key::Key;
 
 use super::client_args::is;
 use super::{Call, help, no_subcommand, wrong_number};
-use crate::node::{ChannelMessage, Node};
+use crate::limits::SUBSCRIPTIONS_MAX;
+use crate::node::{ChannelMessage, KeyEventMessage, Node};
 use crate::resp::RespShared;
 use crate::resp::data::glob::Glob;
+use crate::resp::guard::channels::may_inspect;
 use crate::resp::hub::{Hub, Subscriptions, TopicKind};
 use crate::resp::session::Face;
 use crate::resp::value::Value;
+use crate::turn::Turn;
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
@@ -32,6 +36,7 @@ const HELP: &[&str] = &[
 const PUBLISH: u8 = 0;
 const SPUBLISH: u8 = 1;
 const TOPICS: u8 = 2;
+const KEY_EVENTS: u8 = 3;
 
 fn kind_of(kind: TopicKind) -> (&'static str, &'static str) {
     match kind {
@@ -42,18 +47,27 @@ fn kind_of(kind: TopicKind) -> (&'static str, &'static str) {
 }
 
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`: each name is answered by itself.
-pub(super) fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
+pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     let (hub, client) = (&call.shared.hub, &call.session.client);
     let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(hub, client));
-    let confirmed = |name: &Bytes| match subscriptions.add(kind, name) {
-        Some(count) => confirmation(kind_of(kind).0, Some(name), count),
-        None => Value::err("too many subscriptions on this connection"),
-    };
-    Value::Several(call.arguments.iter().map(confirmed).collect())
+    let (mut replies, mut turn) = (Vec::with_capacity(call.arguments.len()), Turn::begin());
+    let (mut charge, bytes_before) = (client.account.buffer(), subscriptions.bytes());
+    for name in call.arguments {
+        replies.push(match subscriptions.add(kind, name) {
+            Some(count) => confirmation(kind_of(kind).0, Some(name), count),
+            None => Value::err(format_args!(
+                "a connection has at most {SUBSCRIPTIONS_MAX} subscriptions; use another connection"
+            )),
+        });
+        // The session charges the new subscriptions only after the command.
+        charge.set(subscriptions.bytes() - bytes_before);
+        turn.give_way().await;
+    }
+    Value::Several(replies)
 }
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without a name they mean all.
-pub(super) fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
+pub(super) async fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     let what = kind_of(kind).1;
     let Some(subscriptions) = &mut call.session.subscriptions else {
         let none = call.arguments.iter().map(|name| confirmation(what, Some(name), 0)).collect::<Vec<_>>();
@@ -63,8 +77,11 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
     if names.is_empty() {
         return confirmation(what, None, subscriptions.count(kind));
     }
-    let confirmed =
-        names.iter().map(|name| confirmation(what, Some(name), subscriptions.remove(kind, name))).collect();
+    let (mut confirmed, mut turn) = (Vec::with_capacity(names.len()), Turn::begin());
+    for name in &names {
+        confirmed.push(confirmation(what, Some(name), subscriptions.remove(kind, name)));
+        turn.give_way().await;
+    }
     if subscriptions.are_none() && call.session.tracking.is_none() {
         call.session.subscriptions = None;
     }
@@ -99,6 +116,18 @@ pub(in crate::resp) async fn publish_everywhere(
     here + there.into_iter().filter_map(|answer| Decoder::new(answer).varint().ok()).sum::<u64>()
 }
 
+/// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
+pub(in crate::resp) async fn publish_key_events(node: &Node, hub: &Hub, events: &[KeyEventMessage]) {
+    let mut body = vec![KEY_EVENTS];
+    for (key, (channel, text)) in events {
+        put_bytes(&mut body, key.as_bytes());
+        put_bytes(&mut body, channel);
+        put_bytes(&mut body, text);
+        hub.publish_key_event(key, channel, text);
+    }
+    node.tell_all(body.into()).await;
+}
+
 /// Answers a message of another node.
 pub(in crate::resp) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
     let (mut input, mut out) = (Decoder::new(message), Vec::new());
@@ -110,6 +139,12 @@ pub(in crate::resp) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes
                 count += shared.hub.publish(what == SPUBLISH, &channel, &text) as u64;
             }
             put_varint(&mut out, count);
+        }
+        KEY_EVENTS => {
+            while input.remaining() > 0 {
+                let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
+                shared.hub.publish_key_event(&key, &input.bytes()?, &input.bytes()?);
+            }
         }
         TOPICS => {
             let kind = match input.u8()? {
@@ -149,6 +184,7 @@ pub(super) async fn pubsub(call: &Call<'_>) -> Value {
 async fn channels(call: &Call<'_>, kind: TopicKind, pattern: &[Bytes]) -> Value {
     let pattern = pattern.first().map(|pattern| Glob::new(pattern));
     let names = topics(call, kind).await.into_keys();
+    let names = names.filter(|name| call.session.client.may(|caller| may_inspect(caller, name)));
     let matching = names.filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)));
     Value::Array(matching.map(Value::Bulk).collect())
 }

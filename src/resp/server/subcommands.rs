@@ -24,8 +24,8 @@ pub(super) const CLIENT: &[Spec] = &[
     about("connection", "client|info", 2, "6.2.0", "What CLIENT LIST shows of this connection."),
     about("connection", "client|kill", -3, "2.4.0", "End connections of this node."),
     about("connection", "client|list", -2, "2.4.0", "The connections of this node."),
-    about("connection", "client|no-evict", 3, "7.0.0", "Never end this connection for want of memory.")
-        .differs("None ever is."),
+    about("connection", "client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
+        .differs("Accepted without effect: no client is exempt."),
     about("connection", "client|no-touch", 3, "7.2.0", "Do not record what this connection accesses.")
         .differs("Accesses are never recorded."),
     about("connection", "client|reply", 3, "3.2.0", "Which answers this connection wants.")
@@ -33,8 +33,9 @@ pub(super) const CLIENT: &[Spec] = &[
     about("connection", "client|setinfo", 4, "7.2.0", "The library this connection uses."),
     about("connection", "client|setname", 3, "2.6.9", "Give this connection a name."),
     about("connection", "client|tracking", -3, "6.0.0", "Hear which of the keys that this client keeps have changed.")
-        .differs("Within a second of the write, or the connection ends. Of the keys of a script, those it names are tracked. REDIRECT needs a connection that has subscribed. With NOLOOP a client still hears of its own changes to parts of collections."),
+        .differs("Within a second of the write, or the connection ends. The invalidation for a connection's own write comes before the reply, not after it. Of the keys of a script, those it names are tracked. REDIRECT needs a connection that has subscribed. With NOLOOP a client still hears of its own changes to parts of collections."),
     about("connection", "client|trackinginfo", 2, "6.2.0", "What this connection tracks."),
+    about("connection", "client|unblock", -3, "5.0.0", "Unblock a client of this node that waits in a blocking command."),
     about("connection", "client|unpause", 2, "6.2.0", "Go on with clients that were paused.")
         .differs("None ever is."),
 ];

@@ -10,6 +10,7 @@ use super::client_args::{is, number};
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::resp::clients::RespClient;
 use crate::resp::hub::Subscriptions;
+use crate::resp::session::ARGUMENT_BYTES;
 use crate::resp::tracker::TrackingClient;
 use crate::resp::tracking::{Tracking, TrackingMode};
 use crate::resp::value::Value;
@@ -68,6 +69,7 @@ async fn begin(call: &mut Call<'_>, options: TrackingOptions) -> Value {
         call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(&shared.hub, client));
     let mailbox = subscriptions.mailbox().clone();
     let number = mailbox.number;
+    prefixes.sort_unstable();
     let broadcast = (mode == TrackingMode::Broadcast).then(|| prefixes.clone());
     let tracked = TrackingClient { mailbox, redirect: options.redirect.clone(), prefixes: broadcast };
     if timeout(REQUEST_TIMEOUT_DEFAULT, shared.tracker.join(call.node, tracked)).await.is_err() {
@@ -75,6 +77,7 @@ async fn begin(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     }
     let new = || Tracking::new(&shared.tracker, number, mode);
     let tracking = call.session.tracking.get_or_insert_with(new);
+    tracking.prefix_bytes = prefixes.iter().map(|prefix| prefix.len() + 2 * ARGUMENT_BYTES).sum();
     (tracking.mode, tracking.prefixes) = (mode, prefixes);
     (tracking.no_loop, tracking.redirect) = (options.no_loop, options.redirect);
     Value::OK
@@ -111,11 +114,12 @@ fn parse(call: &Call<'_>, mut words: &[Bytes]) -> Result<TrackingOptions, String
     Ok(options)
 }
 
-/// Returns the connection with this id.
+/// Returns the connection with this id. Connections with other permissions are invisible.
 fn other(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, String> {
     let id = number(id).ok_or("value is not an integer or out of range")?;
     let clients = call.shared.clients(call.session.face).all();
     let found = clients.into_iter().find(|client| i64::try_from(client.id) == Ok(id));
+    let found = found.filter(|other| other.has_permissions_of(&call.session.client));
     found.ok_or_else(|| "The client ID you want redirect to does not exist".into())
 }
 
@@ -142,16 +146,16 @@ fn refusal(call: &Call<'_>, options: &TrackingOptions) -> Option<String> {
 
 /// Returns what is wrong if one key may begin with two of these prefixes.
 fn overlap(own: &[Bytes], new: &[Bytes]) -> Option<String> {
-    let overlaps = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
-    new.iter().enumerate().find_map(|(place, prefix)| {
-        let existing = own.iter().map(|other| ("an existing prefix", other));
-        let given = new[place + 1..].iter().map(|other| ("another provided prefix", other));
-        let (which, other) = existing.chain(given).find(|(_, other)| overlaps(prefix, other))?;
-        let [prefix, other] = [prefix, other].map(|bytes| String::from_utf8_lossy(bytes));
-        Some(format!(
-            "Prefix '{prefix}' overlaps with {which} '{other}'. Prefixes for a single client must not overlap."
-        ))
-    })
+    // If any two prefixes overlap, then two that are adjacent in sort order do.
+    let mut sorted: Vec<(&Bytes, usize)> = new.iter().chain(own).zip(0..).collect();
+    sorted.sort_unstable();
+    let pair = sorted.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0))?;
+    let (first, second) = if pair[0].1 < pair[1].1 { (pair[0], pair[1]) } else { (pair[1], pair[0]) };
+    let which = if second.1 < new.len() { "another provided prefix" } else { "an existing prefix" };
+    let [prefix, other] = [first.0, second.0].map(|bytes| String::from_utf8_lossy(bytes));
+    Some(format!(
+        "Prefix '{prefix}' overlaps with {which} '{other}'. Prefixes for a single client must not overlap."
+    ))
 }
 
 /// `CLIENT CACHING`: whether the next command is tracked.

@@ -14,6 +14,10 @@ enum Needs {
     /// Any.
     Token,
     Admin,
+    /// A rule for some key or channel.
+    Scripting,
+    /// A rule for the channel `x`.
+    Channel,
     /// To read its keys, which begin with `k:`.
     Read,
     /// To write them.
@@ -45,19 +49,21 @@ const COMMANDS: &[(Needs, &str)] = &[
     (Needs::Token, "config get maxclients"),
     (Needs::Token, "discard"),
     (Needs::Token, "echo x"),
-    (Needs::Token, "eval return(1) 0"),
-    (Needs::Token, "eval_ro return(1) 0"),
-    (Needs::Token, "evalsha 0000000000000000000000000000000000000000 0"),
-    (Needs::Token, "evalsha_ro 0000000000000000000000000000000000000000 0"),
+    (Needs::Scripting, "eval return(1) 0"),
+    (Needs::Scripting, "eval_ro return(1) 0"),
+    (Needs::Scripting, "evalsha 0000000000000000000000000000000000000000 0"),
+    (Needs::Scripting, "evalsha_ro 0000000000000000000000000000000000000000 0"),
     (Needs::Token, "exec"),
-    (Needs::Token, "function flush"),
+    (Needs::Admin, "function flush"),
     (Needs::Token, "info"),
     (Needs::Token, "multi"),
     (Needs::Token, "object help"),
     (Needs::Token, "ping"),
     (Needs::Token, "readonly"),
     (Needs::Token, "readwrite"),
-    (Needs::Token, "script exists x"),
+    (Needs::Scripting, "script exists x"),
+    (Needs::Admin, "script flush"),
+    (Needs::Admin, "client unblock 9999"),
     (Needs::Token, "select 0"),
     (Needs::Token, "time"),
     (Needs::Token, "unwatch"),
@@ -142,12 +148,9 @@ const COMMANDS: &[(Needs, &str)] = &[
 ];
 
 /// The same for the commands of collections and channels, with `; ` between them.
-const MORE: [(Needs, &str); 3] = [
-    (
-        Needs::Token,
-        "memory help; psubscribe x; publish x y; pubsub channels; punsubscribe x; spublish x y; ssubscribe x; subscribe x; \
-         sunsubscribe x; unsubscribe x",
-    ),
+const MORE: [(Needs, &str); 4] = [
+    (Needs::Token, "memory help; pubsub help; punsubscribe x; sunsubscribe x; unsubscribe x"),
+    (Needs::Channel, "psubscribe x; publish x y; spublish x y; ssubscribe x; subscribe x"),
     (
         Needs::Read,
         "memory usage k:1; hexists k:h a; hget k:h a; hgetall k:h; hkeys k:h; hlen k:h; hmget k:h a; hrandfield k:h; \
@@ -187,6 +190,11 @@ fn commands() -> impl Iterator<Item = (Needs, &'static str)> {
 fn rules(needs: Needs) -> (&'static [&'static str], &'static [&'static str]) {
     match needs {
         Needs::Nothing | Needs::Token => (&["metrics"], &[]),
+        Needs::Scripting => (&["read on default prefix k:"], &["metrics", "admin"]),
+        Needs::Channel => (
+            &["publish,subscribe on channels x"],
+            &["publish,subscribe on channels y*", "read,write on *", "admin"],
+        ),
         Needs::Admin => (&["admin"], &["read,write on *", "metrics"]),
         Needs::Read => {
             (&["read on default prefix k:"], &["write on *", "read on default prefix k:x", "admin"])

@@ -111,7 +111,10 @@ async fn a_setting_that_is_said_to_be_changed_is() {
     assert_eq!(redis.ask("SLOWLOG LEN").await, ":0");
     assert_eq!(redis.ask("CONFIG SET maxmemory 10mb maxmemory-policy allkeys-lru").await, "+OK");
     let told = redis.ask("CONFIG GET maxmemory*").await;
-    assert_eq!(told, r#"["maxmemory", "10485760", "maxmemory-policy", "allkeys-lru"]"#);
+    assert_eq!(
+        told,
+        r#"["maxmemory", "10485760", "maxmemory-clients", "536870912", "maxmemory-policy", "allkeys-lru"]"#
+    );
     for refused in ["maxmemory x", "appendonly no", "hz 1", "maxmemory-policy allkeys-random"] {
         assert!(redis.ask(&format!("CONFIG SET {refused}")).await.starts_with("-ERR "), "{refused}");
     }
@@ -174,5 +177,22 @@ async fn every_subcommand_that_is_listed_is_served() {
             "{name}: {answer}"
         );
     }
+    cluster.stop().await;
+}
+
+/// Both sides are times that the server measures for the same commands, so their ratio does not depend on the machine.
+#[tokio::test(flavor = "multi_thread")]
+async fn commandstats_include_the_time_of_a_plain_set() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for _ in 0..50 {
+        assert_eq!(redis.ask("SET a 1").await, "+OK");
+    }
+    let metrics = String::from_utf8(cluster.client(0).get("/metrics").await.body.to_vec()).unwrap();
+    let total = metrics.lines().find_map(|line| line.strip_prefix("quorate_resp_command_seconds_sum "));
+    let total_us = total.unwrap().parse::<f64>().unwrap() * 1e6;
+    let stats = field(&mut redis, "commandstats", "cmdstat_set").await.unwrap();
+    let set_us: f64 = stats.split(',').find_map(|part| part.strip_prefix("usec=")).unwrap().parse().unwrap();
+    assert!(set_us > total_us / 2.0, "{set_us} of {total_us} µs");
     cluster.stop().await;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::support::{Cluster, Redis, eventually};
+use crate::support::{Cluster, Redis, eventually, request};
 
 /// Longer than an invalidation needs.
 const SOON: Duration = Duration::from_secs(20);
@@ -53,7 +53,7 @@ async fn a_client_that_waits_hears_all_the_same() {
     let mut reader = tracking(&cluster, 0, "").await;
     let mut writer = Redis::connect(cluster.servers[0].resp).await;
     reader.ask("get a").await;
-    reader.send(&crate::support::request("blpop queue 0")).await;
+    reader.send(&request("blpop queue 0")).await;
     let blocked = async || writer_sees_blocked(&cluster).await.then_some(());
     eventually("the command waits", blocked).await;
     writer.ask("set a 1").await;
@@ -75,10 +75,11 @@ async fn own_changes_are_told_unless_the_client_does_not_want_that() {
         let mut reader = tracking(&cluster, 0, options).await;
         reader.ask("get own").await;
         reader.ask("get other").await;
-        assert_eq!(reader.ask("set own 1").await, "+OK");
+        reader.send(&request("set own 1")).await;
         if options.is_empty() {
             assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"own\"]]");
         }
+        assert_eq!(reader.answer().await, "+OK");
         writer.ask("set other 1").await;
         assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"other\"]]", "{options}");
         assert_eq!(reader.ask("client tracking off").await, "+OK");
@@ -95,4 +96,77 @@ async fn a_node_that_does_not_know_what_changes_ends_the_connections_that_rely_o
     }
     let ended = timeout(SOON, reader.try_answer()).await.expect("the connection ends");
     assert_eq!(ended, None);
+}
+
+/// Sends commands as one pipeline. Returns the invalidations that arrive before the last reply.
+async fn invalidations_before_reply(redis: &mut Redis, commands: &[&str]) -> Vec<String> {
+    redis.send(&commands.iter().flat_map(|command| request(command)).collect::<Vec<u8>>()).await;
+    let (mut invalidations, mut replies) = (Vec::new(), 0);
+    while replies < commands.len() {
+        let received = heard(redis).await;
+        assert!(!received.starts_with('-'), "{commands:?}: {received}");
+        if received.starts_with("push") {
+            invalidations.push(received);
+        } else {
+            replies += 1;
+        }
+    }
+    invalidations
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalidation_for_own_write_arrives_before_the_reply() {
+    let cluster = Cluster::of(3).await;
+    // The keys `a`, `b` and `c` are in different groups.
+    let writes: [&[&str]; 13] = [
+        &["set KEY new"],
+        &["append KEY new"],
+        &["del KEY"],
+        &["pexpire KEY 100000"],
+        &["mset a new b new c new"],
+        &["rpush list 1", "sort list store KEY"],
+        &["get KEY", "ping", "set other 1", "set KEY new"],
+        &["multi", "ping", "set a new", "set b new", "set c new", "exec"],
+        &["multi", "append KEY new", "strlen KEY", "exec"],
+        &["eval redis.call('set',KEYS[1],'new') 1 KEY"],
+        &["eval redis.call('set','a',1);redis.call('set','b',1);redis.call('set','c',1) 1 other"],
+        &["cache.invalidate prefix KEY"],
+        &["flushall"],
+    ];
+    for (node, options) in [(0, ""), (1, " bcast"), (2, " optout")] {
+        let mut redis = tracking(&cluster, node, options).await;
+        for (write, key) in writes.iter().zip(["a", "b", "c"].iter().cycle().skip(node)) {
+            // `PING` comes after any invalidation that follows the previous reply.
+            invalidations_before_reply(
+                &mut redis,
+                &[&format!("set {key} old"), &format!("get {key}"), "ping"],
+            )
+            .await;
+            let write: Vec<String> =
+                write.iter().map(|command| command.replace(" KEY", &format!(" {key}"))).collect();
+            let write: Vec<&str> = write.iter().map(String::as_str).collect();
+            let received = invalidations_before_reply(&mut redis, &write).await;
+            let covers_key = |push: &String| push.contains(&format!("\"{key}\"")) || push.ends_with("nil]");
+            assert!(received.iter().any(covers_key), "{write:?} with{options}, key {key}: {received:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_value_in_a_transaction_reply_is_invalidated_after_it() {
+    let cluster = Cluster::single().await;
+    for options in ["", " bcast"] {
+        let mut redis = tracking(&cluster, 0, options).await;
+        invalidations_before_reply(&mut redis, &["multi", "ping", "get a", "set a new", "exec"]).await;
+        assert_eq!(redis.ask("ping").await, "push [\"invalidate\", [\"a\"]]", "{options}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn optout_tracks_every_read_of_a_pipeline() {
+    let cluster = Cluster::single().await;
+    let mut redis = tracking(&cluster, 0, " optout").await;
+    invalidations_before_reply(&mut redis, &["client caching no", "get a", "get b", "get c"]).await;
+    let received = invalidations_before_reply(&mut redis, &["set a 1", "set c 1"]).await;
+    assert_eq!(received, ["push [\"invalidate\", [\"c\"]]"]);
 }

@@ -87,6 +87,13 @@ impl Redis {
         parts.join(between)
     }
 
+    /// Returns the next bytes without parsing them.
+    pub(crate) async fn read_exact(&mut self, len: usize) -> Vec<u8> {
+        let mut bytes = vec![0; len];
+        self.stream.read_exact(&mut bytes).await.unwrap();
+        bytes
+    }
+
     /// Whatever still comes until the server closes.
     pub(crate) async fn rest(mut self) -> Vec<u8> {
         let mut rest = Vec::new();

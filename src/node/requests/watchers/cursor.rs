@@ -59,7 +59,7 @@ impl WatchCursor {
     }
 
     /// Moves on to where another cursor is.
-    pub(super) fn pass_all(&mut self, other: &Self) {
+    pub fn pass_all(&mut self, other: &Self) {
         other.places.iter().for_each(|(group, place)| self.pass(*group, *place));
     }
 

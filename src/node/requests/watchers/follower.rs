@@ -84,17 +84,13 @@ impl ChangeFollower {
     ) -> Result<Option<BTreeMap<GroupId, UnorderedPage>>> {
         let doc = requests.member_doc()?;
         let reads = doc.groups.keys().map(|&group| {
-            let query = GroupQuery::Changes(ChangesAfter { after: after(group), keys: keys.clone() });
-            let read: GroupRead =
-                GroupRead { group, consistency, follower: None, timeout_ms: millis_until(deadline), query };
-            async move { Ok::<_, Error>((group, requests.read_group(read, deadline).await?.answer)) }
+            let request = ChangesAfter { after: after(group), keys: keys.clone(), waits_for_txns: false };
+            async move {
+                Ok::<_, Error>((group, read_page(requests, group, request, consistency, deadline).await?))
+            }
         });
         let mut pages = BTreeMap::new();
-        for (group, answer) in try_join_all(reads).await? {
-            let Findings::Changes(page) = answer.findings else {
-                let detail = "a question about changes was answered by something else";
-                return Err(Error::of_read(ErrorKind::Internal, detail).group(group));
-            };
+        for (group, page) in try_join_all(reads).await? {
             let Some(ChangesPage { changes, end, version }) = page else { return Ok(None) };
             pages.insert(group, UnorderedPage { changes: changes.into(), end, version, is_done: false });
         }
@@ -137,6 +133,26 @@ impl ChangeFollower {
         self.cursor.pass(group, place);
         let reached = self.reached.entry(group).or_default();
         *reached = version.max(*reached);
+    }
+}
+
+/// Reads one page of a group's changes. Returns `None` if some of them have been compacted.
+pub(super) async fn read_page(
+    requests: &Requests,
+    group: GroupId,
+    request: ChangesAfter,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<Option<ChangesPage>> {
+    let query = GroupQuery::Changes(request);
+    let read: GroupRead =
+        GroupRead { group, consistency, follower: None, timeout_ms: millis_until(deadline), query };
+    match requests.read_group(read, deadline).await?.answer.findings {
+        Findings::Changes(page) => Ok(page),
+        _ => {
+            Err(Error::of_read(ErrorKind::Internal, "unexpected response to a query for changes")
+                .group(group))
+        }
     }
 }
 
