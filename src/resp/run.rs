@@ -300,8 +300,8 @@ impl Runner<'_> {
         let known = known.ok_or_else(|| unknown(frame))?;
         let called = match known.spec.resolve(&frame[1..]) {
             Some(called) => called,
-            // Outside a transaction the command itself replies, and may say why it lacks the subcommand.
-            None if self.session.queue.is_none() => known.spec,
+            // Outside a transaction a server command replies itself, and may say why it lacks the subcommand.
+            None if self.session.queue.is_none() && matches!(known.what, What::Server(_)) => known.spec,
             None => return Err(server::no_subcommand(&known.spec.name.to_ascii_uppercase(), &frame[1])),
         };
         if !called.takes(frame.len()) {

@@ -106,6 +106,13 @@ impl ReplyToLua<'_> {
             Value::Double(number) if is_resp3 => tagged("double", LuaValue::Number(*number)),
             Value::Double(number) => string(double(*number).as_bytes()),
             Value::Verbatim(text) => string(text.as_bytes()),
+            Value::Set(members) if is_resp3 => {
+                let set = lua.create_table()?;
+                for member in members {
+                    set.set(self.value(member)?, true)?;
+                }
+                tagged("set", LuaValue::Table(set))
+            }
             Value::Array(values) | Value::Set(values) | Value::Push(values) | Value::Several(values) => {
                 self.list(values.iter())
             }

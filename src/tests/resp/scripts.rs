@@ -250,3 +250,13 @@ async fn hostile_scripts_end_and_the_node_serves_on() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resp3_set_reply_becomes_a_set_table() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let script =
+        "redis.call('sadd', KEYS[1], 'a') redis.setresp(3) return redis.call('smembers', KEYS[1]).set.a";
+    assert_eq!(eval(&mut redis, script, &["s"], &[]).await, ":1");
+    cluster.stop().await;
+}
