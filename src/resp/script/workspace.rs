@@ -227,8 +227,12 @@ impl Workspace {
         }
         let bytes_before = self.trial.bytes();
         let reply = self.trial.run(command);
-        // A short command such as `SETRANGE` can create a large value.
-        let growth = self.trial.bytes().saturating_sub(bytes_before) as usize;
+        // A short command such as `SETRANGE` can create a large value. The decoded value of a `RESTORE` is kept for the
+        // commit even if it replaces one of the same size.
+        let mut growth = self.trial.bytes().saturating_sub(bytes_before) as usize;
+        if let Command::Set(_) = command {
+            growth = growth.max(command.bytes());
+        }
         if growth > prepaid_bytes {
             self.charge_write(growth - prepaid_bytes)?;
         }
