@@ -18,7 +18,7 @@ use super::Lane;
 const MAGIC: [u8; 8] = *b"quorate\0";
 /// The version of all messages between peers, and of what they hold: commands and snapshots. A node understands what its
 /// neighbours in this order send, so that nodes can be upgraded one after the other (`docs/decisions/versions.md`).
-pub(super) const PROTOCOL_VERSION: u16 = 16;
+pub(super) const PROTOCOL_VERSION: u16 = 18;
 /// The versions that this node understands.
 const UNDERSTOOD: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
