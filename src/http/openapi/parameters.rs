@@ -160,12 +160,13 @@ const REQUEST_ID: Parameter = header(
     || json!({ "type": "string" }),
 );
 
-const ALL: [&Parameter; 32] = [
+const ALL: [&Parameter; 33] = [
     &TIMEOUT,
     &WAIT,
     &CONSISTENCY,
     &MAX_STALENESS,
     &TTL,
+    &KEEP_TAGS,
     &PREFIX,
     &LIMIT,
     &CURSOR,
