@@ -278,7 +278,9 @@ async fn answers(
                 Value::err("not carried out: the answers of this transaction are too long")
             }
             QueuedPart::Server(server, arguments) => {
-                let Call { shared, node, context, .. } = *call;
+                let Call { shared, node, .. } = *call;
+                // An earlier `SELECT` of the transaction applies, as it did when the permissions were checked.
+                let context = Context { namespace: call.session.namespace, ..call.context };
                 let mut inner = Call { shared, node, context, session: call.session, arguments };
                 let answer = Box::pin(server::run(server, &mut inner)).await.unwrap_or(Value::OK);
                 answer_bytes += answer.bytes();

@@ -225,3 +225,19 @@ async fn reads_do_not_count_towards_the_size_of_a_transaction() {
     assert_eq!(redis.ask("EXEC").await, format!("[{}]", ["nil"; 100].join(", ")));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queued_select_applies_to_server_commands() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    for command in ["SELECT 1", "SET k 1", "SELECT 0", "SET k 0", "MULTI"] {
+        assert_eq!(redis.ask(command).await, "+OK");
+    }
+    queued(redis.ask("SELECT 1").await);
+    queued(redis.ask("CACHE.INVALIDATE PREFIX k").await);
+    assert_eq!(redis.ask("EXEC").await, "[+OK, +OK]");
+    assert_eq!(redis.ask("GET k").await, "nil");
+    assert_eq!(redis.ask("SELECT 0").await, "+OK");
+    assert_eq!(redis.ask("GET k").await, "\"0\"");
+    cluster.stop().await;
+}
