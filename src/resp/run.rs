@@ -83,6 +83,8 @@ struct CommandRun {
     writes: Vec<Command>,
     /// Whether an answer may depend on what a write found, or on its version.
     needs_replies: bool,
+    /// Whether the reply to a write may contain stored data.
+    returns_data: bool,
 }
 
 /// Carries out a run of `frames` from `at` on and appends the answers to `out`. Returns the index of the
@@ -233,7 +235,10 @@ impl Runner<'_> {
             match self.prepare(known, frame) {
                 PreparedCommand::Step(Step::Read(..), ..) if !run.writes.is_empty() => break,
                 PreparedCommand::Step(Step::Write(..), ..) if !run.reads.is_empty() => break,
+                // Large replies can interrupt a run, and a command such as `DEL a b` cannot resume halfway.
+                PreparedCommand::Step(Step::Write(2.., _), ..) if run.returns_data => break,
                 PreparedCommand::Step(step, keys, writes) => {
+                    run.returns_data |= writes.iter().any(may_return_data);
                     add(&mut run.steps, [(row, step)], commands);
                     add(&mut run.reads, keys.into_iter().map(|(key, part)| self.read(key, part)), commands);
                     txns += writes.iter().filter(|write| write.keys().nth(1).is_some()).count();
@@ -592,6 +597,10 @@ impl CommandRun {
     fn excludes(&self, spec: &Spec) -> bool {
         if spec.writes() { !self.reads.is_empty() } else { !self.writes.is_empty() }
     }
+}
+
+fn may_return_data(write: &Command) -> bool {
+    matches!(write, Command::OnCollection(_) | Command::MovePart(_) | Command::Txn(_))
 }
 
 /// Returns whether a command would be carried out together with the writes, or the reads, before it.

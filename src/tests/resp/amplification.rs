@@ -184,6 +184,13 @@ async fn huge_replies_fail_before_they_are_built() {
     assert!(server.peak_resident_bytes() < 8 * REPLY_BYTES_MAX, "{}", server.peak_resident_bytes());
 }
 
+/// Creates a stream from which `XCLAIM key g c 0 1-1` returns `value` every time.
+async fn create_pending_entry(redis: &mut Redis, key: &str, value: &str) {
+    assert_eq!(redis.ask(&format!("XADD {key} 1-1 f {value}")).await, "\"1-1\"");
+    assert_eq!(redis.ask(&format!("XGROUP CREATE {key} g 0")).await, "+OK");
+    assert_eq!(redis.ask(&format!("XCLAIM {key} g c 0 1-1 FORCE JUSTID")).await, "[\"1-1\"]");
+}
+
 /// The replies exceed the budget of a log entry, of a batch and of a frame between nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_writes_with_large_replies_each_run_once_and_in_order() {
@@ -192,12 +199,12 @@ async fn pipelined_writes_with_large_replies_each_run_once_and_in_order() {
     let keys = ["a", "b", "c"];
     let large = "x".repeat(MIB / 2);
     for key in keys {
-        assert_eq!(redis.ask(&format!("RPUSH {key} {large}")).await, ":1");
+        create_pending_entry(&mut redis, key, &large).await;
     }
     let mut pipeline = Vec::new();
     for key in keys.repeat(REPEATS) {
         pipeline.extend(
-            [request(&format!("RPOPLPUSH {key} {key}")), request(&format!("INCR {{{key}}}n"))].concat(),
+            [request(&format!("XCLAIM {key} g c 0 1-1")), request(&format!("INCR {{{key}}}n"))].concat(),
         );
     }
     redis.send(&pipeline).await;
@@ -208,6 +215,20 @@ async fn pipelined_writes_with_large_replies_each_run_once_and_in_order() {
             assert_eq!(redis.answer().await, format!(":{count}"));
         }
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn multi_key_delete_after_large_replies_is_not_split() {
+    let cluster = Cluster::single_with(|config| config.groups = 3).await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    create_pending_entry(&mut redis, "{a}stream", &"x".repeat(MIB)).await;
+    assert_eq!(redis.ask("MSET a 1 b 1 c 1").await, "+OK");
+    redis.send(&[request("XCLAIM {a}stream g c 0 1-1").repeat(40), request("DEL a b c")].concat()).await;
+    for _ in 0..40 {
+        assert_eq!(redis.skip_reply().await.1, [""; 0]);
+    }
+    assert_eq!(redis.answer().await, ":3");
     cluster.stop().await;
 }
 
