@@ -15,7 +15,8 @@ use crate::node::cluster::Founding;
 use crate::random;
 
 const FILE: &str = "node.json";
-const FORMAT: u32 = 1;
+/// Also raised when the commands in the log change their meaning, because replicas would replay them differently.
+const FORMAT: u32 = 2;
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,7 +174,12 @@ fn create_durably(dir: &Path) -> std::io::Result<()> {
 
 fn parse(bytes: &[u8]) -> anyhow::Result<NodeIdentity> {
     let identity: NodeIdentity = serde_json::from_slice(bytes)?;
-    ensure!(identity.format == FORMAT, "format {} is not known to this program", identity.format);
+    ensure!(
+        identity.format == FORMAT,
+        "the data directory has format {}, but this version reads only format {FORMAT}; take a backup with the version that \
+         wrote it, and restore that into a new cluster",
+        identity.format
+    );
     Ok(identity)
 }
 
@@ -199,6 +205,15 @@ mod tests {
         assert_eq!(again.identity, first.identity);
         assert!(again.set_cluster(membership("b")).is_err());
         assert!(IdentityFile::open(folder.path(), 4).is_err());
+    }
+
+    #[test]
+    fn data_directory_of_an_older_format_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let older =
+            NodeIdentity { format: FORMAT - 1, ..IdentityFile::open(directory.path(), 3).unwrap().identity };
+        let error = parse(&serde_json::to_vec(&older).unwrap()).unwrap_err();
+        assert!(error.to_string().contains("take a backup"), "{error}");
     }
 
     #[test]
