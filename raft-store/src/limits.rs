@@ -94,9 +94,10 @@ pub const SCAN_BYTES_MAX: usize = 8 << 20;
 /// of two: the database stores two chunks in a slot of 2^n or 3 × 2^n bytes, and two chunks that do not
 /// compress just fit into one.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
-/// The largest snapshot chunk that the snapshot store takes, in bytes before compression. It has room for one
-/// value of the largest size, its entry and the chunk's framing.
-pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = VALUE_BYTES_CEILING + (1 << 20);
+/// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk is
+/// a header with a prepared collection of the largest size, the invalidations and the transaction decisions.
+pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
+    VALUE_BYTES_CEILING + TXN_PREPARED_SLACK_BYTES + INVALIDATIONS_BYTES_MAX + (6 << 20);
 /// The bytes in one value of the database. A longer chunk is stored in pieces, since the database writes a value at once,
 /// and the log's syncs wait meanwhile. Two pieces fit into a slot, as two chunks do.
 pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;

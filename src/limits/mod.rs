@@ -535,6 +535,7 @@ const _: () = assert!(PROPOSAL_BYTES_MAX + 4 * raft_store::limits::PACKED_BYTES_
 const _: () =
     assert!(raft_store::limits::ENTRY_BUDGET_BYTES + raft_store::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + raft_store::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
+const _: () = assert!(raft_store::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
 const _: () = assert!(READ_ANSWER_BYTES_MAX <= FRAME_BYTES_MAX);
 /// How often the progress of a new learner is checked.
 pub const LEARNER_POLL: Duration = Duration::from_millis(20);
