@@ -166,6 +166,7 @@ impl Nodes {
 }
 
 impl Drop for Nodes {
+    #[expect(clippy::print_stdout, reason = "the test harness shows the logs of a failed test")]
     fn drop(&mut self) {
         self.kill_all();
         if std::thread::panicking() {

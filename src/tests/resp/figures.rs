@@ -171,7 +171,13 @@ async fn every_subcommand_that_is_listed_is_served() {
         listed.trim_matches(['[', ']']).split(", ").map(|name| name.trim_matches('"')).collect();
     assert!(names.len() > 40, "{names:?}");
     for name in names {
-        let answer = redis.ask(&format!("{} a b c d e", name.replace('|', " "))).await;
+        // As in Redis, these reply with "unknown subcommand or wrong number of arguments" to an unknown option.
+        let arguments = match name {
+            "xgroup|create" | "xgroup|setid" => "a b 0",
+            "xinfo|stream" => "a",
+            _ => "a b c d e",
+        };
+        let answer = redis.ask(&format!("{} {arguments}", name.replace('|', " "))).await;
         assert!(
             !answer.contains("unknown subcommand") && !answer.contains("not supported"),
             "{name}: {answer}"
