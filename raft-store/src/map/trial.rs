@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::frozen::Frozen;
 use super::{At, Entry, LifetimeTable, Lifetimes, Lookup, RecordValue, Slots, Stamp, TtlMap, ValuePart};
 use crate::budget::ReplyBudget;
-use crate::command::{Access, Command, Condition, Delete, Expiry, Persist, Reply, Set, Touch};
+use crate::command::{
+    Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
+};
 use crate::key::Key;
 
 impl TtlMap {
@@ -91,7 +93,7 @@ impl Trial {
         if let Some(entry) = &mut entry {
             let now_ms = self.map.time_ms();
             let shifted = |time_ms: u64| now_ms.saturating_add(time_ms).saturating_sub(read_ms);
-            entry.deadline = entry.deadline.map(shifted);
+            entry.deadline = entry.deadline.map(|deadline| shifted(deadline).min(DEADLINE_MS_MAX));
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
             self.map.add_read(key, entry);

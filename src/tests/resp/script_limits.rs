@@ -210,3 +210,13 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
     assert!(statistics.contains("errorstat_ERR:count=74"), "{statistics:.300}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scripts_read_keys_with_the_largest_ttl() {
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    assert_eq!(redis.ask("SET k v PX 4611686018427387904").await, "+OK");
+    assert_eq!(redis.ask_words(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]).await, "\"v\"");
+    assert!(redis.ask("XREADGROUP GROUP g c STREAMS k >").await.starts_with("-WRONGTYPE"));
+    cluster.stop().await;
+}
