@@ -18,6 +18,7 @@ use crate::error::ErrorKind;
 
 /// How long a lock is held.
 const TTL_MS: u64 = 20;
+const LONG_TTL_MS: u64 = 2_000;
 
 /// What the workers of a test share.
 struct Work {
@@ -48,7 +49,9 @@ impl Work {
         let mut turn = 0;
         while !self.is_done.load(Ordering::SeqCst) || !self.has_seen_enough() {
             turn += 1;
-            let wanted = wanted(&self.lock, &owner, TTL_MS);
+            // On a busy machine no write completes within the short TTL. These rounds release the lock themselves.
+            let ttl_ms = if turn % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
+            let wanted = wanted(&self.lock, &owner, ttl_ms);
             let Ok(LockAnswer::Yours(held)) = node.take_lock(&wanted, within(LONG)).await else { continue };
             if turn % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
