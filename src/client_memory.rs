@@ -15,7 +15,9 @@ use std::task::Poll;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::limits::{CLIENT_EVICTION_SLACK_DIVISOR, CLIENT_MEMORY_BYTES_MIN, CLIENT_MEMORY_UNIT_BYTES};
+use crate::limits::{
+    CLIENT_EVICTION_POLL, CLIENT_EVICTION_SLACK_DIVISOR, CLIENT_MEMORY_BYTES_MIN, CLIENT_MEMORY_UNIT_BYTES,
+};
 
 tokio::task_local! {
     /// The account of the connection that the current task serves.
@@ -25,6 +27,20 @@ tokio::task_local! {
 /// Returns an empty charge to the client that the current task serves, or `None` in a background task.
 pub(crate) fn current_client_buffer() -> Option<MemoryCharge> {
     CURRENT_CLIENT.try_with(ClientAccount::buffer).ok()
+}
+
+/// Waits until evicted clients have freed their buffers, if the limit is exceeded. Returns at once in a background task.
+///
+/// Call it just before building a reply that may be large. An evicted client frees its memory only when its task runs
+/// again, and every task that is scheduled before it could build a reply in the meantime.
+pub(crate) async fn wait_for_evictions() {
+    let is_pending = |account: &Arc<ClientAccount>| {
+        let memory = &account.memory;
+        !account.is_evicted() && memory.releasing.load(Relaxed) > 0 && memory.used() > memory.limit()
+    };
+    while CURRENT_CLIENT.try_with(is_pending).unwrap_or(false) {
+        tokio::time::sleep(CLIENT_EVICTION_POLL).await;
+    }
 }
 
 /// The memory that all clients of a node use, and its limit.

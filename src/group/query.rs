@@ -15,6 +15,7 @@ use raft_store::map::{
 use super::Group;
 use super::changes::{ChangesAfter, ChangesPage};
 use super::reads::{Proof, ReadIndexError};
+use crate::client_memory::wait_for_evictions;
 use crate::limits::READ_ANSWER_BYTES_MAX;
 
 /// A question about a group's entries.
@@ -100,6 +101,8 @@ impl Group {
         proof: Proof,
     ) -> Result<Reading, ReadIndexError> {
         self.confirm(proof).await?;
+        // All reads of a round resume at the same time.
+        wait_for_evictions().await;
         let now_ms = self.now_ms();
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);

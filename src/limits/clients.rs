@@ -36,3 +36,5 @@ pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
 /// Most bytes of messages queued for one subscriber: the default of Redis.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+/// How often a read checks whether evicted clients have freed their buffers.
+pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
 use super::route::{is_again, millis_until, moving, proof};
-use crate::client_memory::current_client_buffer;
+use crate::client_memory::{current_client_buffer, wait_for_evictions};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{Findings, GroupQuery};
 use crate::limits::{
@@ -42,6 +42,7 @@ impl Requests {
         let (mut results, mut missing): (ReadResults, _) = (vec![None; reads.len()], reads.len());
         let mut charge = None;
         loop {
+            wait_for_evictions().await;
             let asked = self.sort_reads(reads, &mut results).into_iter().map(|((group, _), places)| {
                 let consistency = reads[places[0]].consistency;
                 let keys =

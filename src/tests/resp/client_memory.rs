@@ -183,3 +183,13 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_large_reads_wait_for_evicted_clients() {
+    let (server, mut redis) = node().await;
+    assert_eq!(redis.ask(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");
+    let hmget = request(&format!("HMGET h{}", " f".repeat(60)));
+    let _greedy = join_all((0..20).map(|_| send_only(server.resp, &hmget))).await;
+    wait_for_evictions(server.http, 19).await;
+    assert_healthy(&server, &mut redis).await;
+}
