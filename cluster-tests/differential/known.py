@@ -8,6 +8,7 @@ import re
 import time
 from collections import Counter
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Callable
 
 from resp import is_error, is_null
@@ -237,8 +238,11 @@ def hexadecimal_floats(exchange):
 @known("`INCRBYFLOAT`", "Exact decimals", "INCRBYFLOAT", ends_case=True)
 @known("`HINCRBYFLOAT`", "Exact decimals", "HINCRBYFLOAT", ends_case=True)
 def exact_decimals(exchange):
-    redis, quorate = both(exchange, to_float)
-    if redis is not None and quorate is not None and abs(redis - quorate) <= 1e-15 * max(1, abs(redis)):
+    if None in both(exchange, to_float):
+        return None
+    # Redis computes with long doubles, which can exceed the range of a Python float.
+    redis, quorate = both(exchange, lambda reply: Decimal(text_of(reply)))
+    if abs(redis - quorate) <= Decimal("1e-15") * max(1, abs(redis)):
         return EQUAL
 
 
