@@ -278,8 +278,14 @@ impl Workspace {
 
     fn admit(&self, words: &[bytes::Bytes]) -> Result<&'static Known, Value> {
         let known = table::find(&words[0]);
-        let called = known.and_then(|known| Some((known, known.spec.resolve(&words[1..])?)));
-        let (known, called) = called.ok_or_else(|| Value::err("Unknown Redis command called from script"))?;
+        let unknown = || Value::err("Unknown Redis command called from script");
+        let known = known.ok_or_else(unknown)?;
+        let called = match (known.spec.resolve(&words[1..]), known.what) {
+            (Some(called), _) => called,
+            // Redis has subcommands that Quorate lacks, such as `CLUSTER RESET`, and forbids them in scripts.
+            (None, What::Server(_)) => known.spec,
+            (None, What::Data(_)) => return Err(unknown()),
+        };
         if !called.takes(words.len()) {
             return Err(Value::err("Wrong number of args calling Redis command from script"));
         }

@@ -55,6 +55,7 @@ async fn scripts_that_fail_say_why_and_change_nothing() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.ask("SET k before").await;
     let cases = [
+        ("return redis.call('CLUSTER', 'RESET')", "-ERR This Redis command is not allowed from script"),
         ("return redis.call('NOSUCH')", "-ERR Unknown Redis command called from script script: "),
         ("return redis.call('GET')", "-ERR Wrong number of args calling Redis command from script script: "),
         (
