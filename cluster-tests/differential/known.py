@@ -323,7 +323,8 @@ def encodings(exchange):
 
 @known("`OBJECT REFCOUNT`", "Always 1", "OBJECT")
 def shared_integers(exchange):
-    if (exchange.redis, exchange.quorate) == (f":{2**31 - 1}", ":1"):
+    # Redis also counts the references of a queued or running command to its argument.
+    if exchange.upper[1:2] == [b"REFCOUNT"] and (to_integer(exchange.redis) or 0) > 1 and exchange.quorate == ":1":
         return EQUAL
 
 

@@ -129,7 +129,11 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
         [] => (0, None, Unit::Byte),
         [start] => (integer(start)?, None, Unit::Byte),
         [start, end] => (integer(start)?, Some(integer(end)?), Unit::Byte),
-        [start, end, unit] => (integer(start)?, Some(integer(end)?), Unit::read(unit)?),
+        [start, end, unit] => {
+            // Redis reports an invalid unit before an invalid end.
+            let (start, unit) = (integer(start)?, Unit::read(unit)?);
+            (start, Some(integer(end)?), unit)
+        }
         _ => return Err(syntax()),
     };
     let ends = Ends { start, end: end.unwrap_or(-1) };
