@@ -2,12 +2,12 @@
 //! the [`client`] for applications.
 //!
 //! The layers depend only on those below them (`ARCHITECTURE.md` has a diagram): [`http`], [`resp`] →
-//! [`node`] → [`group`] → [`transport`]. The modules [`config`], [`clock`], [`random`], [`ring`], `placement`, [`error`],
-//! [`limits`], [`namespace`], [`tls`], [`trace`], [`version`] and [`views`] are leaves, and so is [`auth`], which controls
+//! [`node`] → [`group`] → [`transport`]. The modules [`config`], [`clock`], [`random`], [`node::ring`], `placement`, [`error`],
+//! [`limits`], [`namespace`], [`tls`], [`trace`], [`version`] and [`api_types`] are leaves, and so is [`auth`], which controls
 //! access. [`cli`] starts all of them, and talks to running nodes through the client.
 
 #[cfg(feature = "server")]
-mod accept;
+pub mod api_types;
 #[cfg(feature = "server")]
 pub mod auth;
 #[cfg(feature = "server")]
@@ -21,6 +21,8 @@ pub mod clock;
 #[cfg(feature = "server")]
 pub mod config;
 #[cfg(feature = "server")]
+mod content_type;
+#[cfg(feature = "server")]
 pub mod error;
 #[cfg(feature = "server")]
 pub mod group;
@@ -29,22 +31,18 @@ pub mod http;
 #[cfg(feature = "server")]
 pub mod limits;
 #[cfg(feature = "server")]
-mod media;
+mod listener;
 #[cfg(feature = "server")]
 pub mod namespace;
 #[cfg(feature = "server")]
 pub mod node;
 mod outcome;
-#[cfg(feature = "server")]
-mod placement;
 pub mod random;
 #[cfg(feature = "server")]
-mod rate;
+mod rate_limit;
 mod redact;
 #[cfg(feature = "server")]
 pub mod resp;
-#[cfg(feature = "server")]
-pub mod ring;
 #[cfg(feature = "server")]
 mod tasks;
 #[cfg(feature = "server")]
@@ -54,8 +52,6 @@ pub mod trace;
 #[cfg(feature = "server")]
 pub mod transport;
 #[cfg(feature = "server")]
-mod turn;
-#[cfg(feature = "server")]
 pub mod version;
 #[cfg(feature = "server")]
-pub mod views;
+mod yield_budget;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use quorate::ring::SlotTable;
+use quorate::node::ring::SlotTable;
 use raft_store::command::{Command, Condition, Content, Expiry, PackedEntry, Packer, Set};
 use raft_store::key::{DEFAULT_NAMESPACE, Key};
 use raft_store::map::TtlMap;

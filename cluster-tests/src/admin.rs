@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use hyper::Method;
-use quorate::views::{ClusterView, GroupView};
+use quorate::api_types::{ClusterView, GroupView};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_tests::sim::focus::Focus;
+use cluster_tests::sim::profiles::Focus;
 use cluster_tests::sim::sweep::Sweep;
 use cluster_tests::sim::{Options, run_apart};
 

@@ -25,7 +25,7 @@ pub mod key;
 pub mod limits;
 pub mod map;
 #[cfg(any(test, feature = "simulation"))]
-mod power;
+mod power_loss;
 pub mod raft;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_store::command::Command;
 use raft_store::key::{Key, NamespaceId};
 
-use super::needs::permits;
+use super::permissions::permits;
 use super::{Denied, Digest, Rule, Token, Verb};
 
 /// The permissions that a valid token gives.
@@ -31,7 +31,7 @@ impl Grant {
 
     /// Returns the grant of the root token: everything is allowed, for ever.
     pub(super) fn root(digest: Digest) -> Self {
-        let name = super::root::USER.to_owned();
+        let name = super::root_token::USER.to_owned();
         Self { id: name.clone(), user: name, expires_ms: None, digest, rules: None }
     }
 

@@ -1,6 +1,6 @@
 //! Access control: tokens, what they allow, and the gate that both protocols use.
 //!
-//! Pure, except for [`root`], which reads one file: time and random numbers come in as arguments. Relies on
+//! Pure, except for [`root_token`], which reads one file: time and random numbers come in as arguments. Relies on
 //! the node to provide the tokens on which the cluster agreed. Guarantees:
 //! - A decision needs no network round trip.
 //! - Only the hash of a secret is kept. It is compared in constant time and appears in no `Debug` output.
@@ -20,25 +20,25 @@
 //! | The file of the root token | `root` |
 //! | Metrics | `metrics` |
 
-mod book;
+mod authenticator;
 mod caller;
-mod denied;
-mod gate;
-mod limiter;
+mod error;
+mod login_limiter;
 mod metrics;
-mod needs;
-pub mod root;
+mod permissions;
+pub mod root_token;
 mod rule;
 mod secret;
 #[cfg(test)]
 mod tests;
 mod token;
+mod token_registry;
 
-pub use book::{BookError, TokenBook};
+pub use authenticator::{Gate, Now};
 pub use caller::{Caller, Grant};
-pub use denied::Denied;
-pub use gate::{Gate, Now};
+pub use error::Denied;
 pub use metrics::GuardedProtocol;
 pub use rule::{Rule, RuleError, Verb};
 pub use secret::{Digest, Secret};
 pub use token::{NewToken, Token};
+pub use token_registry::{BookError, TokenBook};

@@ -3,14 +3,14 @@
 //! `raft_store::backup` has their form. A cluster's node makes the stream (`node/backup`); the command line, or a node that follows a
 //! schedule, writes it to a [`BackupPlace`].
 
+mod local;
+mod reader;
 #[cfg(feature = "s3")]
-mod bucket;
-mod folder;
-mod keys;
-mod place;
-mod save;
+mod s3;
+mod storage;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 use crate::namespace::NamespaceSettings;
 
-pub use keys::{BackupKeys, OpenBackup};
-pub use place::{BackupPlace, StoredBackup};
-pub use save::{SavedBackup, expired, save};
+pub use reader::{BackupKeys, OpenBackup};
+pub use storage::{BackupPlace, StoredBackup};
+pub use writer::{SavedBackup, expired, save};
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]

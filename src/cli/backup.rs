@@ -12,11 +12,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::client::{CliRequest, failure};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::import::{KeySender, SentCounts, say};
 use super::output::{Format, note};
 use super::session::ApiSession;
 use super::table::{Table, human};
+use crate::api_types::NamespaceView;
 use crate::backup::{
     BackupFailure, BackupHead, BackupKeys, BackupPlace, BackupSchedule, SavedBackup, StoredBackup, save,
 };
@@ -24,7 +25,6 @@ use crate::client::{ApiRequest, Client, encode};
 use crate::clock::wall_ms;
 use crate::config::units;
 use crate::namespace::{Eviction, NamespaceSettings};
-use crate::views::NamespaceView;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 

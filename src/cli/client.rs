@@ -10,7 +10,7 @@ use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 
-use super::fail::{About, Exit, Failure, failure_of};
+use super::error::{About, Exit, Failure, failure_of};
 use crate::client::{ApiRequest, ChangeStream, ChangesOf, Client, ClientError, HttpPeers, ReceivedProblem};
 use crate::error::Outcome;
 use crate::tls::Dialer;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Command, ValueEnum};
 use clap_complete::aot::{Shell, generate};
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::output::Output;
 
 /// The name of the program, as a shell knows it.

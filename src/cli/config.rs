@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::flags::Flags;
 use super::output::{Format, Output};
 use super::table::Table;
-use crate::config::check::problems;
 use crate::config::load::{Given, load_with_origins};
 use crate::config::settings::Settings;
+use crate::config::validation::problems;
 use crate::tls::Security;
 
 /// Where the settings of a node come from, besides the environment.

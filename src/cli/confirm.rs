@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, IsTerminal};
 
-use super::fail::{Exit, Failure};
+use super::error::{Exit, Failure};
 use super::output::{on_terminal, stderr};
 
 /// Returns whether the user must be asked. `--yes` answers in advance.

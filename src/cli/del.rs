@@ -3,7 +3,7 @@
 use hyper::Method;
 use serde::Deserialize;
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::kv::KeyArgs;
 use super::output::Format;
 use super::session::ApiSession;

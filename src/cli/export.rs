@@ -13,7 +13,7 @@ use raft_store::key::{DEFAULT_NAMESPACE, NamespaceId};
 use raft_store::map::{CopiedKey, Entry};
 
 use super::client::failure;
-use super::fail::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use super::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
 use super::session::ApiSession;
 use crate::backup::BackupHead;
 use crate::client::ApiRequest;

@@ -6,7 +6,7 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::fail::{Exit, Failure};
+use super::error::{Exit, Failure};
 use super::kv::KeyArgs;
 use super::output::{Format, note};
 use super::session::ApiSession;

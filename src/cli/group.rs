@@ -6,14 +6,14 @@ use serde_json::json;
 
 use super::client::CliRequest;
 use super::confirm::{ask, must_ask};
-use super::fail::{About, Failure};
+use super::error::{About, Failure};
 use super::operation::{self, OperationStart};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status::{or_unknown, summary};
 use super::table::{Table, human, ids, maybe};
+use crate::api_types::GroupView;
 use crate::limits::GROUPS_ADDED_MAX;
-use crate::views::GroupView;
 
 const GROUPS: &str = "/v1/cluster/groups";
 const SLOTS: &str = "/v1/cluster/slots";
@@ -217,7 +217,7 @@ fn details(group: &GroupView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::views::{GroupSummary, ReplicaView};
+    use crate::api_types::{GroupSummary, ReplicaView};
 
     #[test]
     fn details_of_a_group() {

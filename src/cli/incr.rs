@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::get::text;
 use super::kv::KeyArgs;
 use super::output::Format;

@@ -1,7 +1,7 @@
 //! What the commands on one key share.
 
 use super::client::CliRequest;
-use super::fail::{About, Exit, Failure, KeyName, NAMESPACE_DEFAULT};
+use super::error::{About, Exit, Failure, KeyName, NAMESPACE_DEFAULT};
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]

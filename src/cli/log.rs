@@ -5,11 +5,11 @@ use raft_store::NodeId;
 use serde_json::{Value, json};
 
 use super::client::{ApiClient, CliRequest};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
+use crate::api_types::NodeView;
 use crate::client::parse_endpoint;
-use crate::views::NodeView;
 
 const LOG: &str = "/v1/log";
 

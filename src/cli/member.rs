@@ -9,13 +9,13 @@ use tokio::time::sleep;
 
 use super::client::{CliAnswer, CliRequest};
 use super::confirm::{ask, must_ask};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::operation::{self, OperationStart};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status;
+use crate::api_types::{ClusterView, GroupView, MemberSpec, NodeView};
 use crate::error::Outcome;
-use crate::views::{ClusterView, GroupView, MemberSpec, NodeView};
 
 const MEMBERS: &str = "/v1/cluster/members";
 /// The pause between two looks at a node that is being emptied.
@@ -183,7 +183,7 @@ fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
             .ask("member list")
     })?;
     let of_node =
-        |group: &&crate::views::GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
+        |group: &&crate::api_types::GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
     let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
     Ok(format!(
         "Node {id} ({}) gives up its replicas of groups {} and leaves the cluster for ever: its id is never used again.",

@@ -5,6 +5,7 @@
 //! a terminal goes to stderr.
 
 mod backup;
+mod capacity;
 mod client;
 mod completion;
 mod config;
@@ -12,8 +13,8 @@ mod confirm;
 mod del;
 mod demo;
 mod doctor;
+mod error;
 mod export;
-mod fail;
 mod flags;
 mod get;
 mod group;
@@ -27,7 +28,6 @@ mod namespace;
 mod openapi;
 mod operation;
 mod output;
-mod plan;
 mod rebalance;
 mod repair;
 mod scan;
@@ -50,7 +50,7 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 
-use fail::{Exit, Failure};
+use error::{Exit, Failure};
 use output::Output;
 use session::{ApiSession, Global};
 
@@ -123,7 +123,7 @@ enum Subcommands {
     #[command(subcommand)]
     Log(log::LogCommand),
     /// Say what memory, disks and processors some keys and some load need
-    Plan(plan::PlanArgs),
+    Plan(capacity::PlanArgs),
     /// Check or repair the data directory of a stopped node
     Repair(repair::RepairArgs),
     /// Look for what is wrong with a cluster, or with a folder of this machine, and say what to do
@@ -182,7 +182,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Subcommands::Serve(args) => serve::run(&args),
         Subcommands::Demo(args) => in_this_thread(demo::run(args, output)),
-        Subcommands::Plan(args) => plan::run(&args, output),
+        Subcommands::Plan(args) => capacity::run(&args, output),
         Subcommands::Repair(args) => repair::run(&args, output),
         Subcommands::Openapi => openapi::run(output),
         Subcommands::Version => version::run(output),

@@ -5,14 +5,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::client::CliRequest;
 use super::confirm::{ask, must_ask};
-use super::fail::{About, Failure};
+use super::error::{About, Failure};
 use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, human};
+use crate::api_types::NamespaceView;
 use crate::config::units;
 use crate::namespace::{Eviction, KeyEventLetters, LoaderSettings, NamespaceSettings, Replication};
 use crate::redact::redact_url;
-use crate::views::NamespaceView;
 
 const NAMESPACES: &str = "/v1/namespaces";
 

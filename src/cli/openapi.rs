@@ -1,6 +1,6 @@
 //! `quorate openapi`.
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::output::Output;
 
 /// Prints the description of the HTTP API. It is the same as `GET /v1/openapi.json`, but needs no node.

@@ -7,13 +7,13 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::sleep;
 
 use super::client::{CliAnswer, CliRequest};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, maybe};
+use crate::api_types::{Operation, OperationState};
 use crate::clock::wall_ms;
 use crate::error::Outcome;
-use crate::views::{Operation, OperationState};
 
 const OPERATIONS: &str = "/v1/operations";
 /// The longest time that one request waits at the server.

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
 
-use super::fail::Failure;
+use super::error::Failure;
 use crate::error::Outcome;
 use crate::redact::redact_urls_in;
 
@@ -108,7 +108,7 @@ fn complaint(failure: &Failure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fail::Exit;
+    use crate::cli::error::Exit;
 
     #[test]
     fn a_complaint_has_title_detail_outcome_and_next_command() {

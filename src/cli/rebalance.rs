@@ -8,11 +8,11 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::client::CliRequest;
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
 use super::table::{Table, ids, maybe};
-use crate::views::RebalanceView;
+use crate::api_types::RebalanceView;
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
 /// The pause between two looks at the plan.
@@ -115,7 +115,7 @@ fn render(view: &RebalanceView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::views::MoveView;
+    use crate::api_types::MoveView;
 
     #[test]
     fn moves_are_shown_with_their_reasons() {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::client::CliRequest;
-use super::fail::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use super::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
 use super::kv::encode;
 use super::output::{Format, note};
 use super::session::ApiSession;

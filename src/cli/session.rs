@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use tokio::time::Instant;
 
 use super::client::{ApiClient, TlsFlags};
-use super::fail::Failure;
+use super::error::Failure;
 use super::output::{Format, Output, note};
 use super::token;
 use crate::client::{ENDPOINT_DEFAULT, parse_endpoint};

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::kv::{KeyArgs, ms};
 use super::output::Format;
 use super::session::ApiSession;

@@ -11,15 +11,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::client::{CliAnswer, CliRequest};
 use super::confirm::{ask, must_ask};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::output::{Format, note};
 use super::session::ApiSession;
 use super::table::Table;
+use crate::api_types::TokenView;
 use crate::auth::Secret;
 use crate::clock;
 use crate::config::units;
 use crate::limits::TOKEN_BYTES_MAX;
-use crate::views::TokenView;
 
 const TOKENS: &str = "/v1/tokens";
 /// The environment variable that may hold the token itself. There is no flag for it, because everybody can

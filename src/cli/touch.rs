@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::json;
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::kv::{KeyArgs, ms};
 use super::output::Format;
 use super::session::ApiSession;

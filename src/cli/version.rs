@@ -1,6 +1,6 @@
 //! `quorate version`.
 
-use super::fail::Failure;
+use super::error::Failure;
 use super::output::{Format, Output};
 use crate::version::{BOTH, COMMIT, VERSION};
 

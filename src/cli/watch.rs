@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::client::failure;
-use super::fail::{About, Failure, NAMESPACE_DEFAULT};
+use super::error::{About, Failure, NAMESPACE_DEFAULT};
 use super::output::{Format, note};
 use super::session::ApiSession;
 use crate::client::ChangesOf;

@@ -18,8 +18,8 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::changes::ReceivedEvent;
 use super::entry::key_of;
+use super::watch::ReceivedEvent;
 use super::{ApiAnswer, ApiRequest, ChangeStream, ChangesOf, Client, ClientError, encode};
 use crate::clock;
 

@@ -28,17 +28,17 @@
 //! | A cache inside the application that is never older than it says | `near.rs` |
 //! | Keys that are kept in another cluster, too | `mirror.rs` |
 
-mod call;
-mod changes;
+mod connection;
 mod endpoint;
 mod entry;
 mod error;
-mod load;
 mod locks;
 mod mirror;
-mod near;
-mod peer;
+mod near_cache;
+mod read_through;
+mod retry;
 mod router;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,21 +49,21 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
-pub use self::call::{ApiAnswer, ApiRequest};
-#[cfg(feature = "kafka")]
-pub(crate) use self::changes::ReceivedEvent;
-pub use self::changes::{ChangeEvent, ChangeStream, ChangesOf, GoneCause};
+pub use self::connection::{AnswerBody, HttpPeers, PeerClient, PeerError};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
 #[cfg(feature = "server")]
 pub(crate) use self::entry::key_of;
 pub use self::entry::{EntryValue, FetchedEntry, Put, WrittenKey};
 pub use self::error::{ClientError, ReceivedProblem};
-pub use self::load::{OriginAnswer, OriginError};
 pub use self::locks::OwnedLock;
 pub use self::mirror::{Mirror, MirrorFigures};
-pub use self::near::{NearCache, NearOptions, NearRead};
-pub use self::peer::{AnswerBody, HttpPeers, PeerClient, PeerError};
+pub use self::near_cache::{NearCache, NearOptions, NearRead};
+pub use self::read_through::{OriginAnswer, OriginError};
+pub use self::retry::{ApiAnswer, ApiRequest};
 pub use self::router::{Router, SlotRouter};
+#[cfg(feature = "kafka")]
+pub(crate) use self::watch::ReceivedEvent;
+pub use self::watch::{ChangeEvent, ChangeStream, ChangesOf, GoneCause};
 use crate::outcome::Outcome;
 
 /// All characters except the unreserved ones of RFC 3986.

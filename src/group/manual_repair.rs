@@ -12,8 +12,8 @@ use raft_store::raft::repair::{CommandAddress, KeyAddress};
 use raft_store::snapshot_store::SnapshotStore;
 use serde::{Deserialize, Serialize};
 
-use super::batcher::{Batch, Batcher};
-use super::leadership::Leadership;
+use super::election::leadership::Leadership;
+use super::propose::{Batch, Batcher};
 use crate::limits::LEADERSHIP_POLL;
 
 /// The repairs of one node. They are stored in its identity file.

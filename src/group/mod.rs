@@ -3,34 +3,27 @@
 //! Writes go through the `batcher`, and reads through the shared rounds of `reads`. `clock` moves group time.
 //! Answers contain only what openraft has committed and this replica has applied.
 
-mod applied;
-mod awaited;
-mod batcher;
-mod changes;
-mod clock;
-mod early;
+mod apply_observer;
+pub(crate) mod election;
 mod eviction;
-mod gaps;
-mod handover;
-mod inbound;
-mod key_events;
-mod leadership;
+mod group_time;
 mod manual_repair;
-mod members;
+mod membership;
+mod migration;
 #[cfg(feature = "mutants")]
 mod mutants;
-mod network;
 mod open;
 #[cfg(feature = "simulation")]
 mod probe;
-mod query;
-mod reads;
-mod snapshots;
+mod propose;
+pub(crate) mod quiesce;
+mod read;
+pub(crate) mod replication;
+mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
-mod waves;
-pub(crate) mod wire;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,45 +36,46 @@ use parking_lot::Mutex;
 use raft_store::codec::DecodeError;
 use raft_store::command::{Command, Decide, Prepare, Replies, decode_commands};
 use raft_store::key::Key;
-use raft_store::raft::{CommitGate, GroupStateMachine, Loads, SharedMap, TypeConfig};
+use raft_store::raft::types::TypeConfig;
+use raft_store::raft::{CommitGate, GroupStateMachine, Loads, SharedMap};
 use raft_store::snapshot::InvalidSnapshot;
 use raft_store::snapshot_store::SnapshotStore;
 use raft_store::wal::SharedLog;
 use raft_store::{GroupId, NodeId, mutant};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::clock::boot_ms;
 use crate::tasks::TaskMonitor;
 use crate::transport::{AnswerSender, Service, Transport};
-use batcher::Batcher;
-use gaps::lease::HeldLease;
-use inbound::Inbound;
-use leadership::Leadership;
-use reads::{Allegiance, ReadRounds, Rounds};
-use snapshots::outgoing::Outgoing;
+use election::leadership::Leadership;
+use propose::Batcher;
+use read::lease::HeldLease;
+use read::{Allegiance, ReadRounds, Rounds};
+use replication::inbound::Inbound;
+use snapshot::outgoing::Outgoing;
 
-pub(crate) use awaited::WaitingTime;
-pub(crate) use batcher::{Batch, ProposeError};
-pub(crate) use changes::{ChangeNews, ChangePlace, ChangesAfter, ChangesPage, PlacedChange, WatchedKeys};
+pub(crate) use election::log_floor::{Floor, clear, held};
 pub(crate) use eviction::{Bounds, HeatPart, HotKeys, NamespaceBounds, ReadNews};
-pub(crate) use gaps::keepalive::{receive_keepalive, send_keepalives};
-pub(crate) use gaps::log_floor::{Floor, clear, held};
-pub(crate) use handover::{FollowedSlots, GivenSlots};
-pub(crate) use key_events::KeyEventFeed;
 pub(crate) use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
-pub(crate) use members::ChangeError;
-pub(crate) use network::AppendTimes;
+pub(crate) use membership::ChangeError;
+pub(crate) use migration::{FollowedSlots, GivenSlots};
 pub(crate) use open::settings;
 #[cfg(feature = "simulation")]
 pub use probe::{GroupProbe, MembersProbe, Role, VoteProbe};
-pub(crate) use query::{Findings, GroupQuery, Reading};
-pub(crate) use reads::{Follower, Proof, ReadIndexError};
-pub(crate) use snapshots::receive::{Destination, SnapshotReceiver};
-pub(crate) use snapshots::repair::{NeedsSnapshot, Repair, inspect_snapshot};
-pub(crate) use snapshots::send::Pace;
+pub(crate) use propose::{Batch, ProposeError};
+pub(crate) use quiesce::keepalive::{receive_keepalive, send_keepalives};
+pub(crate) use read::query::{Findings, GroupQuery, Reading};
+pub(crate) use read::{Follower, Proof, ReadIndexError};
+pub(crate) use replication::network::AppendTimes;
+pub(crate) use snapshot::receive::{Destination, SnapshotReceiver};
+pub(crate) use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
+pub(crate) use snapshot::send::Pace;
 pub(crate) use status::{ReplicaStanding, Standing};
+pub(crate) use watch::blocked_keys::WaitingTime;
+pub(crate) use watch::keyspace_events::KeyEventFeed;
+pub(crate) use watch::{ChangeNews, ChangePlace, ChangesAfter, ChangesPage, PlacedChange, WatchedKeys};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;
 pub(crate) type GroupMetrics = openraft::RaftMetrics<TypeConfig>;
@@ -103,7 +97,7 @@ pub(crate) struct GroupDeps {
     /// The times that followers take to store entries.
     pub(crate) appends: Arc<AppendTimes>,
     /// Lets the entries of all groups leave together.
-    pub(crate) waves: Arc<waves::Waves>,
+    pub(crate) waves: Arc<propose::group_commit::Waves>,
     /// The time without requests after which a group rests, or zero if no group does.
     pub(crate) rest_after: Duration,
     /// What happens to keys, for those who tell subscribers of it.
@@ -156,7 +150,7 @@ pub(crate) struct Group {
     /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
     growth_base: AtomicU64,
     /// Updated whenever a snapshot fails validation while it is written.
-    rejected_snapshots: watch::Receiver<Option<InvalidSnapshot>>,
+    rejected_snapshots: tokio::sync::watch::Receiver<Option<InvalidSnapshot>>,
     /// The keys that an operator has marked for removal.
     keys_to_remove: Vec<Key>,
     tasks: Vec<AbortHandle>,
@@ -183,15 +177,19 @@ impl Group {
         answer: AnswerSender,
     ) -> Result<(), DecodeError> {
         match service {
-            wire::RECOVER => self.help_to_recover(answer),
-            wire::SNAPSHOT_BEGIN if self.diverges_from(&wire::decode(body.clone(), wire::Offer::read)?) => {}
-            _ if wire::is_snapshot(service) => self.snapshots.handle(service, body, answer)?,
+            replication::wire::RECOVER => self.help_to_recover(answer),
+            replication::wire::SNAPSHOT_BEGIN
+                if self.diverges_from(&replication::wire::decode(
+                    body.clone(),
+                    replication::wire::Offer::read,
+                )?) => {}
+            _ if replication::wire::is_snapshot(service) => self.snapshots.handle(service, body, answer)?,
             _ => self.inbound.handle(service, body, answer)?,
         }
         Ok(())
     }
 
-    fn diverges_from(&self, offer: &wire::Offer) -> bool {
+    fn diverges_from(&self, offer: &replication::wire::Offer) -> bool {
         self.recovery().diverges(self.leadership.progress.last(), offer.meta.last_log_id)
     }
 

@@ -4,11 +4,12 @@ use openraft::Instant as _;
 use raft_store::command::PackedEntry;
 use raft_store::map::{Lookup, TtlMap};
 use raft_store::mutant;
-use raft_store::raft::{LeaderId, SharedMap};
+use raft_store::raft::SharedMap;
+use raft_store::raft::types::LeaderId;
 
-use super::batcher::{Waiters, hand_out};
-use super::query::deadline_of;
-use super::reads::Confirm;
+use super::propose::{Waiters, hand_out};
+use super::read::Confirm;
+use super::read::query::deadline_of;
 use super::{Raft, metrics_of};
 use crate::clock::wall_ms;
 

@@ -7,27 +7,29 @@ use std::time::Duration;
 use anyhow::Context as _;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
-use raft_store::raft::{CommitGate, GroupLog, GroupStateMachine, Vote, recovery};
+use raft_store::raft::types::Vote;
+use raft_store::raft::{CommitGate, GroupLog, GroupStateMachine, recovery};
 use raft_store::snapshot::InvalidSnapshot;
 use raft_store::{GroupId, blocking, mutant};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::applied::{AppliedState, Progress};
-use super::batcher::Batcher;
-use super::gaps::election::{Election, LastLeader, OwnCandidacies};
-use super::gaps::lease::{Demand, Embargo, HeldLease, Promises};
-use super::gaps::log_floor;
-use super::gaps::power_loss::Recovery;
-use super::gaps::rest::Rest;
-use super::inbound::Inbound;
-use super::leadership::Leadership;
+use super::apply_observer::{AppliedState, Progress};
+use super::election::leadership::Leadership;
+use super::election::log_floor;
+use super::election::power_loss::Recovery;
+use super::election::{Election, LastLeader, OwnCandidacies};
 use super::manual_repair::remove_keys;
-use super::reads::{Confirm, ReadRounds, allegiances};
-use super::snapshots::outgoing::Outgoing;
-use super::snapshots::receive::{Destination, SnapshotReceiver};
-use super::snapshots::repair;
-use super::{Floor, Group, GroupDeps, NeedsSnapshot, Raft, clock, network};
+use super::propose::Batcher;
+use super::quiesce::Rest;
+use super::read::lease::{Demand, Embargo, HeldLease, Promises};
+use super::read::{Confirm, ReadRounds, allegiances};
+use super::replication::inbound::Inbound;
+use super::replication::network;
+use super::snapshot::outgoing::Outgoing;
+use super::snapshot::receive::{Destination, SnapshotReceiver};
+use super::snapshot::repair;
+use super::{Floor, Group, GroupDeps, NeedsSnapshot, Raft, group_time};
 use crate::limits::{SNAPSHOT_INSTALL_TIMEOUT, candidacy_patience};
 
 impl Group {
@@ -149,7 +151,7 @@ impl Group {
         let held_lease = Arc::new(HeldLease::new(deps.lease(), demand));
         let batcher = Batcher::spawn(leadership.clone(), deps.waves.clone());
         let task_monitor = deps.transport.task_monitor().clone();
-        let tick = clock::tick(leadership.clone(), batcher.clone());
+        let tick = group_time::tick(leadership.clone(), batcher.clone());
         let ticker = tokio::spawn(task_monitor.essential("group clock", tick)).abort_handle();
         Self {
             id,

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use openraft::ServerState;
 use raft_store::codec::Decoder;
 use raft_store::map::SlotSet;
-use raft_store::raft::{LogId, Vote, messages};
+use raft_store::raft::messages;
+use raft_store::raft::types::{LogId, Vote};
 use raft_store::wal::EntryId;
 use raft_store::{GroupId, NodeId};
 

@@ -8,11 +8,11 @@ use openraft::{Instant as _, ServerState};
 use raft_store::NodeId;
 use raft_store::wal::Numbers;
 
-use super::leadership::led_by;
+use super::election::leadership::led_by;
 use super::manual_repair::pending_deletes;
 use super::{Group, GroupMetrics, metrics_of};
+use crate::api_types::{GroupSummary, GroupView, ReplicaView};
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
-use crate::views::{GroupSummary, GroupView, ReplicaView};
 
 /// A group as its leader sees it now.
 #[derive(Debug, Clone)]
@@ -259,7 +259,7 @@ impl Group {
         else {
             return Vec::new();
         };
-        let view = |(&node, matched): (&NodeId, &Option<raft_store::raft::LogId>)| {
+        let view = |(&node, matched): (&NodeId, &Option<raft_store::raft::types::LogId>)| {
             let matched = matched.map(|id| id.index);
             let healthy = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
             ReplicaView { node, matched, lag: last - matched.unwrap_or(0).min(last), healthy }

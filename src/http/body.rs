@@ -9,8 +9,8 @@ use hyper::body::Body as _;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
+use crate::content_type;
 use crate::error::{Error, ErrorKind, Result};
-use crate::media;
 
 /// The most characters of serde's message that an answer quotes.
 const DETAIL_CHARS_MAX: usize = 200;
@@ -53,7 +53,7 @@ pub(super) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
 /// type that `curl -d` sends by default.
 fn expect_json(headers: &HeaderMap) -> Result<()> {
     let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
-    let normal = content_type.to_str().map(media::normal).unwrap_or_default();
+    let normal = content_type.to_str().map(content_type::normal).unwrap_or_default();
     let essence = normal.split(';').next().unwrap_or_default();
     match essence {
         "application/json" | "text/json" | "application/x-www-form-urlencoded" => Ok(()),

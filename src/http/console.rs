@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use super::answer::ascii;
+use super::response::ascii;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The Content Security Policy: what browsers may do with the page.

@@ -7,7 +7,7 @@ use raft_store::{GroupId, NodeId};
 use serde::Serialize;
 
 use super::etag;
-use super::request_id::RequestId;
+use super::middleware::request_id::RequestId;
 use crate::error::{Error, ErrorKind, Outcome};
 
 /// The start of every problem's `type`; the name of the kind follows.

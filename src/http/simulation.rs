@@ -12,7 +12,8 @@ use http_body_util::BodyExt;
 use hyper::{Request, Response};
 use tower::ServiceExt;
 
-use super::{App, metrics, router};
+use super::handlers::metrics;
+use super::{App, router};
 use crate::client::{AnswerBody, PeerClient, PeerError};
 use crate::node::Node;
 

@@ -17,9 +17,9 @@ use raft_store::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::parts::PartsView;
+use super::collections::PartsView;
+use crate::content_type::{WrongMedia, content_of};
 use crate::error::{Error, ErrorKind, Result};
-use crate::media::{WrongMedia, content_of};
 
 /// A value to store.
 #[derive(Debug, Clone, PartialEq, Eq)]

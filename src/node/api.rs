@@ -13,10 +13,14 @@ use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use super::cluster::META_GROUP;
-use super::peer::Ask;
+use super::rpc::Ask;
 use super::{
     BackupStream, GroupChange, ImportCounts, KeyCount, Node, Read, ReadOk, Scan, ScanPage, Scope, StopError,
     TokenRequest, Topology, WatchCursor, WatchSpec, Watcher, WriteOk,
+};
+use crate::api_types::{
+    ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
+    RebalanceView,
 };
 use crate::auth::{Gate, Secret, Token};
 use crate::backup::{BackupHead, BackupSchedule};
@@ -27,10 +31,6 @@ use crate::limits::{ASK_TIMEOUT, REQUEST_TIMEOUT_MAX};
 use crate::namespace::{KeyEventLetters, NamespaceSettings, Replication};
 use crate::tasks::TaskMonitor;
 use crate::trace::{self, Kind, Noted, Protocol, Slow, SlowLog};
-use crate::views::{
-    ClusterView, GroupView, HistoryView, MemberSpec, NamespaceView, NodeView, Operation, ReadyView,
-    RebalanceView,
-};
 
 impl Node {
     /// Reports from now on that the node is not ready, because it is about to stop.

@@ -15,25 +15,33 @@
 mod api;
 mod backup;
 mod cluster;
-mod fill;
-mod loader;
+mod idempotency;
 mod locks;
+mod membership;
+mod metadata;
 mod metrics;
-mod mirrored;
-mod once;
-mod peer;
+mod migration;
+mod mirror;
+#[cfg(feature = "server")]
+mod placement;
+mod read_through;
+pub mod recovery;
 mod redis;
-mod requests;
-mod services;
+#[cfg(feature = "server")]
+pub mod ring;
+mod routing;
+mod rpc;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod start;
-mod startup;
+mod start_progress;
 mod stop;
-mod storage;
+pub mod storage;
 #[cfg(test)]
 mod tests;
+mod txn;
 mod types;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,30 +51,30 @@ use parking_lot::Mutex;
 use crate::client_memory::ClientMemory;
 use crate::trace::SlowLog;
 use cluster::Cluster;
-use loader::Loaders;
-use requests::Requests;
+use read_through::Loaders;
+use routing::Requests;
 use storage::Storage;
 
 pub use crate::transport::PeerState;
 pub use api::Served;
 pub use backup::BackupStream;
 pub use cluster::{ServedSlots, Sign, TokenRequest, Topology};
-pub use fill::{FillToken, FillTurn, WantedFill};
-pub use loader::LoadedKey;
+pub use idempotency::RequestName;
 pub use locks::{Fence, HeldLock, LockAnswer, WantedLock, lock_key};
-pub use mirrored::{
+pub use mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states,
     encode_states,
 };
-pub use once::RequestName;
+pub use read_through::LoadedKey;
+pub use read_through::lease::{FillToken, FillTurn, WantedFill};
 pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
-pub use requests::{
+pub use routing::{
     DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent,
     WatchSpec, Watcher,
 };
-pub use startup::Starting;
+pub use start_progress::Starting;
 pub use stop::StopError;
-pub use storage::{forced, lost, offline, snapshot_policy};
+
 pub use types::{Consistency, Few, GroupChange, Read, ReadOk, WriteOk};
 
 /// A node of the cluster. Clones are cheap and share it.

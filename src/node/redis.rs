@@ -9,7 +9,7 @@ use raft_store::key::Key;
 use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use super::{GroupChanges, Node, WatchCursor, peer};
+use super::{GroupChanges, Node, WatchCursor, rpc};
 use crate::auth::Caller;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::BROADCAST_TIMEOUT;
@@ -93,7 +93,7 @@ impl Node {
             let call = self.parts.cluster.transport.call(
                 node,
                 Lane::Control,
-                peer::BROADCAST,
+                rpc::BROADCAST,
                 message.clone(),
                 BROADCAST_TIMEOUT,
             );
@@ -109,7 +109,7 @@ impl Node {
     pub async fn send_script(&self, node: NodeId, message: Bytes, deadline: Instant) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
         let answer =
-            self.parts.cluster.transport.call(node, Lane::Control, peer::SCRIPT, message, within).await;
+            self.parts.cluster.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
         answer.map_err(|error| {
             let detail = format!("node {node}: {error}");
             match error {

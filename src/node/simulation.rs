@@ -20,7 +20,7 @@ use raft_store::wal::{SharedLog, WalOptions};
 
 use super::Node;
 use super::start::{Opened, log_options};
-use super::startup::StartProgress;
+use super::start_progress::StartProgress;
 use super::storage::{DiskWatch, IdentityFile};
 use crate::config::Config;
 pub use crate::group::{GroupProbe, MembersProbe, Role, VoteProbe};

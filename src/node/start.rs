@@ -14,13 +14,14 @@ use raft_store::wal::{SharedLog, WalOptions};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::cluster::{Cluster, ClusterDeps, gate};
-use super::loader::Loaders;
-use super::requests::Requests;
-use super::services::PeerHandler;
-use super::startup::{StartPhase, StartProgress};
-use super::storage::lost::open_log;
+use super::read_through::Loaders;
+use super::recovery::lost_wal::open_log;
+use super::routing::Requests;
+use super::rpc::server::PeerHandler;
+use super::start_progress::{StartPhase, StartProgress};
 use super::storage::{DiskWatch, IdentityFile, Storage, free_bytes};
 use super::{Node, NodeParts};
+use crate::api_types::MemberSpec;
 use crate::client_memory::ClientMemory;
 use crate::clock::boot_ns;
 use crate::config::Config;
@@ -31,7 +32,6 @@ use crate::tasks::count_panics;
 use crate::tls::Security;
 use crate::trace::SlowLog;
 use crate::transport::{Net, Transport, TransportConfig};
-use crate::views::MemberSpec;
 
 /// The resources that a node needs to start, besides its configuration.
 pub(super) struct Opened {

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::table;
-use super::value::Value;
+use super::command_table;
+use super::protocol::Value;
 use crate::auth::Caller;
 use crate::client_memory::{ClientAccount, ClientMemory};
 
@@ -144,7 +144,7 @@ impl RespClient {
         let _ = write!(
             line,
             " cmd={} user={} redir=-1 resp={}",
-            table::name_of(self.last_command.load(Relaxed)),
+            command_table::name_of(self.last_command.load(Relaxed)),
             text(&self.user.lock()),
             self.protocol.load(Relaxed)
         );
@@ -182,7 +182,7 @@ impl Clients {
             caller: Mutex::new(None),
             account: self.memory.open_account(),
             library: Mutex::default(),
-            protocol: AtomicI64::new(super::encode::RespVersion::Resp2.number()),
+            protocol: AtomicI64::new(super::protocol::encode::RespVersion::Resp2.number()),
             database: AtomicU16::new(0),
             queued: AtomicI64::new(-1),
             subscriptions: [const { AtomicUsize::new(0) }; 3],

@@ -4,7 +4,7 @@
 //! make it try again, so they are used only if nothing was changed. No client knows the code `UNKNOWN`. After
 //! it the write may have happened, or may still happen, once.
 
-use super::value::Value;
+use super::protocol::Value;
 use crate::error::{Error, ErrorKind, Outcome};
 
 /// The keys of a command are not in one slot, which clients of Redis Cluster have to see to.

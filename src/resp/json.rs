@@ -10,13 +10,14 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use serde_json::{Value as Json, json};
 
+use super::command_table;
+use super::command_table::What;
 use super::connection::Leave;
-use super::parse::Frame;
+use super::protocol::Value;
+use super::protocol::parse::Frame;
 use super::server::{pubsub, unfit_for_queue};
 use super::session::{Face, Session};
-use super::table::{self, What};
-use super::value::Value;
-use super::{Resp, RespShared, run, script};
+use super::{Resp, RespShared, executor, scripting};
 use crate::auth::Caller;
 use crate::limits::RESP_OUTPUT_BYTES_MAX;
 use crate::node::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
@@ -31,7 +32,7 @@ impl RedisCommands for Resp {
     }
 
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(script::serve(self.shared.clone(), message))
+        Box::pin(scripting::serve(self.shared.clone(), message))
     }
 
     fn hear(&self, message: Bytes) -> Bytes {
@@ -83,7 +84,7 @@ async fn answers(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
 /// Returns the error for a command that would make answers unreadable.
 fn refused(frame: &Frame) -> Option<Value> {
     let Some(name) = frame.first() else { return Some(Value::err("empty command")) };
-    match table::find(name)?.what {
+    match command_table::find(name)?.what {
         What::Server(server) => unfit_for_queue(server, &frame[1..]),
         What::Data(_) => None,
     }
@@ -100,7 +101,7 @@ async fn carry_out(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) 
     }
     let (mut out, mut at) = (BytesMut::new(), 0);
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
-        at = run::advance(&shared, &mut session, commands, at, &mut out).await;
+        at = executor::advance(&shared, &mut session, commands, at, &mut out).await;
         if session.client.account.is_evicted() {
             return None;
         }

@@ -8,13 +8,13 @@ use raft_store::limits::SCAN_KEYS_MAX;
 use raft_store::map::ValuePart;
 use tokio::time::Instant;
 
-use super::data::glob::Glob;
-use super::data::keys::type_of;
-use super::data::keyspace::{drawn, matching, scanned};
+use super::commands::glob::Glob;
+use super::commands::keys::type_of;
+use super::commands::keyspace::{drawn, matching, scanned};
 use super::errors;
 use super::plan::{Context, Keyspace, ScanPlan};
+use super::protocol::Value;
 use super::session::{Face, Session};
-use super::value::Value;
 use crate::config::Consistency;
 use crate::error::Result;
 use crate::limits::{REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX, RESP_KEYS_BYTES_MAX};

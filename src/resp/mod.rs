@@ -20,47 +20,47 @@
 //! | Commands that came over HTTP | `json` |
 //! | Metrics | `metrics` |
 
-mod blocked;
+mod acl;
+mod blocking;
 mod clients;
+#[cfg(test)]
+mod command_docs;
+mod command_info;
+mod command_table;
+pub mod commands;
 mod connection;
-pub mod data;
-pub mod encode;
 mod errors;
-mod facts;
-mod guard;
-mod hub;
+mod executor;
 mod json;
 mod keyspace;
-mod listen;
+mod listener;
+mod lua;
 mod metrics;
-mod outcome;
-pub mod parse;
 pub mod plan;
-mod route;
-mod run;
-mod script;
+pub mod protocol;
+mod pubsub;
+mod redirect;
+mod reply;
+mod scripting;
 mod server;
 mod session;
-mod table;
-mod tracker;
 mod tracking;
 mod transaction;
-pub mod value;
 
 use std::sync::Arc;
 
-pub(crate) use facts::changed_keys;
+pub(crate) use command_info::changed_keys;
 pub use session::Face;
 
 use crate::config::Config;
 use crate::node::{Node, Starting};
 use clients::Clients;
-use hub::Hub;
 use metrics::RespMetrics;
-use route::KnownTopology;
-use script::Scripts;
+use pubsub::Hub;
+use redirect::KnownTopology;
+use scripting::Scripts;
 use tokio::time::Instant;
-use tracker::Tracker;
+use tracking::Tracker;
 
 /// The Redis protocol of one node. All its listeners and clones share one state and one set of metrics.
 #[derive(Debug, Clone)]

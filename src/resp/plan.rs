@@ -13,8 +13,8 @@ use raft_store::command::{Command, Reply};
 use raft_store::key::{Key, NamespaceId};
 use raft_store::map::{Entry, ValuePart};
 
-use super::data::glob::Glob;
-use super::value::Value;
+use super::commands::glob::Glob;
+use super::protocol::Value;
 use crate::limits::RESP_STEP_REPLIES_BYTES_MAX;
 pub use crate::node::Few;
 

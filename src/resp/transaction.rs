@@ -14,20 +14,21 @@ use raft_store::key::Key;
 use raft_store::map::ValuePart;
 use tokio::time::Instant;
 
+use super::command_table;
+use super::command_table::What;
 use super::errors;
-use super::parse::Frame;
 use super::plan::{Applied, Context, Found, Plan, ReadShape, WriteShape};
-use super::script::commands as script;
-use super::server::greet::chosen;
+use super::protocol::Value;
+use super::protocol::parse::Frame;
+use super::scripting::commands as script;
+use super::server::connection::chosen;
 use super::server::{self, Call, Server};
 use super::session::{Face, Session};
-use super::table::{self, What};
-use super::value::Value;
 use crate::config::Consistency;
 use crate::limits::{PROPOSAL_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, RESP_OUTPUT_BYTES_MAX, RESP_WATCHED_MAX};
 use crate::node::{Read, ReadOk};
 use crate::random;
-use crate::turn::Turn;
+use crate::yield_budget::Turn;
 
 /// The answer of `EXEC` if a command of the transaction was refused.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -135,7 +136,7 @@ pub(super) async fn exec(call: &mut Call<'_>) -> Value {
     } else {
         apply(call, Txn { watched, commands }).await
     };
-    let rows = queue.frames.iter().map(|frame| table::find(&frame[0]).map(|known| known.row));
+    let rows = queue.frames.iter().map(|frame| command_table::find(&frame[0]).map(|known| known.row));
     match applied {
         Ok(applied) => answers(call, rows.zip(parts).collect(), applied, began).await,
         Err(value) => value,
@@ -148,7 +149,10 @@ fn in_context(mut context: Context, frames: &[Frame]) -> Vec<(Context, &Frame)> 
     for frame in frames {
         context.chance = random::bits64();
         all.push((context, frame));
-        if matches!(table::find(&frame[0]).map(|known| known.what), Some(What::Server(Server::Select))) {
+        if matches!(
+            command_table::find(&frame[0]).map(|known| known.what),
+            Some(What::Server(Server::Select))
+        ) {
             context.namespace = chosen(&context, &frame[1..]).unwrap_or(context.namespace);
         }
     }
@@ -175,7 +179,7 @@ async fn plan_all<'a>(queued: &[(Context, &'a Frame)]) -> Result<(Vec<QueuedPart
 }
 
 fn part<'a>(context: &Context, frame: &'a [Bytes], commands: &mut Vec<Command>) -> QueuedPart<'a> {
-    let command = match table::find(&frame[0]).map(|known| known.what) {
+    let command = match command_table::find(&frame[0]).map(|known| known.what) {
         Some(What::Data(command)) => command,
         Some(What::Server(server)) => return QueuedPart::Server(server, &frame[1..]),
         None => return QueuedPart::Ready(Value::Error(ABORTED.to_owned())),

@@ -2,7 +2,7 @@
 
 use quorate::config::Config;
 use quorate::node::Node;
-use quorate::node::lost::{examine, set_aside};
+use quorate::node::recovery::lost_wal::{examine, set_aside};
 
 use crate::support::{eventually, fresh_config};
 

@@ -109,7 +109,7 @@ fn address(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::authority::{Authority, Purpose, Validity};
+    use crate::tls::ca::{Authority, Purpose, Validity};
 
     const VALID: Validity = Validity { not_before_s: 1_000_000_000, not_after_s: 2_000_000_000 };
 

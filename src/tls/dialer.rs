@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::files::{Contents, bytes, roots};
-use super::{TlsError, TlsStream, setup};
+use super::{TlsError, TlsStream, rustls_config};
 use crate::config::TlsFiles;
 
 /// Opens TLS connections. It is cheap to clone.
@@ -37,7 +37,7 @@ impl Dialer {
             Ok((contents.chain(&files)?, contents.key(&files)?))
         });
         let path = ca.to_owned();
-        let config = setup::for_dialling(own.transpose()?, roots);
+        let config = rustls_config::for_dialling(own.transpose()?, roots);
         config.map(Self::new).map_err(|source| TlsError::Unusable { path, source })
     }
 

@@ -7,9 +7,9 @@ use rustls::ServerConfig;
 
 use super::certificate::Certificate;
 use super::dialer::Dialer;
-use super::figures::{Figures, Reload};
 use super::files::Contents;
-use super::{TlsError, setup};
+use super::metrics::{Figures, Reload};
+use super::{TlsError, rustls_config};
 use crate::clock::wall_ms;
 use crate::config::TlsFiles;
 
@@ -141,11 +141,13 @@ impl CurrentIdentity {
         };
         let roots = contents.roots(files)?;
         let (server, dialer) = match (audience, roots) {
-            (Audience::Clients, roots) => (setup::for_clients(own()?, roots).map_err(unusable)?, None),
+            (Audience::Clients, roots) => {
+                (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None)
+            }
             (Audience::Peers, None) => return Err(TlsError::NoAuthorities(files.cert.clone())),
             (Audience::Peers, Some(roots)) => {
-                let dialling = setup::for_dialling(Some(own()?), roots.clone()).map_err(unusable)?;
-                (setup::for_peers(own()?, roots).map_err(unusable)?, Some(Dialer::new(dialling)))
+                let dialling = rustls_config::for_dialling(Some(own()?), roots.clone()).map_err(unusable)?;
+                (rustls_config::for_peers(own()?, roots).map_err(unusable)?, Some(Dialer::new(dialling)))
             }
         };
         Ok(Self { contents, server: Arc::new(server), dialer, not_after_s })

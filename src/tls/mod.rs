@@ -16,30 +16,30 @@
 //! | Certificates | `certificate` (reads them), `authority` (makes them) |
 //! | Metrics | `figures` |
 
-mod accept;
-pub mod authority;
+mod acceptor;
+pub mod ca;
 pub mod certificate;
+mod context;
 mod dialer;
-mod figures;
 mod files;
 mod identity;
-mod node_only;
-mod plain;
-mod security;
-mod setup;
+mod listener;
+mod metrics;
+mod peer_verifier;
+mod rustls_config;
 mod stream;
 
 use std::path::PathBuf;
 
 use tokio::net::TcpStream;
 
-pub(crate) use self::accept::NotTls;
+pub(crate) use self::acceptor::NotTls;
+pub use self::context::Security;
 pub use self::dialer::Dialer;
-pub(crate) use self::figures::Port;
 pub use self::identity::Identity;
-pub use self::plain::ClientListener;
-pub(crate) use self::plain::{Door, HTTP_SAYS, RESP_SAYS};
-pub use self::security::Security;
+pub use self::listener::ClientListener;
+pub(crate) use self::listener::{Door, HTTP_SAYS, RESP_SAYS};
+pub(crate) use self::metrics::Port;
 pub(crate) use self::stream::Stream;
 
 /// A connection whose handshake is done.

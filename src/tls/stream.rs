@@ -147,7 +147,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::tls::authority::{Authority, Purpose, Validity};
+    use crate::tls::ca::{Authority, Purpose, Validity};
     use crate::tls::{Dialer, Port, Security};
 
     /// Returns both ends of a connection: the accepting one and the dialling one.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft_store::codec::{DecodeError, Decoder, put_bytes};
 use tracing::{Level, Span};
 
-use super::noted::{Protocol, traced_here};
+use super::request_stats::{Protocol, traced_here};
 use crate::limits::REQUEST_ID_BYTES_MAX;
 
 /// The target of all log events about requests on their way through the cluster.

@@ -16,9 +16,9 @@ use tokio::time::MissedTickBehavior;
 
 use super::context::TransportContext;
 use super::frame::{FrameError, FrameKind, PeerFrame, Split, split};
-use super::hello::Mismatch;
+use super::handshake::Mismatch;
 use super::net::PeerStream;
-use super::tuning::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_BEATS_MAX};
+use super::options::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_BEATS_MAX};
 use crate::limits::FRAME_BYTES_MAX;
 
 /// The reason why a connection ended.

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::net::Net;
+use super::options::Tuning;
 use super::stats::Counters;
-use super::tuning::Tuning;
 use crate::tasks::TaskMonitor;
 
 /// The shared state of all tasks of a transport.

@@ -9,10 +9,10 @@ use tokio::io::AsyncWriteExt;
 use super::connection::{Ended, FrameReader};
 use super::context::TransportContext;
 use super::frame::{FrameKind, PeerFrame};
-use super::hello::{Hello, Mismatch, Welcome};
+use super::handshake::{Hello, Mismatch, Welcome};
 use super::net::PeerStream;
+use super::options::HELLO_BYTES_MAX;
 use super::pending::result_of;
-use super::tuning::HELLO_BYTES_MAX;
 use super::{CallError, Service};
 use crate::limits::FRAME_BYTES_MAX;
 

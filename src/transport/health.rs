@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::tuning::{DOWN_PULSES, QUIET_PULSES, SUSPECT_PULSES};
+use super::options::{DOWN_PULSES, QUIET_PULSES, SUSPECT_PULSES};
 
 /// The state of another node, as this one sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,13 +9,13 @@ use raft_store::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore};
 
-use super::answer::{AnswerSender, Outbox};
 use super::connection::{ConnectionEnd, Ended, FrameReader, drive};
 use super::frame::{FrameKind, PeerFrame};
-use super::hello::{Hello, Mismatch, Welcome, same_cluster};
+use super::handshake::{Hello, Mismatch, Welcome, same_cluster};
 use super::net::{Listener, PeerStream};
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
+use super::responder::{AnswerSender, Outbox};
 use super::shared::AcceptedPeer;
-use super::tuning::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
 use super::{From, Handler, TransportShared};
 use crate::tls::NotTls;
 

@@ -13,30 +13,30 @@
 //! - Every queue is bounded.
 //! - Two nodes of different clusters never exchange a call once both know their cluster.
 
-mod answer;
 mod connection;
 mod context;
-mod detector;
 mod dial;
+mod failure_detector;
 mod frame;
+mod handshake;
 mod health;
-mod hello;
 mod inbound;
 mod link;
+#[cfg(all(test, feature = "simulation"))]
+pub(crate) mod memory_net;
 mod net;
+mod options;
 mod peers;
 mod pending;
 mod queue;
+mod responder;
+mod response_future;
 mod shared;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod tuning;
-mod waiting;
-#[cfg(all(test, feature = "simulation"))]
-pub(crate) mod wires;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,17 +46,17 @@ use bytes::Bytes;
 use raft_store::NodeId;
 use tokio::sync::watch;
 
-pub use self::answer::AnswerSender;
 pub use self::health::{Evidence, Health, PeerState};
 pub use self::net::Net;
+pub use self::responder::AnswerSender;
 #[cfg(feature = "simulation")]
 pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{PeerStats, TransportStats};
 
 use self::frame::HEADER_BYTES;
-use self::hello::{Hello, PROTOCOL_VERSION};
+use self::handshake::{Hello, PROTOCOL_VERSION};
+use self::options::Tuning;
 use self::shared::TransportShared;
-use self::tuning::Tuning;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::tasks::TaskMonitor;
 

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use raft_store::NodeId;
 
 use super::context::TransportContext;
-use super::detector::Detector;
+use super::failure_detector::Detector;
 use super::health::Health;
 use super::link::Link;
 use super::stats::PeerStats;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::frame::PeerFrame;
-use super::tuning::WRITE_BATCH_BYTES;
+use super::options::WRITE_BATCH_BYTES;
 
 /// The error of a full queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 use raft_store::NodeId;
 use tokio::sync::oneshot;
 
-use super::answer::{AnswerSender, Outbox};
 use super::context::TransportContext;
 use super::net::Listener;
+use super::options::Tuning;
 use super::peers::Peers;
-use super::tuning::Tuning;
-use super::{CallError, From, Handler, Service, TransportConfig, TransportStats, detector, inbound};
+use super::responder::{AnswerSender, Outbox};
+use super::{CallError, From, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound};
 
 /// The complete state of one transport.
 pub(super) struct TransportShared {
@@ -63,7 +63,7 @@ impl TransportShared {
         *self.handler.lock() = Some(Arc::clone(&handler));
         self.context
             .spawn_essential("peer listener", inbound::accept_all(Arc::clone(self), listener, handler));
-        self.context.spawn_essential("heartbeats", detector::keep_pulse(Arc::clone(self)));
+        self.context.spawn_essential("heartbeats", failure_detector::keep_pulse(Arc::clone(self)));
     }
 
     /// Sets the cluster id and announces it to the peers.

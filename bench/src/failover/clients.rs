@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 
 use super::client::{Client, Running, Successes};
-use super::gaps::Gaps;
+use super::downtime::Gaps;
 use super::nodes::{NODES, Nodes};
 use crate::driver::Driver;
 use crate::driver::http::HttpDriver;

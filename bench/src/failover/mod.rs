@@ -8,7 +8,7 @@
 
 mod client;
 mod clients;
-mod gaps;
+mod downtime;
 mod network;
 mod nodes;
 
@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::task::LocalSet;
 
 use self::clients::Clients;
-use self::gaps::{Gaps, quantile};
+use self::downtime::{Gaps, quantile};
 use self::network::Network;
 use self::nodes::Nodes;
 use crate::load::arguments::duration;

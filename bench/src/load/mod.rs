@@ -3,10 +3,9 @@
 
 pub(crate) mod arguments;
 mod arrivals;
-mod choose;
 pub(crate) mod cost;
-mod crew;
 mod fill;
+mod generator;
 mod inserted;
 pub(crate) mod keys;
 mod measure;
@@ -16,6 +15,7 @@ pub(crate) mod recorder;
 pub(crate) mod series;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod timer;
 mod window;
 mod worker;
@@ -27,7 +27,7 @@ use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::arguments::LoadArguments;
-use self::choose::Choice;
+use self::generator::Choice;
 pub(crate) use self::measure::Measured;
 use self::mix::Kind;
 use self::progress::Progress;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::arrivals::Arrivals;
-use super::choose::{Chooser, Operation};
+use super::generator::{Chooser, Operation};
 use super::mix::Kind;
 use super::recorder::Recorder;
 use crate::driver::{Answer, Answered, Connection, Driver, Request};

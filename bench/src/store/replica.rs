@@ -13,9 +13,8 @@ use openraft::{RaftLogReader, entry::RaftEntry as _};
 use raft_store::GroupId;
 use raft_store::command::{AssignSlots, Command, PackedEntry, Packer};
 use raft_store::map::SlotSet;
-use raft_store::raft::{
-    GroupLog, GroupSnapshotBuilder, GroupStateMachine, LeaderId, Loads, LogId, Payload, RaftEntry, SharedMap,
-};
+use raft_store::raft::types::{LeaderId, LogId, Payload, RaftEntry};
+use raft_store::raft::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, Loads, SharedMap};
 use raft_store::snapshot_store::{SnapshotStore, StoredSnapshot};
 use raft_store::wal::{SharedLog, WalOptions};
 

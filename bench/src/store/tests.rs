@@ -3,7 +3,7 @@ use super::*;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::node::snapshot_policy::Policy;
+use quorate::node::storage::snapshot_policy::Policy;
 
 fn in_temp() -> (tempfile::TempDir, Option<std::path::PathBuf>) {
     let dir = tempfile::tempdir().unwrap();

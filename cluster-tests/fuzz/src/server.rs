@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate::resp::data::keyspace::{drawn, matching, scanned};
+use quorate::resp::commands::keyspace::{drawn, matching, scanned};
 use quorate::resp::plan::{Applied, Context, Few, Found, Keyspace, Plan, TakePlan};
-use quorate::resp::value::Value;
+use quorate::resp::protocol::Value;
 use raft_store::command::{Command, Packer, Replies};
 use raft_store::key::Key;
 use raft_store::limits::FLOAT_TEXT_BYTES_MAX;
@@ -49,7 +49,7 @@ impl Server {
     pub fn call(&mut self, frame: &[Bytes]) -> Value {
         self.time_ms += STEP_MS;
         self.context.wall_ms += STEP_MS;
-        let Some(command) = quorate::resp::data::find(&frame[0]) else {
+        let Some(command) = quorate::resp::commands::find(&frame[0]) else {
             return Value::err("unknown command");
         };
         if !command.spec.takes(frame.len()) {

@@ -6,7 +6,7 @@
 //! at any time after its call, or never. If that still fails in the same way, the operation had no part in the
 //! failure; the operations that are left then contradict each other whatever became of the rest.
 
-use super::bounds::Bounds;
+use super::clock_bounds::Bounds;
 use super::model::{Interval, Model};
 use super::search::Answer;
 use super::{Kind, Violation, interval, order, search};

@@ -4,9 +4,9 @@
 //! the processors. First the cheap checks of [`order`], which name a fault by its kind; then the search, which
 //! finds what they miss. Local reads promise less and are judged by [`order`] alone.
 
-pub mod bounds;
 #[cfg(test)]
 mod brute_force;
+pub mod clock_bounds;
 mod deadline;
 pub mod generate;
 #[cfg(test)]
@@ -31,7 +31,7 @@ use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use self::bounds::Bounds;
+use self::clock_bounds::Bounds;
 use self::model::{Interval, Model};
 use self::register::Register;
 use self::search::Answer;

@@ -70,7 +70,7 @@ fn each_operation_of_a_batch_is_judged_by_its_own_result() {
         {"status": 503, "type": "/problems/no-leader", "outcome": "not_applied"},
     ]});
     let outcomes = |sent| -> Vec<Outcome> {
-        answer::judge_batch(&operations, sent).into_iter().map(|judged| judged.outcome).collect()
+        response::judge_batch(&operations, sent).into_iter().map(|judged| judged.outcome).collect()
     };
     use Outcome::{Fail, Ok as Sure, Unknown};
     assert_eq!(outcomes(answer(200, results)), [Sure, Sure, Fail, Unknown]);
@@ -81,13 +81,13 @@ fn each_operation_of_a_batch_is_judged_by_its_own_result() {
 
 #[test]
 fn requests_ask_what_they_are_to_ask() {
-    let query = |how, bound| ask::one("k", &Input::Get(how), bound).uri().query().map(str::to_owned);
+    let query = |how, bound| request::one("k", &Input::Get(how), bound).uri().query().map(str::to_owned);
     assert_eq!(query(Consistency::Lease, true).as_deref(), Some("consistency=lease"));
     assert_eq!(query(Consistency::Local, false).as_deref(), Some("consistency=local"));
     assert_eq!(query(Consistency::Local, true).as_deref(), Some("consistency=local&max_staleness=24h"));
     let lease = [("a".to_owned(), set()), ("b".to_owned(), Input::Get(Consistency::Lease))];
-    assert_eq!(ask::batch(&lease, true).uri(), "/v1/batch?consistency=lease");
-    assert_eq!(ask::batch(&lease[..1], true).uri(), "/v1/batch?consistency=linearizable");
+    assert_eq!(request::batch(&lease, true).uri(), "/v1/batch?consistency=lease");
+    assert_eq!(request::batch(&lease[..1], true).uri(), "/v1/batch?consistency=linearizable");
 }
 
 fn set() -> Input {

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use cluster_tests::sim::focus::Focus;
+use cluster_tests::sim::profiles::Focus;
 use cluster_tests::sim::sweep::{self, Sweep};
 use cluster_tests::{edn, history, sim};
 

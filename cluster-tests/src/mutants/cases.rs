@@ -4,7 +4,7 @@
 
 use raft_store::mutants::Mutant;
 
-use crate::sim::focus::Focus;
+use crate::sim::profiles::Focus;
 
 /// One mutant to be caught.
 #[derive(Debug, Clone, Copy)]

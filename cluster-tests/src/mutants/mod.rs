@@ -4,7 +4,7 @@
 //! The bugs are `raft_store::mutants`; the product as it is runs over as many seeds and must be found without fault.
 
 mod cases;
-mod hunt;
+mod search;
 mod table;
 
 use std::io::Write;
@@ -12,10 +12,10 @@ use std::io::Write;
 use raft_store::mutants::{self, Mutant};
 
 pub use cases::Case;
-pub use hunt::{Hunt, Kind, hunt};
+pub use search::{Hunt, Kind, hunt};
 pub use table::Row;
 
-use crate::sim::focus::Focus;
+use crate::sim::profiles::Focus;
 use crate::sim::{self, Options, Violation};
 
 /// The row of the product as it is.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::hunt::Hunt;
+use super::search::Hunt;
 
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq)]

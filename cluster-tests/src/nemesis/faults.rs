@@ -8,12 +8,12 @@ use rand::seq::IndexedRandom;
 
 use super::plan::{Kind, Planned};
 use super::round::LOG_SEGMENT;
-use super::stage::{Begun, Stage, Undo};
+use super::scheduler::{Begun, Stage, Undo};
 use super::{members, starve};
 use crate::disk::{Call, Failing, PowerLoss};
+use crate::netns::conditions::{CLIENTS, Links, describe};
 use crate::netns::link::{Conditions, Cut};
 use crate::netns::partition::{Shape, pairs};
-use crate::netns::weather::{CLIENTS, Links, describe};
 
 /// Most calls that still succeed before a disk fails.
 const GOOD_CALLS_MAX: u64 = 200;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use hyper::Method;
-use quorate::views::{ClusterView, GroupSummary};
+use quorate::api_types::{ClusterView, GroupSummary};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::stage::Stage;
+use super::scheduler::Stage;
 use crate::admin;
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -27,7 +27,7 @@ impl Stage<'_> {
     /// Ends every fault and starts every node that does not run.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.end_all().await?;
-        self.cluster.network()?.weather(crate::netns::weather::Weather::clear);
+        self.cluster.network()?.weather(crate::netns::conditions::Weather::clear);
         for id in self.cluster.ids() {
             if !self.cluster.runs(id) && !self.leaving.contains(&id) && !self.ghosts.contains(&id) {
                 self.cluster.start(id)?;

@@ -9,14 +9,14 @@
 pub mod events;
 mod faults;
 mod heal;
-pub mod ledger;
 mod members;
-mod near;
+mod near_cache;
 pub mod plan;
 mod readers;
 mod replace;
+pub mod results;
 mod round;
-mod stage;
+mod scheduler;
 mod starve;
 mod undo;
 mod watchers;
@@ -29,8 +29,8 @@ use anyhow::Context;
 use clap::ValueEnum;
 use tokio::time::Instant;
 
-use self::ledger::{Entry, Ledger, Totals};
 use self::plan::{Kind, Plan, round_seed};
+use self::results::{Entry, Ledger, Totals};
 use crate::cluster::clocks;
 use crate::{disk, netns};
 

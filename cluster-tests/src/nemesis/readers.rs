@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::near::NearReader;
+use super::near_cache::NearReader;
 use super::plan::SEED_STEP;
 use crate::client::Client;
 use crate::history::{Consistency, Input, Operation, Outcome};

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::events::Edge;
 use super::members;
 use super::plan::Kind;
-use super::stage::{Begun, Stage, Undo};
+use super::scheduler::{Begun, Stage, Undo};
 use crate::admin;
 
 /// How long a node may take to say who is in the cluster.

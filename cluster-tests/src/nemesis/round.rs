@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 
 use super::heal::{Disagreement, replicas_agree};
-use super::ledger::{Entry, Finding};
 use super::plan::{Kind, Plan};
 use super::readers::Readers;
-use super::stage::Stage;
+use super::results::{Entry, Finding};
+use super::scheduler::Stage;
 use super::watchers::Watchers;
 use super::{Campaign, events};
 use crate::checker;

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use anyhow::ensure;
 
-use super::stage::{Stage, Undo};
+use super::scheduler::{Stage, Undo};
 use crate::disk::PowerLoss;
 use crate::process::LAUNCHED;
 

@@ -8,13 +8,13 @@
 //! Needs root, `/dev/net/tun`, `ip` and `nsenter` ([`available`]). Everything is gone when the [`Network`] is
 //! dropped. Devices go with this process however it ends; what else a killed process left is removed by the next.
 
+mod cleanup;
+pub mod conditions;
 pub mod link;
 pub mod partition;
 mod reset;
 mod shell;
-mod sweep;
 mod switch;
-pub mod weather;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Context;
 
+use self::conditions::{CLIENTS, End, Weather};
 use self::switch::Switch;
-use self::weather::{CLIENTS, End, Weather};
 
 /// Last byte of the clients' address.
 const CLIENTS_BYTE: u8 = 254;
@@ -74,7 +74,7 @@ impl Network {
     /// left behind.
     pub fn new(seed: u64) -> anyhow::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        sweep::leftovers()?;
+        cleanup::leftovers()?;
         let number = COUNT.fetch_add(1, Ordering::Relaxed) % NUMBERS;
         let (switch, subnet) = (Switch::start(seed, last_byte)?, subnet(number)?);
         let network = Self { switch, number, subnet, nodes: BTreeSet::new() };

@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_tun::Tun;
 
+use super::conditions::{End, Weather};
 use super::link::{Fate, Flow};
 use super::reset;
-use super::weather::{End, Weather};
 
 /// Longest packet of a device.
 pub(super) const MTU: i32 = 1400;

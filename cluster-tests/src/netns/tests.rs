@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::conditions::Links;
 use super::link::{Conditions, Cut};
-use super::weather::Links;
 use super::*;
 
 const NODE: u64 = 1;

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::checker::bounds::Bounds;
+use crate::checker::clock_bounds::Bounds;
 use crate::checker::{self, Verdict};
 use crate::history::Operation;
 

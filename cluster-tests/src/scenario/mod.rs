@@ -2,8 +2,8 @@
 //! their history is judged and the replicas compared.
 
 mod damage;
+mod disk_full;
 mod failing;
-mod full;
 mod votes;
 
 use std::time::Duration;
@@ -93,8 +93,8 @@ impl Scenario {
             Self::TornTail => damage::torn_tail(cluster, scene).await,
             Self::LogFlip => damage::log_flip(cluster, scene).await,
             Self::SnapshotFlip => damage::snapshot_flip(cluster, scene).await,
-            Self::FullOne => full::one(cluster, scene).await,
-            Self::FullAll => full::all(cluster).await,
+            Self::FullOne => disk_full::one(cluster, scene).await,
+            Self::FullAll => disk_full::all(cluster).await,
         }
     }
 }

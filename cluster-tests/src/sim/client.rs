@@ -10,10 +10,10 @@ use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::ask::Judged;
 use super::clock::MS;
 use super::keys::{self, Chosen};
 use super::plan::Plan;
+use super::request::Judged;
 use super::seed::Seed;
 use crate::history::{Input, Operation, Outcome, Output};
 

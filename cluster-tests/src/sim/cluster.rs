@@ -12,13 +12,13 @@ use rand::seq::SliceRandom;
 
 use super::client::{Client, Request};
 use super::clock::{Clock, MS};
-use super::crowd::Crowd;
-use super::evicted::LastWrites;
+use super::eviction_check::LastWrites;
+use super::eviction_workload::Crowd;
 use super::invariants::{Id, Replica};
 use super::machine::Machine;
 use super::net::{Wire, address};
-use super::origin::OriginWork;
 use super::plan::Plan;
+use super::read_through::OriginWork;
 use super::replication::RiskyWriter;
 use super::seed::Seed;
 use super::trace::Trace;
@@ -113,7 +113,7 @@ impl Cluster {
             groups: self.plan.groups,
             replication: self.plan.replication,
             rebalance: false,
-            log_segment: quorate::config::check::LOG_SEGMENT_MIN,
+            log_segment: quorate::config::validation::LOG_SEGMENT_MIN,
             snapshot_log: self.plan.snapshot_log,
             snapshot_interval: self.plan.snapshot_interval,
             heartbeat,

@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use quorate::views::OperationState;
+use quorate::api_types::OperationState;
 use raft_store::GroupId;
 use raft_store::slot::Slot;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::ask::{self, Judged, ask};
 use super::clock::{MS, SECOND};
 use super::cluster::Cluster;
 use super::faults::end_moves;
 use super::outcome::Violation;
 use super::plan::Fault;
+use super::request;
+use super::request::{Judged, ask};
 use super::run::Run;
 use super::transactions::check_free;
-use super::{evicted, keys, origin, replication};
+use super::{eviction_check, keys, read_through, replication};
 use crate::history::{Consistency, Input, Operation, Outcome};
 
 /// How long a healed cluster may take for each step, ns of simulated time. Long enough for the product's own patience: a
@@ -51,9 +52,9 @@ pub(super) fn check(run: &mut Run) -> Result<(), Violation> {
         let read = Input::Get(Consistency::Linearizable);
         until_done(run, numbers[nth % numbers.len()], &name, &read)?;
     }
-    evicted::check(run)?;
+    eviction_check::check(run)?;
     replication::check(run, numbers[0])?;
-    origin::check(run)?;
+    read_through::check(run)?;
     check_free(run)?;
     check_deadline(run, numbers[0])
 }
@@ -66,7 +67,7 @@ fn check_deadline(run: &mut Run, number: u64) -> Result<(), Violation> {
     let (name, write) = ("moving", Input::Set { value: "v".to_owned(), ttl_ms: Some(MOVING_TTL_MS) });
     until_done(run, number, name, &write)?;
     let written_ns = run.cluster.now_ns;
-    let slot = ask::key(name).slot();
+    let slot = request::key(name).slot();
     for to in 1..=run.cluster.plan.groups {
         let later_ns = run.cluster.now_ns + SECOND / 2;
         run.until("half a second", WITHIN_NS, |cluster| cluster.now_ns >= later_ns)?;

@@ -18,13 +18,13 @@ use raft_store::wal::Disk;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::ask::Judged;
 use super::client::Request;
 use super::clock::{Clock, SECOND};
+use super::fast_path::ask_either;
 use super::invariants::{Id, Replica};
 use super::net::{NodeNet, Wire};
 use super::process::Process;
-use super::terse::ask_either;
+use super::request::Judged;
 use super::trace::Trace;
 
 /// How long the log's thread waits before it marks its last batch as synced, and between two tries on a full disk.

@@ -15,41 +15,41 @@
 //! A simulation is a function of its seed: nothing in it looks at the machine. The same seed gives the same
 //! [`Outcome::trace_hash`] in every process of one program, if it is the first simulation there ([`run_apart`]).
 
-mod apart;
-mod ask;
 mod client;
 pub mod clock;
 mod cluster;
-mod crowd;
 pub mod entropy;
-mod evicted;
+mod eviction_check;
+mod eviction_workload;
+mod fast_path;
 mod faults;
-pub mod focus;
 pub mod invariants;
 mod keys;
 mod liveness;
 mod machine;
-mod near;
+mod near_cache;
 pub mod net;
-mod origin;
+mod observer;
 mod outcome;
 mod panics;
 pub mod plan;
 mod probe;
 mod process;
+pub mod profiles;
+mod read_through;
 mod replication;
+mod request;
 mod run;
 pub mod seed;
+mod subprocess;
 pub mod sweep;
-mod terse;
 pub mod trace;
 mod transactions;
-mod watch;
 
 use std::path::PathBuf;
 
-pub use apart::{history_of, run_apart, transactions_of};
 pub use outcome::{Options, Outcome, Violation};
+pub use subprocess::{history_of, run_apart, transactions_of};
 
 use self::entropy::Seeded;
 use self::run::Run;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::focus::Focus;
+use super::profiles::Focus;
 use crate::checker::transactions::Transaction;
 use crate::history::Operation;
 

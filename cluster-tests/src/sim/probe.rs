@@ -4,7 +4,8 @@ use quorate::node::simulation::{GroupProbe, Role, VoteProbe};
 use raft_store::command::{Command, Victim};
 use raft_store::key::Key;
 use raft_store::map::SlotSet;
-use raft_store::raft::{Payload, from_stored};
+use raft_store::raft::from_stored;
+use raft_store::raft::types::Payload;
 use raft_store::wal::{EntryId, LogEntry};
 
 use super::invariants::{Id, Leadership, Members, Replica};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate::api_types::ReadyView;
 use quorate::node::Node;
 use quorate::node::simulation::{Parts, wal_options};
-use quorate::views::ReadyView;
 use raft_store::snapshot_store::SnapshotStore;
 use raft_store::wal::{LogSteps, SharedLog};
 use tokio::runtime::Runtime;
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::machine::Machine;
-use super::near::NearOfNode;
+use super::near_cache::NearOfNode;
 
 /// A process that was away for longer finds all its timers late at once, instead of one after the other in order.
 const STOPPED_FOR: Duration = Duration::from_millis(20);

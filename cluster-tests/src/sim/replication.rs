@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::clock::{MS, SECOND};
 use super::cluster::Cluster;
-use super::evicted;
+use super::eviction_check;
 use super::machine::Machine;
 use super::outcome::Violation;
 use super::plan::{Fault, Plan};
@@ -172,7 +172,7 @@ pub(super) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
     if keys.is_empty() {
         return Ok(());
     }
-    let found = evicted::read(run, number, keys.clone())?;
+    let found = eviction_check::read(run, number, keys.clone())?;
     for ((key, write), found) in keys.iter().zip(&mut writes).zip(found) {
         write.is_kept = found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
         if write.is_kept && run.cluster.risky.missed.lock().contains(key) {

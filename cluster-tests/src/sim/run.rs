@@ -6,15 +6,16 @@ use std::path::Path;
 use super::client::SHOWN_EXPIRED;
 use super::clock::SECOND;
 use super::cluster::Cluster;
-use super::evicted::Evictions;
+use super::eviction_check::Evictions;
 use super::faults::Nemesis;
+use super::observer::Watch;
 use super::outcome::{Options, Violation};
 use super::plan::{Fault, Plan};
 use super::seed::Seed;
 use super::trace::Trace;
-use super::watch::Watch;
 use super::{liveness, panics, replication};
-use crate::checker::{self, bounds::Bounds};
+use crate::checker;
+use crate::checker::clock_bounds::Bounds;
 use crate::history::Operation;
 
 /// How long a cluster may take to found itself when nothing is wrong, ns of simulated time.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::Workload;
 use rand::seq::IndexedRandom;
 
-use super::draw::Draw;
 use super::kind::Mix;
+use super::random::Draw;
 use super::script::{self, Script, Step};
 use super::shared::{Caller, Node, Shared};
 use crate::history::{Input, Operation, Outcome};

@@ -4,11 +4,11 @@
 //! printed when the history is wrong; the interleaving is the machine's. Values are unique: client, then a counter.
 
 mod actor;
-mod crew;
-mod draw;
+mod clients;
+mod final_read;
 mod kind;
-mod last;
 mod protocol;
+mod random;
 mod script;
 mod shared;
 #[cfg(test)]
@@ -88,7 +88,7 @@ impl Workload {
         let shared = Arc::new(Shared::new(self.clients, self.protocol, endpoints));
         let (seed, first_key) = (self.seed, self.first_key);
         let mut crew = JoinSet::new();
-        crew.spawn(crew::run(self, shared.clone()));
+        crew.spawn(clients::run(self, shared.clone()));
         Running { shared, crew, seed, first_key }
     }
 }
@@ -136,7 +136,7 @@ impl Running {
         let registers = (self.first_key..self.first_key + keys).map(name);
         let used: BTreeSet<String> = registers.chain(history.iter().map(|op| op.key.clone())).collect();
         for node in nodes {
-            history.extend(last::read_all(&self.shared, *node, &used).await?);
+            history.extend(final_read::read_all(&self.shared, *node, &used).await?);
         }
         history.sort_by_key(|op| op.call_ns);
         Ok(history)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::stub::{Fault, serve};
 use super::*;
 use crate::checker::Verdict;
-use crate::checker::bounds::Bounds;
+use crate::checker::clock_bounds::Bounds;
 use crate::history::{Input, Outcome, Output};
 
 const KEYS: u64 = 4;

@@ -10,9 +10,9 @@
 //! take 370. Other C libraries are left alone.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod small;
+mod pool;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod spare;
+mod small;
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub use std::alloc::System as Allocator;
@@ -20,7 +20,7 @@ pub use std::alloc::System as Allocator;
 use parking_lot::Mutex;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub use self::spare::Allocator;
+pub use self::pool::Allocator;
 use crate::blocking::in_place;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -72,7 +72,7 @@ pub fn free_spare_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         small::free_kept();
-        spare::free_unused();
+        pool::free_unused();
     }
 }
 

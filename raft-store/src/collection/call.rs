@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
+use super::stream::{entries, groups, info};
+use super::zset::commands;
 use super::{
     Collection, CollectionKind, CollectionReply, Dict, EntryStream, Items, PART_EXTRA_BYTES_MAX, SortedSet,
 };
-use super::{geo, hash, list, set, stream_entries, stream_groups, stream_info, zset};
+use super::{geo, hash, list, set};
 use crate::budget::ReplyBudget;
 use crate::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::command::{Growth, Rejection};
@@ -47,10 +49,10 @@ const FAMILIES: [&[CollectionCommand]; 8] = [
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
-    zset::COMMANDS,
-    stream_entries::COMMANDS,
-    stream_groups::COMMANDS,
-    stream_info::COMMANDS,
+    commands::COMMANDS,
+    entries::COMMANDS,
+    groups::COMMANDS,
+    info::COMMANDS,
 ];
 
 /// The commands that change something and need no more memory for it. A queue that fills the memory can so be emptied.
@@ -154,7 +156,7 @@ impl CollectionCall {
     fn checks_type_first(&self) -> bool {
         match self.command.name {
             "geosearch" | "geoquery" | "xread" => true,
-            "xgroup" => stream_groups::has_valid_options(&self.arguments),
+            "xgroup" => groups::has_valid_options(&self.arguments),
             _ => false,
         }
     }

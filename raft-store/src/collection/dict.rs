@@ -6,7 +6,7 @@
 use crate::codec::put_varint;
 use crate::map::{KeyRef, hash_of};
 
-use super::items::{Items, split_item};
+use super::paged_list::{Items, split_item};
 use super::validation::are_distinct;
 
 /// With more names, or a longer name or value, a dictionary is in order of hashes. Redis has the same bounds.

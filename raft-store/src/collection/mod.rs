@@ -11,16 +11,12 @@ mod call;
 mod dict;
 mod geo;
 mod hash;
-mod items;
 mod list;
+mod paged_list;
 pub mod rdb;
 mod reply;
 mod set;
-mod sorted_set;
 mod stream;
-mod stream_entries;
-mod stream_groups;
-mod stream_info;
 mod validation;
 mod zset;
 
@@ -28,11 +24,11 @@ pub use arguments::double as parse_double;
 pub use call::{CollectionCall, CollectionCommand};
 pub use dict::{Dict, NameAndValue};
 pub use geo::GeoPosition;
-pub use items::Items;
+pub use paged_list::Items;
 pub use reply::CollectionReply;
-pub use sorted_set::{Scored, SortedSet};
+pub use stream::groups::NO_GROUP;
 pub use stream::{EntryStream, StreamId};
-pub use stream_groups::NO_GROUP;
+pub use zset::{Scored, SortedSet};
 
 use bytes::Bytes;
 
@@ -58,7 +54,7 @@ pub enum Collection {
 #[derive(Debug)]
 pub(crate) struct CollectionMark {
     head: Vec<u8>,
-    parts: Vec<items::ItemsMark>,
+    parts: Vec<paged_list::ItemsMark>,
 }
 
 /// The types of collections.

@@ -5,7 +5,7 @@
 //! `backup/tests/round_trip.rs` tests this property.
 
 use super::Collection;
-use super::items::Items;
+use super::paged_list::Items;
 use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
 use crate::codec::DecodeError;
 use crate::limits::VALUE_BYTES_CEILING;

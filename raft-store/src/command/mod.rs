@@ -10,13 +10,13 @@
 mod append;
 #[cfg(test)]
 pub(crate) mod arbitrary;
-mod assign;
-mod branch;
+mod assign_slots;
+mod batch;
+mod collection;
 mod compressed;
 mod condition;
-mod content;
+mod content_type;
 mod copy;
-mod decide;
 mod decimal;
 mod delete;
 mod edit;
@@ -26,19 +26,16 @@ mod expire;
 mod expiry;
 mod flush;
 mod get;
+mod idempotency;
+mod if_then_else;
 mod import;
 mod incr;
 mod incr_float;
 mod invalidate;
 mod kind;
-mod lifetimes;
-mod move_part;
-mod move_slots;
-mod on_collection;
-mod once;
-mod pack;
+mod migration;
+mod move_element;
 mod persist;
-mod prepare;
 mod rename;
 mod reply;
 mod set;
@@ -49,16 +46,19 @@ mod tags;
 #[cfg(test)]
 mod tests;
 mod touch;
+mod ttl_policy;
 mod txn;
+mod txn_decision;
+mod txn_prepare;
 
 pub use append::Append;
-pub use assign::AssignSlots;
-pub use branch::Branch;
+pub use assign_slots::AssignSlots;
+pub use batch::{PackedEntry, Packer, decode_commands, encode_commands};
+pub use collection::OnCollection;
 pub use compressed::CompressFrom;
 pub use condition::{Condition, condition, put_condition};
-pub use content::{Content, content, put_content};
+pub use content_type::{Content, content, put_content};
 pub use copy::Copy;
-pub use decide::{Decide, Forget, Resolve};
 pub use delete::Delete;
 pub use encode::{Encode, PlainSet};
 pub use evict::{Evict, Victim};
@@ -66,6 +66,8 @@ pub use expire::{Expire, ExpireOnly};
 pub use expiry::Expiry;
 pub use flush::Flush;
 pub use get::Get;
+pub use idempotency::Once;
+pub use if_then_else::Branch;
 pub use import::Import;
 pub use incr::Incr;
 pub use incr_float::IncrFloat;
@@ -73,14 +75,9 @@ pub use invalidate::{
     ForgetInvalidated, Invalidate, Invalidation, KeepInvalidated, invalidation, put_invalidation,
 };
 pub use kind::{Access, Growth};
-pub use lifetimes::SetLifetimes;
-pub use move_part::{GivingCommand, MovePart};
-pub use move_slots::{CopySlots, GiveSlots, TakeSlots};
-pub use on_collection::OnCollection;
-pub use once::Once;
-pub use pack::{PackedEntry, Packer, decode_commands, encode_commands};
+pub use migration::{CopySlots, GiveSlots, TakeSlots};
+pub use move_element::{GivingCommand, MovePart};
 pub use persist::Persist;
-pub use prepare::{Finish, Prepare, TxnId};
 pub use rename::Rename;
 pub use reply::{
     Rejection, Replies, Reply, Written, put_rejection, put_replies, put_reply, rejection, replies, reply,
@@ -91,15 +88,18 @@ pub use set_range::SetRange;
 pub use skip_versions::SkipVersions;
 pub use tags::{Tags, WrongTags};
 pub use touch::Touch;
+pub use ttl_policy::SetLifetimes;
 pub use txn::Txn;
+pub use txn_decision::{Decide, Forget, Resolve};
+pub use txn_prepare::{Finish, Prepare, TxnId};
 
 pub(crate) use compressed::{decompress, plain_len};
 pub(crate) use decimal::sum as decimal_sum;
 pub(crate) use expiry::DEADLINE_MS_MAX;
 pub(crate) use incr::parse_integer;
 pub(crate) use invalidate::{keep_invalidated, put_keep_invalidated};
-pub(crate) use prepare::{put_txn_id, txn_id};
 pub(crate) use tags::{are_tags, tags_in};
+pub(crate) use txn_prepare::{put_txn_id, txn_id};
 
 use kind::{CommandKind, commands};
 

@@ -3,10 +3,10 @@
 //! Everything here depends only on the replicated state and the packed entry. So the result is the same on
 //! every replica, whether it was restored from a snapshot or not.
 
-use super::due::Due;
+use super::expiry_index::Due;
 use super::leaf::{Draft, FoundRecord, Gone};
+use super::prefetch::{WARMED_AT_ONCE, WARMED_MIN};
 use super::record::{INLINE_VALUE_BYTES_MAX, Record, RecordValue, Stamp, put_head};
-use super::warm::{WARMED_AT_ONCE, WARMED_MIN};
 use super::{At, Entry, EventClass, RemovalCause, SlotSet, Slots, TtlMap, cost};
 use crate::budget::ReplyBudget;
 use crate::codec::DecodeError;

@@ -8,7 +8,7 @@ use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use super::record::{LargeValue, Record, RecordValue, Stamp, put_head};
 use super::slots::Slots;
 use super::table::SlotKeys;
-use super::tally::Tally;
+use super::usage::Tally;
 use super::{At, Due, Entry, TtlMap};
 use crate::slot::Slot;
 

@@ -16,8 +16,8 @@
 //! shrinks by a fixed share with each log entry: 500,000 keys that expire at once are gone after some 320 log
 //! entries, including ticks.
 
-use super::due::Due;
-use super::warm::WARMED_AT_ONCE;
+use super::expiry_index::Due;
+use super::prefetch::WARMED_AT_ONCE;
 use super::{At, EventClass, KeyRef, Record, RemovalCause, TtlMap, hash_of};
 use crate::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,

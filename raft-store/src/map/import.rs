@@ -1,7 +1,7 @@
 //! Takes over entries from a backup or from another store.
 
 use super::builder::BulkLoad;
-use super::warm::WARMED_AT_ONCE;
+use super::prefetch::WARMED_AT_ONCE;
 use super::{At, CopiedKey, Entry, EventClass, Stamp, TtlMap};
 use crate::command::{DEADLINE_MS_MAX, Import, Rejection, Reply};
 use crate::limits::IMPORTED_VERSION_MAX;

@@ -15,82 +15,79 @@
 //! ```
 
 mod apply;
+mod borrowed_read;
 mod builder;
-mod changed;
 mod cost;
-mod due;
 mod entry;
-mod events;
-mod evict;
+mod eviction;
 mod expire;
-mod fill;
+mod expiry_index;
+mod fill_lease;
 mod flush;
 mod frozen;
-mod handover;
 mod hash;
-mod held;
 mod import;
-mod in_place;
-mod invalidated;
+mod invalidation;
 mod leaf;
-mod lifetimes;
+mod migration;
 #[cfg(test)]
 mod model;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod page;
+mod prefetch;
 mod range;
 mod record;
-mod removed;
 mod replay;
 mod scan;
 mod slot_set;
 mod slots;
 mod table;
-mod tally;
 #[cfg(test)]
 mod tests;
-mod trial;
+mod tombstone_versions;
+mod ttl_policy;
+mod txn;
+mod usage;
 mod validate;
-mod warm;
-mod watched;
+mod watch;
 
 use std::sync::Arc;
 
+pub use borrowed_read::FoundInPlace;
 pub use entry::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
-pub use events::{EventClass, KeyEvent};
-pub use evict::Resident;
+pub use eviction::Resident;
 pub use frozen::Frozen;
-pub use handover::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub use hash::KeyRef;
-pub use held::Overdue;
-pub use in_place::FoundInPlace;
 pub use leaf::FoundRecord;
-pub use lifetimes::{JITTER_PERCENT_MAX, LifetimeTable, Lifetimes};
+pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub use range::Ends;
 pub use replay::Decoded;
 pub use scan::{Page, Position, SlotSpan, Walk};
 pub use slot_set::{SlotSet, put_slot_set, slot_set};
-pub use tally::Count;
-pub use trial::Trial;
-pub use watched::{RemovalCause, WatchedChange, WhatChanged, put_watched, watched};
+pub use ttl_policy::{JITTER_PERCENT_MAX, LifetimeTable, Lifetimes};
+pub use txn::Overdue;
+pub use txn::scratch::Trial;
+pub use usage::Count;
+pub use watch::keyspace_events::{EventClass, KeyEvent};
+pub use watch::{RemovalCause, WatchedChange, WhatChanged, put_watched, watched};
 
 pub(crate) use apply::Change;
 pub(crate) use builder::SlotsBuilder;
-pub(crate) use due::{Due, DueIndex};
+pub(crate) use expiry_index::{Due, DueIndex};
 pub(crate) use frozen::MapHead;
-pub(crate) use handover::copied;
 pub(crate) use hash::{At, KeyHash, hash_of};
-pub(crate) use held::{GroupTxns, put_txns, txns};
-pub(crate) use invalidated::{Invalidated, invalidated, put_invalidated};
+pub(crate) use invalidation::{Invalidated, invalidated, put_invalidated};
 pub(crate) use leaf::Leaf;
-pub(crate) use lifetimes::{lifetimes, put_lifetimes};
+pub(crate) use migration::copied;
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub(crate) use slots::Slots;
 pub(crate) use table::SlotKeys;
-pub(crate) use tally::Tally;
+pub(crate) use ttl_policy::{lifetimes, put_lifetimes};
+pub(crate) use txn::{GroupTxns, put_txns, txns};
+pub(crate) use usage::Tally;
 
-use changed::ChangedKeys;
+use migration::dirty_keys::ChangedKeys;
 
 use crate::budget::ReplyBudget;
 use crate::key::{ANSWERS, Key, NamespaceId};
@@ -112,7 +109,7 @@ pub struct TtlMap {
     /// The keys that changed in slots that are being copied.
     changed: Option<ChangedKeys>,
     /// Every change, if somebody may watch the keys.
-    watched: Option<watched::NotedChanges>,
+    watched: Option<watch::NotedChanges>,
 }
 
 /// Entries that the map no longer holds. Dropping this frees them.

@@ -11,7 +11,7 @@
 
 use super::apply::store;
 use super::hash::KeyHash;
-use super::warm::WARMED_AT_ONCE;
+use super::prefetch::WARMED_AT_ONCE;
 use super::{At, Change, KeyRef, Slots, Stamp, TtlMap};
 use crate::blocking::{cores, side_by_side};
 use crate::codec::DecodeError;

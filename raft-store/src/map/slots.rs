@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::cost::SLOT_OVERHEAD_BYTES;
 use super::hash::{KeyHash, KeyRef};
 use super::leaf::{Draft, FoundRecord, Gone};
-use super::removed::Removed;
 use super::table::SlotKeys;
-use super::tally::Tally;
+use super::tombstone_versions::Removed;
+use super::usage::Tally;
 use crate::slot::{SLOTS, Slot};
 
 pub(super) const PAGE_SLOTS: usize = 64;

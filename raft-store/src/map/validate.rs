@@ -2,7 +2,7 @@
 //! every step: it visits every entry of the map.
 
 use super::cost::{self, SLOT_OVERHEAD_BYTES};
-use super::due::Due;
+use super::expiry_index::Due;
 use super::leaf::FoundRecord;
 use super::{SlotKeys, Tally, TtlMap, hash_of};
 use crate::slot::{Slot, slot_of};

@@ -15,7 +15,7 @@ pub mod repair;
 #[cfg(any(test, feature = "simulation"))]
 mod runtime;
 mod state_machine;
-mod types;
+pub mod types;
 
 pub use log_store::{GroupLog, from_stored};
 #[cfg(any(test, feature = "simulation"))]

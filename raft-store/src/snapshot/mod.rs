@@ -11,8 +11,8 @@
 
 mod digest;
 mod header;
-mod part;
 mod reader;
+mod slot_builder;
 #[cfg(test)]
 mod tests;
 mod validator;

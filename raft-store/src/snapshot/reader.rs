@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::header::{self, Header};
-use super::part::{SnapshotPart, Span};
+use super::slot_builder::{SnapshotPart, Span};
 use crate::blocking::side_by_side;
 use crate::codec::{DecodeError, Decoder};
 use crate::key::Key;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::header::{self, FORMAT_NAME, Header};
-use super::part::{RecordSequence, decode_value, next_record};
+use super::slot_builder::{RecordSequence, decode_value, next_record};
 use crate::codec::{DecodeError, Decoder};
 use crate::key::Key;
 use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;

@@ -28,7 +28,7 @@ use std::{io, mem};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-use super::folder::CHILDREN;
+use super::directory::CHILDREN;
 use crate::blocking::cores;
 use crate::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::Result;
 use super::database::Database;
 use super::error::SnapshotError;
-use super::room::{Room, with_reserve};
+use super::space::{Room, with_reserve};
 use crate::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
 /// The maximum number of times that the bounds of memory are halved. They are halved each time a database is

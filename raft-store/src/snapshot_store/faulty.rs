@@ -15,8 +15,8 @@ use super::SnapshotStore;
 use super::database::{Database, Pairs};
 use super::disk::StorePlace;
 #[cfg(test)]
-use crate::power::Chance;
-use crate::power::Power;
+use crate::power_loss::Chance;
+use crate::power_loss::Power;
 
 /// The number of a volume, and a key in it.
 type Key = (u64, Vec<u8>);

@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 
-use super::covers::Covers;
 use super::error::{CorruptReason, SnapshotError};
+use super::meta::Covers;
 use super::{SnapshotId, SnapshotRecord};
 use crate::GroupId;
 use crate::codec::{Decoder, put_u32, put_u64};

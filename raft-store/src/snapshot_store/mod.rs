@@ -20,15 +20,15 @@
 //! Calls block on the disk. Dropping handles and writers does not: a later call or the next start removes
 //! their data.
 
-mod covers;
+mod compaction;
 mod database;
+mod directory;
 mod disk;
 mod error;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) mod faulty;
-mod folder;
 mod frame;
-mod room;
+mod meta;
 mod snapshot;
 mod space;
 #[cfg(test)]
@@ -45,13 +45,13 @@ use parking_lot::Mutex;
 
 use crate::GroupId;
 use crate::limits::SNAPSHOT_VOLUMES_OPEN;
+use directory::Folder;
 use disk::{SnapshotDisk, StorePlace};
-use folder::Folder;
 use frame::StoreChange;
 use volume::Volume;
 
-pub use covers::{CoveredEntry, Covers};
 pub use error::{CorruptReason, SnapshotError};
+pub use meta::{CoveredEntry, Covers};
 pub use snapshot::{SnapshotWriter, StoredSnapshot};
 
 type Result<T> = std::result::Result<T, SnapshotError>;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::covers::Covers;
 use super::frame::{self, StoreFrame};
+use super::meta::Covers;
 use super::volume::Volume;
 use super::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
 use crate::GroupId;

@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 
 use super::disk::DiskFile;
 use super::options::PREPARE_RETRY;
+use super::preallocate::{SegmentSource, Supply, SupplyState};
 use super::segment::{Pool, Retired, Zeros};
-use super::supply::{SegmentSource, Supply, SupplyState};
 
 /// The thread that makes and removes segments.
 #[derive(Debug)]

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
+use super::completion::Flushed;
 use super::disk::Disk;
 use super::error::{LogFailure, WalError};
-use super::flushed::Flushed;
-use super::memory::Memory;
 use super::options::{IDLE_BEFORE_SEAL, WalOptions};
+use super::preallocate::{SegmentSource, Supply};
 use super::recover::Recovered;
 use super::segment::Pool;
-use super::supply::{SegmentSource, Supply};
+use super::state::Memory;
 use super::writer::Writer;
 
 /// The state that the handles and the threads of a log share.

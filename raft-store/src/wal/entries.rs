@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::leaders::Leaders;
 use super::record::{EntryId, LogPosition};
+use super::term_runs::Leaders;
 
 /// The number of entries in a chunk.
 const CHUNK: u64 = 256;

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::deferred::DeferringGroups;
+use super::deferred_sync::DeferringGroups;
 use super::entries::{Entries, Freed};
 use super::error::WalError;
-use super::live::Live;
 use super::record::{Effect, EntryId, RECORD_BYTES_MAX};
+use super::segment_usage::Live;
 use crate::GroupId;
 
 /// What the disk holds of one group.

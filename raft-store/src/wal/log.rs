@@ -16,12 +16,12 @@ use super::background::Background;
 use super::disk::{Disk, FsDisk};
 use super::driver::{Driven, LogShared};
 use super::error::WalError;
-use super::found::{FoundSegment, load_all};
 use super::frame::segment_of;
-use super::memory::{Callback, Done, LogChange, LogOperation, Memory, closed};
 use super::options::WalOptions;
+use super::read::{FoundSegment, load_all};
 use super::record::{EntryId, LogEntry};
 use super::recover::{Recovered, recover};
+use super::state::{Callback, Done, LogChange, LogOperation, Memory, closed};
 use super::stats::{GroupStats, WalStats};
 use crate::{GroupId, blocking};
 

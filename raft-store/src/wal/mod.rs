@@ -33,34 +33,34 @@
 //! - `driver` and `log` add the threads. Everything else runs without any. `stepped` is a whole log without
 //!   threads, for simulation.
 
+mod active_segment;
 mod background;
-mod deferred;
+mod compaction;
+mod completion;
+mod deferred_sync;
 mod disk;
 mod driver;
 mod entries;
 mod error;
 mod fields;
-mod flushed;
-mod found;
 mod frame;
-mod head;
 mod histogram;
 mod index;
-mod leaders;
-mod live;
 mod log;
-mod memory;
-mod moving;
+#[cfg(any(test, feature = "simulation"))]
+mod manual_driver;
 mod options;
-mod reading;
+mod preallocate;
+mod read;
 mod record;
 mod recover;
-mod room;
 mod segment;
+mod segment_reader;
+mod segment_usage;
+mod space;
+mod state;
 mod stats;
-#[cfg(any(test, feature = "simulation"))]
-mod stepped;
-mod supply;
+mod term_runs;
 mod view;
 mod writer;
 
@@ -73,9 +73,9 @@ pub use disk::{Disk, DiskFile, FsDisk};
 pub use error::WalError;
 pub use histogram::{Durations, Histogram, Numbers, Sizes};
 pub use log::SharedLog;
-pub use memory::Done;
+#[cfg(any(test, feature = "simulation"))]
+pub use manual_driver::LogSteps;
 pub use options::{APPEND_BYTES_MAX, WalOptions};
 pub use record::{EntryId, LogEntry};
+pub use state::Done;
 pub use stats::{GroupStats, WalStats};
-#[cfg(any(test, feature = "simulation"))]
-pub use stepped::LogSteps;

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::deferred::Boot;
+use super::deferred_sync::Boot;
 use super::fields::FieldReader;
 use super::frame;
 use crate::GroupId;

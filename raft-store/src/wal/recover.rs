@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use super::deferred::Boot;
+use super::deferred_sync::Boot;
 use super::disk::{Disk, DiskFile};
 use super::error::WalError;
 use super::frame::{
@@ -22,9 +22,9 @@ use super::frame::{
 };
 use super::index::Index;
 use super::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
-use super::reading::{Window, read_all};
 use super::record::{Effect, for_each_effect, groups_in, starts_with_checkpoint};
 use super::segment::{self, SPARE_SUFFIX, UNFINISHED_SUFFIX};
+use super::segment_reader::{Window, read_all};
 use crate::GroupId;
 
 const FIRST_SEGMENT: u64 = 1;

@@ -12,21 +12,22 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::active_segment::SegmentHead;
+use super::compaction;
+use super::compaction::{Cursor, Movable};
+use super::completion::Flushed;
 use super::disk::Disk;
 use super::error::while_doing;
-use super::flushed::Flushed;
-use super::found::FoundSegment;
 use super::frame::{self, ALIGN, FRAME_BYTES, HEADER_BYTES, Home, segment_name};
-use super::head::SegmentHead;
-use super::memory::{LogChange, LogOperation, Memory};
-use super::moving::{self, Cursor, Movable};
 use super::options::{BUFFER_KEPT_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
+use super::preallocate::SegmentSource;
+use super::read::FoundSegment;
 use super::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use super::recover::Recovered;
-use super::room;
 use super::segment::Zeros;
+use super::space;
+use super::state::{LogChange, LogOperation, Memory};
 use super::stats::BatchStats;
-use super::supply::SegmentSource;
 use crate::GroupId;
 
 /// An old segment is emptied once less than one part in this many of it is live.
@@ -294,7 +295,7 @@ impl Writer {
     /// Begins the next segment unless records of `bytes` fit into the current one. Returns `false` while
     /// neither has room.
     fn make_room(&mut self, bytes: usize, memory: &Mutex<Memory>) -> io::Result<bool> {
-        if self.head.fits(self.batch_bytes(bytes, memory), room::reserve(self.options.segment_bytes)) {
+        if self.head.fits(self.batch_bytes(bytes, memory), space::reserve(self.options.segment_bytes)) {
             return Ok(true);
         }
         let segment = self.head.home.segment + 1;
@@ -302,7 +303,7 @@ impl Writer {
             return Err(io::Error::other("the log has used up all numbers of segments"));
         }
         let needed = HEADER_BYTES + FRAME_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
-        let needed = needed as u64 + room::reserve(self.options.segment_bytes);
+        let needed = needed as u64 + space::reserve(self.options.segment_bytes);
         let later_zeros = self.head.next_zeros();
         let Some(file) = self.source.take(segment, needed, later_zeros)? else { return Ok(false) };
         self.sync_deferred(memory)?;
@@ -390,7 +391,7 @@ impl Writer {
         if !(sparse || dead) {
             return nothing;
         }
-        let Movable { entries, after, .. } = moving::next(&memory.index, oldest, self.moved);
+        let Movable { entries, after, .. } = compaction::next(&memory.index, oldest, self.moved);
         let found: Vec<_> =
             entries.into_iter().map(|(group, id, at)| (group, memory.locate(group, id, at))).collect();
         drop(memory);

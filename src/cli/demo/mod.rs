@@ -1,11 +1,11 @@
 //! `quorate demo`: a local cluster for trying things out, with one process for each node.
 //!
 //! It relies on `serve` of the same program. Guarantees: no process that it started outlives it, no matter
-//! how it ends ([`children`]). A node that dies is reported, and it is up to the user to restart it.
+//! how it ends ([`processes`]). A node that dies is reported, and it is up to the user to restart it.
 
-mod children;
-mod folder;
+mod data_dir;
 mod plan;
+mod processes;
 mod text;
 mod watch;
 
@@ -17,14 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::client::{ApiClient, TlsFlags};
-use super::fail::Failure;
+use super::error::Failure;
 use super::output::{Output, note};
 use super::signals::Signals;
 use super::tls;
 use crate::tls::Dialer;
-use children::{Children, Death};
-use folder::DemoFolder;
+use data_dir::DemoFolder;
 use plan::DemoPlan;
+use processes::{Children, Death};
 use watch::StatusLine;
 
 /// How long the nodes may take to become ready.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use raft_store::NodeId;
 
-use crate::cli::fail::{Exit, Failure, quote};
+use crate::cli::error::{Exit, Failure, quote};
 
 /// The number of nodes that a demo starts by default.
 const NODES_DEFAULT: u16 = 3;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use raft_store::NodeId;
 
-use super::children::Death;
-use super::folder::DemoFolder;
+use super::data_dir::DemoFolder;
 use super::plan::{DemoPlan, NodePlan};
-use crate::cli::fail::{Exit, Failure, quote};
+use super::processes::Death;
+use crate::cli::error::{Exit, Failure, quote};
 use crate::cli::table::Table;
 
 /// The number of log lines that are printed when a node fails to start.

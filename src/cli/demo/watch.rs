@@ -7,12 +7,12 @@ use hyper::Method;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;
+use crate::api_types::{ClusterView, GroupSummary, GroupView};
 use crate::cli::client::{ApiClient, CliRequest};
-use crate::cli::fail::About;
+use crate::cli::error::About;
 use crate::cli::output::{on_terminal, stderr};
 use crate::cli::status;
 use crate::tls::Dialer;
-use crate::views::{ClusterView, GroupSummary, GroupView};
 
 /// The metrics that count the writes a node acknowledged to its clients.
 const WRITES_METRICS: [&str; 2] = [
@@ -123,7 +123,7 @@ fn leaders(groups: &[GroupSummary]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::views::HealthView;
+    use crate::api_types::HealthView;
 
     #[test]
     fn successful_writes_and_deletes_are_summed() {

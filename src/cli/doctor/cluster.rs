@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use raft_store::slot::SLOTS;
 
 use super::{Finding, all_or};
-use crate::cli::plan::node_memory;
+use crate::api_types::{ClusterView, GroupView, NodeView};
+use crate::cli::capacity::node_memory;
 use crate::cli::table::human;
-use crate::views::{ClusterView, GroupView, NodeView};
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;

@@ -13,11 +13,11 @@ use hyper::Method;
 use serde::Serialize;
 
 use super::client::{CliRequest, UNREACHED};
-use super::fail::{About, Exit, Failure};
+use super::error::{About, Exit, Failure};
 use super::output::Format;
 use super::session::ApiSession;
 use super::status;
-use crate::views::GroupView;
+use crate::api_types::GroupView;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct DoctorArgs {

@@ -12,12 +12,12 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::check::describe;
-use super::feed::RedisFeed;
-use super::ledger::key_id;
+use super::imported_keys::key_id;
+use super::psync::RedisFeed;
 use super::redis::RedisReply;
 use super::replica::RunningImport;
-use crate::cli::fail::{Exit, Failure};
+use super::validate::describe;
+use crate::cli::error::{Exit, Failure};
 use crate::cli::output::stderr;
 use crate::cli::signals::Signals;
 use crate::clock::wall_ms;

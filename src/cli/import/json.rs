@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::dump::entry;
+use super::rdb::entry;
 use crate::clock::wall_ms;
 use crate::http::json_value;
 

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use raft_store::collection::rdb::{DumpedKey, DumpedValue};
 use raft_store::map::CopiedKey;
 
-use super::check::{KeyChecker, describe};
 use super::redis::{RedisReply, RedisSession, command, refused_by_redis};
 use super::source::{DatabaseMapping, name_collision};
-use super::{FieldTtl, dump};
-use crate::cli::fail::{Exit, Failure};
+use super::validate::{KeyChecker, describe};
+use super::{FieldTtl, rdb};
+use crate::cli::error::{Exit, Failure};
 use crate::clock::wall_ms;
 use crate::limits::IMPORT_FETCH_KEYS;
 
@@ -173,7 +173,7 @@ impl LiveSource {
     ) -> Result<Option<CopiedKey>, String> {
         let (value, field_deadlines) =
             DumpedValue::load_with_fields(payload).map_err(|error| describe(key, &error.to_string()))?;
-        dump::copied(
+        rdb::copied(
             DumpedKey { database, key: key.clone(), value, deadline_ms, field_deadlines },
             self.field_ttl,
         )

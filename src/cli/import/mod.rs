@@ -9,18 +9,18 @@
 //! | The record of the keys that an import may overwrite and delete | `ledger.rs` |
 //! | `--hand-over` | `cutover.rs` |
 
-mod check;
 mod cutover;
-mod dump;
-mod feed;
+mod imported_keys;
 mod json;
-mod ledger;
 mod live;
+mod psync;
+mod rdb;
 mod redis;
 mod replica;
 mod sender;
 mod source;
 mod target;
+mod validate;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -30,14 +30,14 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::Instant;
 
-use self::check::KeyChecker;
 use self::cutover::CutOverReport;
-use self::ledger::key_id;
+use self::imported_keys::key_id;
 pub(super) use self::sender::{KeySender, SentCounts};
 use self::source::{DatabaseMapping, KeySource};
 use self::target::ImportTarget;
+use self::validate::KeyChecker;
 use super::backup;
-use super::fail::{Exit, Failure, NAMESPACE_DEFAULT};
+use super::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use super::output::Format;
 use super::session::ApiSession;
 use crate::backup::BackupPlace;

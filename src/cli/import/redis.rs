@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cli::fail::{Exit, Failure};
+use crate::cli::error::{Exit, Failure};
 use crate::redact::{MASK, redact_url};
 use crate::tls::Dialer;
 

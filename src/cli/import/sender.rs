@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cli::client::failure;
-use crate::cli::fail::{About, Exit, Failure};
+use crate::cli::error::{About, Exit, Failure};
 use crate::cli::session::ApiSession;
 use crate::client::{ApiAnswer, ApiRequest, Client, ClientError};
 use crate::error::Outcome;
@@ -33,17 +33,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What became of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(in crate::cli) struct SentCounts {
+pub(crate) struct SentCounts {
     /// Keys that were written or removed.
-    pub(in crate::cli) written: u64,
+    pub(crate) written: u64,
     /// Keys that were there already and stayed.
-    pub(in crate::cli) kept: u64,
+    pub(crate) kept: u64,
     /// Keys that had expired.
     #[serde(default)]
-    pub(in crate::cli) expired: u64,
+    pub(crate) expired: u64,
     /// Invalid keys that were skipped.
     #[serde(default)]
-    pub(in crate::cli) skipped: u64,
+    pub(crate) skipped: u64,
 }
 
 /// Keys that wait to be sent to one namespace, encoded as they will be.
@@ -86,7 +86,7 @@ impl WaitingKeys {
 }
 
 /// Sends keys to a cluster.
-pub(in crate::cli) struct KeySender {
+pub(crate) struct KeySender {
     client: Client,
     replaces: bool,
     /// Most keys a second.
@@ -105,7 +105,7 @@ pub(in crate::cli) struct KeySender {
 
 impl KeySender {
     /// Creates a sender. It replaces keys that are there, or lets them be.
-    pub(in crate::cli) fn new(session: &ApiSession, replaces: bool, rate: Option<u64>) -> Self {
+    pub(crate) fn new(session: &ApiSession, replaces: bool, rate: Option<u64>) -> Self {
         Self {
             client: session.client.plain(),
             replaces,
@@ -121,7 +121,7 @@ impl KeySender {
     }
 
     /// Adds a key. Waits if many are under way.
-    pub(in crate::cli) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
+    pub(crate) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
         self.put_as(namespace, key, self.replaces).await
     }
 
@@ -149,7 +149,7 @@ impl KeySender {
     }
 
     /// Sends what is left, and waits until everything was taken.
-    pub(in crate::cli) async fn flush(&mut self) -> Result<SentCounts, Failure> {
+    pub(crate) async fn flush(&mut self) -> Result<SentCounts, Failure> {
         self.send_all().await?;
         self.settle(0).await?;
         Ok(self.counts)
@@ -163,10 +163,7 @@ impl KeySender {
     }
 
     /// Ends a command that had this result. A failure gets the outcome of the whole command, not that of the last request.
-    pub(in crate::cli) async fn finish<T>(
-        &mut self,
-        result: Result<T, Failure>,
-    ) -> Result<(T, SentCounts), Failure> {
+    pub(crate) async fn finish<T>(&mut self, result: Result<T, Failure>) -> Result<(T, SentCounts), Failure> {
         let mut failure = match result {
             Ok(value) => match self.flush().await {
                 Ok(counts) => return Ok((value, counts)),

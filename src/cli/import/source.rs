@@ -9,12 +9,12 @@ use raft_store::collection::rdb::DumpItem;
 use raft_store::key::NamespaceId;
 use raft_store::map::CopiedKey;
 
-use super::check::{KeyChecker, describe};
-use super::ledger::{KeyId, key_id};
-use super::{FieldTtl, dump, json};
+use super::imported_keys::{KeyId, key_id};
+use super::validate::{KeyChecker, describe};
+use super::{FieldTtl, json, rdb};
 use crate::backup::BackupPlace;
 use crate::cli::backup::each_key;
-use crate::cli::fail::Failure;
+use crate::cli::error::Failure;
 use crate::cli::output::stderr;
 use crate::clock::wall_ms;
 
@@ -193,7 +193,7 @@ async fn each_of_dump(
     // The first database of each name. Names can collide only if databases share a namespace.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
-    dump::each(path, async |item| {
+    rdb::each(path, async |item| {
         let dumped = match item {
             DumpItem::Key(dumped) => *dumped,
             DumpItem::LeftOut(name) => return take(SourceItem::Unsupported(name)).await,
@@ -217,7 +217,7 @@ async fn each_of_dump(
                 return take(SourceItem::Invalid(name_collision(&dumped.key, first, dumped.database))).await;
             }
         }
-        match dump::copied(dumped, field_ttl) {
+        match rdb::copied(dumped, field_ttl) {
             Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
             Ok(None) => Ok(()),
             Err(problem) => take(SourceItem::Invalid(problem)).await,

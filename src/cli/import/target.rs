@@ -11,11 +11,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::sender::call_with_retries;
+use crate::api_types::NamespaceView;
 use crate::cli::client::failure;
-use crate::cli::fail::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use crate::cli::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
 use crate::client::{ApiRequest, Client, ClientError, encode, key_of};
 use crate::limits::SCAN_LIMIT_MAX;
-use crate::views::NamespaceView;
 
 /// The status of a key that does not exist.
 const NOT_FOUND: u64 = 404;

@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use crate::cli::client::failure;
-use crate::cli::fail::{About, Exit, Failure};
+use crate::cli::error::{About, Exit, Failure};
 use crate::client::{
     ApiRequest, ChangeStream, ChangesOf, Client, ClientError, ReceivedEvent, encode, key_of,
 };

@@ -5,9 +5,10 @@ use raft_store::command::Command;
 
 use super::{RepairArgs, failed};
 use crate::cli::confirm::{ask, must_ask};
-use crate::cli::fail::Failure;
+use crate::cli::error::Failure;
 use crate::cli::output::Output;
-use crate::node::offline::{CommandAddress, KeyAddress, OfflineNode};
+use crate::node::recovery::OfflineNode;
+use raft_store::raft::repair::{CommandAddress, KeyAddress};
 
 const NEXT_STEP: &str =
     "Run the same command on every other node with a replica of the group, then start the nodes.";

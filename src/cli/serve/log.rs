@@ -9,11 +9,11 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
-use super::lines::Lines;
-use crate::cli::fail::Failure;
+use super::log_writer::Lines;
+use crate::cli::error::Failure;
 use crate::cli::output;
 use crate::config::settings::{LogFormat, Settings};
-use crate::trace::level;
+use crate::trace::log_filter;
 
 #[cfg(feature = "otlp")]
 pub(super) use super::otlp::Exporter as SpanExporter;
@@ -43,7 +43,7 @@ pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<Span
     let lines = lines(settings.log_format).with_filter(filter).boxed();
     let sinks: Vec<Sink> = spans.into_iter().chain([lines]).collect();
     tracing_subscriber::registry().with(sinks).init();
-    level::started(&settings.log, move |text| {
+    log_filter::started(&settings.log, move |text| {
         let filter = parse(text)?;
         handle.reload(filter).map_err(|error| error.to_string())
     });

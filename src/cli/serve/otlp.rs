@@ -26,7 +26,7 @@ use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::log::Sink;
-use crate::cli::fail::Failure;
+use crate::cli::error::Failure;
 use crate::limits::{OTLP_ANSWER_BYTES_MAX, OTLP_TIMEOUT};
 use crate::trace::TARGET;
 

@@ -5,10 +5,10 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use super::{render, request};
-use crate::cli::fail::Failure;
+use crate::api_types::{ClusterView, GroupSummary, NodeView};
+use crate::cli::error::Failure;
 use crate::cli::output::Format;
 use crate::cli::session::ApiSession;
-use crate::views::{ClusterView, GroupSummary, NodeView};
 
 /// The pause between two queries of the cluster.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,11 +1,11 @@
 //! `quorate tls init`: makes an authority, a certificate for each node and one for a client, and says what to
 //! type next.
 
-use super::folder::TlsFolder;
+use super::cert_dir::TlsFolder;
 use super::{AUTHORITY_DAYS, InitArgs, failed, for_days, hosts};
-use crate::cli::fail::{Failure, quote};
+use crate::cli::error::{Failure, quote};
 use crate::random;
-use crate::tls::authority::{Authority, Purpose};
+use crate::tls::ca::{Authority, Purpose};
 
 /// The start of the authority's name, as certificates show it.
 const AUTHORITY_NAME: &str = "Quorate development CA";

@@ -1,9 +1,9 @@
 //! `quorate tls issue` and `quorate tls renew`: make more certificates with an existing authority.
 
-use super::folder::{TlsFolder, read};
+use super::cert_dir::{TlsFolder, read};
 use super::{IssueArgs, RenewArgs, failed, for_days, hosts};
-use crate::cli::fail::Failure;
-use crate::tls::authority::Purpose;
+use crate::cli::error::Failure;
+use crate::tls::ca::Purpose;
 use crate::tls::certificate::{Certificate, date};
 
 /// Makes one more certificate. Returns the text for the user.

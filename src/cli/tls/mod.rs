@@ -4,7 +4,7 @@
 //! It works only on files of this machine. Guarantees: no key is overwritten, and only its owner can read a
 //! key.
 
-mod folder;
+mod cert_dir;
 mod init;
 mod issue;
 mod show;
@@ -13,10 +13,10 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use super::fail::{Exit, Failure};
+use super::error::{Exit, Failure};
 use super::output::Output;
 use crate::clock::wall_ms;
-use crate::tls::authority::Validity;
+use crate::tls::ca::Validity;
 
 /// How long certificates of nodes and clients are valid by default, in days.
 const DAYS: u32 = 365;

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::ShowArgs;
-use super::folder::read;
-use crate::cli::fail::{Exit, Failure};
+use super::cert_dir::read;
+use crate::cli::error::{Exit, Failure};
 use crate::cli::output::Format;
 use crate::clock::wall_ms;
 use crate::tls::certificate::{Certificate, date};

@@ -34,7 +34,7 @@ impl PositionTable {
 
     /// Returns the two bits of a position: for each, its word and its mask.
     fn places(&self, position: Position) -> [(&AtomicU64, u64); 2] {
-        let mixed = super::heat::mix(position.to_number());
+        let mixed = super::frequency::mix(position.to_number());
         [mixed, mixed.rotate_left(32)].map(|bits| {
             let word = ((bits >> 32) * self.0.len() as u64) >> 32;
             (&self.0[word as usize], 1 << (bits & 63))

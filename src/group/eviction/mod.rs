@@ -2,13 +2,13 @@
 //! ([`raft_store::command::Evict`]). So every replica holds the same keys at the same log index.
 //!
 //! A group that is within its bounds pays for one comparison with each applied entry. Only when it comes near them,
-//! reads begin to be remembered ([`heat`]). Keys that nobody reads can also go after a time ([`idle`]). What was invalidated goes
-//! too ([`sweep`]).
+//! reads begin to be remembered ([`frequency`]). Keys that nobody reads can also go after a time ([`idle`]). What was invalidated goes
+//! too ([`invalidation_gc`]).
 
-mod choice;
-mod heat;
+mod frequency;
 mod idle;
-mod sweep;
+mod invalidation_gc;
+mod policy;
 #[cfg(test)]
 mod tests;
 
@@ -29,12 +29,12 @@ use crate::limits::{
 };
 use crate::namespace::Eviction;
 use crate::random;
-use choice::{Candidate, Moment, choose};
-use heat::Heat;
+use frequency::Heat;
 use idle::IdleReads;
-use sweep::{Sweep, SweepStep};
+use invalidation_gc::{Sweep, SweepStep};
+use policy::{Candidate, Moment, choose};
 
-pub(crate) use heat::HeatPart;
+pub(crate) use frequency::HeatPart;
 pub(crate) use idle::ReadNews;
 
 /// What a group may hold, and how it keeps to that.

@@ -9,8 +9,8 @@ use raft_store::limits::{ENTRY_BUDGET_BYTES, PACKED_COMMANDS_MAX};
 use tokio::task::JoinHandle;
 
 use super::super::{Batch, Group, ProposeError};
-use super::rig::*;
-use super::steps::*;
+use super::harness::*;
+use super::helpers::*;
 use crate::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
 use crate::namespace::Replication;
 

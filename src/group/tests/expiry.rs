@@ -9,8 +9,8 @@ use raft_store::map::{KeyRef, Lookup};
 use tokio::time::Instant;
 
 use super::super::{Batch, Findings, Group, Reading};
-use super::rig::*;
-use super::steps::*;
+use super::harness::*;
+use super::helpers::*;
 use crate::limits::TICK_INTERVAL;
 
 /// Long enough for an answer that should not come to come.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use raft_store::NodeId;
 use tokio::time::Instant;
 
-use super::rig::*;
-use super::steps::*;
+use super::harness::*;
+use super::helpers::*;
 
 /// A key whose value only grows: no read may return less than what was acknowledged before it began.
 #[derive(Debug, Default)]

@@ -4,19 +4,19 @@
 //! tested: leases, embargoes, deadlines of keys.
 
 mod batching;
-mod embargo;
+mod election;
 mod expiry;
-mod gate;
-mod late_answers;
+mod fault_injection;
+mod harness;
+mod helpers;
+mod late_responses;
 mod leases;
-mod leaving;
-mod members;
+mod membership;
 mod proposals;
+mod quiesce;
 mod reads;
-mod rest;
-mod rig;
+mod removed_replicas;
 mod scan;
+mod snapshot_streams;
 mod snapshots;
-mod steps;
-mod streams;
-mod succession;
+mod vote_hold_off;

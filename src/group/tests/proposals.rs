@@ -9,13 +9,13 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use raft_store::NodeId;
 use raft_store::command::{PackedEntry, Packer};
-use raft_store::raft::{LeaderId, TypeConfig};
+use raft_store::raft::types::{LeaderId, TypeConfig};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::super::{Group, ProposeError};
-use super::rig::*;
-use super::steps::*;
+use super::harness::*;
+use super::helpers::*;
 
 /// Proposals by the key each of them writes, and how they ended.
 type Outcomes = Arc<Mutex<Vec<(String, Result<(), ProposeError>)>>>;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use raft_store::NodeId;
 use tokio::time::Instant;
 
-use super::super::{Follower, Proof, ReadIndexError, Reading, wire};
-use super::rig::*;
-use super::steps::*;
+use super::super::replication::wire;
+use super::super::{Follower, Proof, ReadIndexError, Reading};
+use super::harness::*;
+use super::helpers::*;
 use crate::clock::boot_ms;
 
 /// Long enough for an answer that should not come to come.

@@ -8,8 +8,8 @@ use raft_store::slot::SLOTS;
 use tokio::time::Instant;
 
 use super::super::{Findings, Group, GroupQuery, ReadIndexError, Reading};
-use super::rig::*;
-use super::steps::*;
+use super::harness::*;
+use super::helpers::*;
 
 const ALL: SlotSpan = (0, SLOTS - 1);
 

@@ -9,9 +9,10 @@ use raft_store::snapshot_store::{CoveredEntry, Covers, SnapshotStore};
 use raft_store::wal::{EntryId, SharedLog, WalOptions};
 use tokio::time::Instant;
 
-use super::super::{ChangeError, wire};
-use super::rig::*;
-use super::steps::*;
+use super::super::ChangeError;
+use super::super::replication::wire;
+use super::harness::*;
+use super::helpers::*;
 
 /// Chunks that the snapshot takes at the least.
 pub(super) const CHUNKS: usize = 6;
@@ -247,7 +248,7 @@ async fn a_log_that_begins_behind_its_snapshot_is_refused() {
         assert!(snapshots.commit(&snapshot).unwrap());
     };
     let check = || {
-        super::super::snapshots::repair::check_snapshot_covers_purge(GROUP, &log, &snapshots)
+        super::super::snapshot::repair::check_snapshot_covers_purge(GROUP, &log, &snapshots)
             .map_err(|e| e.to_string())
     };
     assert_eq!(check(), Ok(()), "a new group has neither");

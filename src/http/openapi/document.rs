@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-use super::call::DescribedCall;
+use super::operation::DescribedCall;
 use super::{headers, parameters, paths, problems, schemas};
 use crate::error::ErrorKind;
 use crate::version::VERSION;

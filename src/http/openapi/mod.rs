@@ -9,11 +9,11 @@
 //! To add an endpoint, add a `document.add(…)` in `paths`, next to its siblings.
 
 #[cfg(test)]
-mod call;
-#[cfg(test)]
 mod document;
 #[cfg(test)]
 mod headers;
+#[cfg(test)]
+mod operation;
 #[cfg(test)]
 mod parameters;
 #[cfg(test)]

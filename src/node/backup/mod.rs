@@ -6,7 +6,8 @@
 //!    of it. Then they are dropped, and taken again. Nothing else is needed for the cut to be whole: the pause only makes it likely.
 //! 3. **Read.** The pages come in order of slot, from one group after the other.
 
-mod cuts;
+mod checkpoint;
+pub(super) mod import;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -24,12 +25,14 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
-use super::peer::{self, Ask};
+use super::rpc;
+use super::rpc::Ask;
 use super::storage::random_id;
 use crate::backup::{BackupEnd, BackupHead, SavedNamespace, SavedSlots};
 use crate::clock::wall_ms;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{Proof, ReadIndexError, wire};
+use crate::group::replication::wire;
+use crate::group::{Proof, ReadIndexError};
 use crate::limits::{
     ASK_TIMEOUT, BACKUP_PAGE_TIMEOUT, BACKUP_PAGES_AHEAD, BACKUP_YIELDED_SHARE, ROUTE_PAUSE, TXNS_PAUSE_MAX,
     TXNS_PAUSE_MIN,
@@ -37,8 +40,8 @@ use crate::limits::{
 use crate::random;
 use crate::transport::{CallError, Lane};
 
-pub(in crate::node) use cuts::{CutView, Cuts, put_page, wanted};
-use cuts::{WantedPage, page, put_wanted};
+pub(crate) use checkpoint::{CutView, Cuts, put_page, wanted};
+use checkpoint::{WantedPage, page, put_wanted};
 
 /// While a page is read, a node without clients writes at most so many entries to its log.
 const ENTRIES_FEW: u64 = 2;
@@ -89,7 +92,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If a group has no leader, or if the other backup is of another cluster.
-    pub(in crate::node) async fn backup(
+    pub(crate) async fn backup(
         self: &Arc<Self>,
         since: Option<BackupHead>,
         deadline: Instant,
@@ -180,12 +183,7 @@ impl Cluster {
     }
 
     /// Keeps the map of a group that this node leads.
-    pub(in crate::node) async fn cut_here(
-        &self,
-        group: GroupId,
-        id: u64,
-        known: Vec<SavedSlots>,
-    ) -> Result<CutView> {
+    pub(crate) async fn cut_here(&self, group: GroupId, id: u64, known: Vec<SavedSlots>) -> Result<CutView> {
         let replica = self.storage.replica(group)?;
         replica.confirm(Proof::Quorum).await.map_err(|error| not_led(group, error))?;
         let map = replica.map().read().still();
@@ -200,7 +198,7 @@ impl Cluster {
     }
 
     /// Returns whether a group that this node leads is still as it was at that version, as far as others have a part in it.
-    pub(in crate::node) async fn is_alone_since(&self, group: GroupId, version: u64) -> Result<bool> {
+    pub(crate) async fn is_alone_since(&self, group: GroupId, version: u64) -> Result<bool> {
         let replica = self.storage.replica(group)?;
         replica.confirm(Proof::Quorum).await.map_err(|error| not_led(group, error))?;
         let map = replica.map().read();
@@ -290,17 +288,17 @@ impl Cluster {
             return self.storage.cuts.page(wanted).await;
         }
         let body = wire::encode(|out| put_wanted(out, wanted));
-        let answer = self.transport.call(node, Lane::Bulk, peer::CUT_PAGE, body, BACKUP_PAGE_TIMEOUT).await;
+        let answer = self.transport.call(node, Lane::Bulk, rpc::CUT_PAGE, body, BACKUP_PAGE_TIMEOUT).await;
         let lost = |error: CallError| Error::of_read(ErrorKind::NoLeader, format!("node {node}: {error}"));
-        let answer = peer::forwarded(answer.map_err(lost)?, page);
+        let answer = rpc::forwarded(answer.map_err(lost)?, page);
         match answer.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))? {
             Ok(page) => Ok(page),
-            Err(peer::Declined::Error(error)) => Err(error),
-            Err(peer::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
+            Err(rpc::Declined::Error(error)) => Err(error),
+            Err(rpc::Declined::NotLeader(_)) => Err(Error::of_read(ErrorKind::Internal, "no page")),
         }
     }
 }
 
 fn json(value: &impl Serialize) -> Bytes {
-    peer::json(value)
+    rpc::json(value)
 }

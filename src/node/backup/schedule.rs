@@ -15,7 +15,7 @@ use crate::node::cluster::{DocChange, META_GROUP};
 
 impl Cluster {
     /// Takes the backups that are due, for ever.
-    pub(in crate::node) async fn take_backups(self: Arc<Self>) {
+    pub(crate) async fn take_backups(self: Arc<Self>) {
         let mut pause = BACKUP_LOOK_INTERVAL;
         loop {
             sleep(std::mem::replace(&mut pause, BACKUP_LOOK_INTERVAL)).await;
@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     /// Sets when backups are taken, or that none are.
-    pub(in crate::node) async fn schedule_backups(
+    pub(crate) async fn schedule_backups(
         &self,
         schedule: Option<BackupSchedule>,
     ) -> Result<Option<BackupSchedule>> {

@@ -10,15 +10,15 @@ use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use super::{Cluster, META_GROUP};
+use crate::api_types::NodeView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::Group;
 use crate::limits::{HAND_OVER_TIMEOUT, PEER_DISKS_INTERVAL, VIEW_TIMEOUT};
-use crate::node::peer::Ask;
-use crate::views::NodeView;
+use crate::node::rpc::Ask;
 
 impl Cluster {
     /// Asks the voters of the groups that this node leads about their disks and memory, for ever.
-    pub(in crate::node) async fn watch_peer_disks(self: Arc<Self>) {
+    pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
         loop {
             let led = self.storage.data_groups().filter(|group| group.leads());
             let mut voters: BTreeSet<NodeId> = led.flat_map(|group| group.voters()).collect();
@@ -40,7 +40,7 @@ impl Cluster {
     /// again. Each goes to a healthy voter whose disk is not full. This is not done where the disks of most
     /// voters are full, because it would not help. After `DISK_HAND_OVERS_MAX` failed attempts a group stays
     /// here, until another node has led it or this disk has had room in between.
-    pub(in crate::node) async fn flee_full_disk(self: &Arc<Self>) {
+    pub(crate) async fn flee_full_disk(self: &Arc<Self>) {
         let disk = &self.storage.disk;
         let full = disk.state().full.is_some();
         let led: Vec<_> =
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Returns the other nodes that answer, are not about to stop, and whose disk is not full.
-    pub(in crate::node) async fn nodes_with_room(self: &Arc<Self>) -> BTreeSet<NodeId> {
+    pub(crate) async fn nodes_with_room(self: &Arc<Self>) -> BTreeSet<NodeId> {
         let Some(doc) = self.doc() else { return BTreeSet::new() };
         let others = doc.nodes.keys().copied().filter(|&node| node != self.id);
         let asked = others.map(async |node| {
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Refuses to hand a group to a node that would refuse its writes.
-    pub(super) async fn check_heir(self: &Arc<Self>, group: GroupId, heir: NodeId) -> Result<()> {
+    pub(crate) async fn check_heir(self: &Arc<Self>, group: GroupId, heir: NodeId) -> Result<()> {
         let view: Result<NodeView> = self.ask(heir, &Ask::Node, VIEW_TIMEOUT).await;
         match view.ok().and_then(|view| view.disk_full) {
             // The meta group takes writes even if the disk of its leader is full.

@@ -1,29 +1,12 @@
 //! The cluster's shape: its document, the members and groups in it, and everything that changes them.
 
-mod alone;
-mod ask;
-mod awaited;
-mod bounds;
-mod doc;
-mod founding;
 mod full_disks;
-mod groups;
-mod history;
-mod key_events;
-mod leaders;
-mod loads;
-mod members;
-mod meta;
-mod moved;
-mod namespaces;
-mod operations;
-mod rebalance;
+pub(super) mod leader_discovery;
+mod metrics_history;
+pub(super) mod operations;
+mod quotas;
 mod reconcile;
-mod retire;
-mod scripts;
-mod slots;
 mod status;
-mod tokens;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,93 +19,93 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::requests::Requests;
+use super::membership::address_discovery::MovedNodes;
+use super::placement::load_stats::GroupLoads;
+use super::routing::Requests;
 use super::storage::{Storage, random_id};
+use crate::api_types::MemberSpec;
 use crate::auth::Gate;
 use crate::config::Config;
-use crate::placement::Uptime;
+use crate::node::placement::Uptime;
 use crate::tls::Security;
 use crate::transport::Transport;
-use crate::views::MemberSpec;
-use history::History;
-use loads::GroupLoads;
-use moved::MovedNodes;
+use metrics_history::History;
 
+pub(crate) use super::membership::address_discovery::Whereabouts;
 #[cfg(test)]
-pub(in crate::node) use doc::Member;
-pub(in crate::node) use doc::{ClusterDoc, Founding, META_GROUP};
-pub(in crate::node) use meta::{DocChange, metadata_in};
-pub(in crate::node) use moved::Whereabouts;
+pub(crate) use super::metadata::Member;
+pub(crate) use super::metadata::store::{DocChange, metadata_in};
+pub use super::metadata::tokens::TokenRequest;
+pub(crate) use super::metadata::tokens::gate;
+pub(crate) use super::metadata::{ClusterDoc, Founding, META_GROUP};
 #[cfg(test)]
-pub(in crate::node) use operations::new_operation;
-pub use tokens::TokenRequest;
-pub(in crate::node) use tokens::gate;
+pub(crate) use operations::new_operation;
 pub use topology::{ServedSlots, Sign, Topology};
 
 /// This node's part in the cluster.
-pub(in crate::node) struct Cluster {
-    pub(in crate::node) id: NodeId,
-    pub(in crate::node) config: Arc<Config>,
-    pub(in crate::node) me: MemberSpec,
+pub(crate) struct Cluster {
+    pub(crate) id: NodeId,
+    pub(crate) config: Arc<Config>,
+    pub(crate) me: MemberSpec,
     /// With this begin the ids of the operations of this process. No other operation goes on here.
     run: String,
-    pub(in crate::node) transport: Transport,
-    pub(in crate::node) storage: Arc<Storage>,
-    pub(in crate::node) requests: Arc<Requests>,
+    pub(crate) transport: Transport,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) requests: Arc<Requests>,
     /// The cluster's document as this node's replica of the meta group has it.
-    pub(in crate::node) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
+    pub(crate) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
     /// The addresses of members that moved.
-    moved: Mutex<MovedNodes>,
+    pub(super) moved: Mutex<MovedNodes>,
     /// The groups whose members this node is changing now.
-    changing: TakenGroups,
+    pub(super) changing: TakenGroups,
     /// The groups whose slots this node is giving away now.
-    giving: TakenGroups,
+    pub(super) giving: TakenGroups,
     /// Since when replicas here have had no leader.
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
     /// The node with which this fresh node has promised to found a cluster, and until when.
-    promise: Mutex<Option<(NodeId, Instant)>>,
+    pub(super) promise: Mutex<Option<(NodeId, Instant)>>,
     /// Held while this node founds a cluster or enters a founded one.
-    founding: tokio::sync::Mutex<()>,
+    pub(super) founding: tokio::sync::Mutex<()>,
     /// Since when each node has been up or down, while this node leads the meta group.
-    uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
+    pub(super) uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
     /// The last refresh of each running operation, and the time at which this node saw it.
     operations_seen: Mutex<BTreeMap<String, (u64, Instant)>>,
     history: History,
-    loads: GroupLoads,
+    pub(super) loads: GroupLoads,
     /// Decides for the adapters who may do what.
-    pub(in crate::node) gate: Arc<Gate>,
+    pub(crate) gate: Arc<Gate>,
     /// This node's certificates.
-    pub(in crate::node) security: Security,
-    pub(in crate::node) reconcile_soon: Notify,
+    pub(crate) security: Security,
+    pub(crate) reconcile_soon: Notify,
     /// Whether the node is about to stop.
     draining: AtomicBool,
-    pub(in crate::node) tasks: Mutex<Vec<AbortHandle>>,
+    pub(crate) tasks: Mutex<Vec<AbortHandle>>,
 }
 
 /// How much of an operation's id names the process that began it.
 const RUN_CHARS: usize = 16;
 
 /// The resources that [`Cluster`] needs besides the other parts of the node.
-pub(in crate::node) struct ClusterDeps {
-    pub(in crate::node) me: MemberSpec,
-    pub(in crate::node) gate: Arc<Gate>,
-    pub(in crate::node) security: Security,
-    pub(in crate::node) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
+pub(crate) struct ClusterDeps {
+    pub(crate) me: MemberSpec,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) security: Security,
+    pub(crate) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
 }
 
 /// The groups for which some task does what only one at a time may.
 #[derive(Debug, Clone, Default)]
-struct TakenGroups(Arc<Mutex<BTreeSet<GroupId>>>);
+pub(crate) struct TakenGroups(Arc<Mutex<BTreeSet<GroupId>>>);
 
 impl TakenGroups {
     /// Takes a group until the result is dropped; `None` if another task has it.
-    fn take(&self, group: GroupId) -> Option<TakenGroup> {
+    pub(super) fn take(&self, group: GroupId) -> Option<TakenGroup> {
         let first = self.0.lock().insert(group);
         first.then(|| TakenGroup { group, all: self.clone() })
     }
 }
 
-struct TakenGroup {
+pub(crate) struct TakenGroup {
     group: GroupId,
     all: TakenGroups,
 }
@@ -134,7 +117,7 @@ impl Drop for TakenGroup {
 }
 
 impl Cluster {
-    pub(in crate::node) fn new(
+    pub(crate) fn new(
         config: Arc<Config>,
         storage: Arc<Storage>,
         requests: Arc<Requests>,
@@ -169,12 +152,12 @@ impl Cluster {
     }
 
     /// Returns the cluster's document as this node has it. It may be a moment old.
-    pub(in crate::node) fn doc(&self) -> Option<Arc<ClusterDoc>> {
+    pub(crate) fn doc(&self) -> Option<Arc<ClusterDoc>> {
         self.doc.borrow().clone()
     }
 
     /// Notes whether a replica has no leader, and returns since when.
-    fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
+    pub(super) fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
         let mut all = self.leaderless.lock();
         if is_leaderless {
             return Some(*all.entry(group).or_insert_with(Instant::now));
@@ -184,12 +167,12 @@ impl Cluster {
     }
 
     /// Tells load balancers from now on that this node is about to stop.
-    pub(in crate::node) fn drain(&self) {
+    pub(crate) fn drain(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
     /// Returns whether the node is about to stop.
-    pub(in crate::node) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 }

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use raft_store::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use super::doc::{ClusterDoc, MOVE_SLOTS};
-use super::meta::DocChange;
+use crate::api_types::{Operation, OperationState};
 use crate::clock::wall_ms;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::{OPERATION_ABANDONED, OPERATION_BEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
 use crate::node::Cluster;
+use crate::node::metadata::store::DocChange;
+use crate::node::metadata::{ClusterDoc, MOVE_SLOTS};
 use crate::node::storage::random_id;
-use crate::views::{Operation, OperationState};
 
 impl Cluster {
     /// Returns the current state of an operation.
-    pub(in crate::node) async fn operation(&self, id: &str) -> Result<Operation> {
+    pub(crate) async fn operation(&self, id: &str) -> Result<Operation> {
         let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
         let found = doc.operations.into_iter().find(|operation| operation.id == id);
         found.ok_or_else(|| {
@@ -26,7 +26,7 @@ impl Cluster {
     }
 
     /// Waits until an operation ends or the deadline passes. Returns the state of the operation at that time.
-    pub(in crate::node) async fn await_operation(&self, id: &str, deadline: Instant) -> Result<Operation> {
+    pub(crate) async fn await_operation(&self, id: &str, deadline: Instant) -> Result<Operation> {
         loop {
             let operation = self.operation(id).await?;
             if operation.state != OperationState::Running || Instant::now() >= deadline {
@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    pub(in crate::node) async fn record(&self, operation: Operation) -> Result<()> {
+    pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
         self.change_doc(|doc| {
             doc.record(operation.clone());
             Ok(DocChange::Write(()))
@@ -46,11 +46,7 @@ impl Cluster {
 
     /// Refreshes the record of an operation while `work` runs, so that the operation does not count as
     /// abandoned.
-    pub(in crate::node) async fn beat_while<T>(
-        &self,
-        operation: &Operation,
-        work: impl Future<Output = T>,
-    ) -> T {
+    pub(crate) async fn beat_while<T>(&self, operation: &Operation, work: impl Future<Output = T>) -> T {
         tokio::select! {
             result = work => result,
             never = self.beat(operation) => match never {},
@@ -67,7 +63,7 @@ impl Cluster {
     }
 
     /// Notes that an operation is still under way, and perhaps what it does now. Returns `false` if somebody has ended it.
-    pub(in crate::node) async fn refresh(&self, id: &str, detail: Option<&str>) -> Result<bool> {
+    pub(crate) async fn refresh(&self, id: &str, detail: Option<&str>) -> Result<bool> {
         self.change_doc(|doc| {
             if !doc.is_running(id) {
                 return Ok(DocChange::Keep(false));
@@ -82,7 +78,7 @@ impl Cluster {
     }
 
     /// Ends an operation that can end between two steps: one that moves slots.
-    pub(in crate::node) async fn cancel(&self, id: &str) -> Result<Operation> {
+    pub(crate) async fn cancel(&self, id: &str) -> Result<Operation> {
         self.change_doc(|doc| {
             let found = doc.operations.iter_mut().find(|operation| operation.id == id);
             let detail = || format!("no operation {id} is remembered");
@@ -102,7 +98,7 @@ impl Cluster {
 
     /// Ends the operations that nobody carries out any more. This node knows that of its own, and in charge of the
     /// cluster also judges those of others.
-    pub(in crate::node) async fn fail_abandoned(&self, doc: &ClusterDoc, in_charge: bool) -> Result<()> {
+    pub(crate) async fn fail_abandoned(&self, doc: &ClusterDoc, in_charge: bool) -> Result<()> {
         let is_silent =
             |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
@@ -138,7 +134,7 @@ impl Cluster {
         old.map(|(id, _)| id.clone()).collect()
     }
 
-    pub(in crate::node) async fn finish(&self, operation: Operation, result: Result<()>) {
+    pub(crate) async fn finish(&self, operation: Operation, result: Result<()>) {
         let (state, detail) = match &result {
             Ok(()) => (OperationState::Done, "done".to_owned()),
             Err(error) => (OperationState::Failed, error.detail.clone()),
@@ -159,7 +155,7 @@ impl Cluster {
 
     /// Returns an operation that this process begins now. Its id begins with that of the process, since no clock tells for certain
     /// what was before a start.
-    pub(in crate::node) fn new_operation(
+    pub(crate) fn new_operation(
         &self,
         kind: &str,
         group: Option<GroupId>,
@@ -171,7 +167,7 @@ impl Cluster {
 }
 
 /// Returns an operation that begins now on the node `by`.
-pub(in crate::node) fn new_operation(
+pub(crate) fn new_operation(
     by: NodeId,
     kind: &str,
     group: Option<GroupId>,

@@ -10,20 +10,20 @@ use raft_store::key::DEFAULT_NAMESPACE;
 use raft_store::map::SlotSet;
 use raft_store::{NodeId, allocator, blocking};
 
-use super::doc::{ClusterDoc, META_GROUP};
-use super::meta::DocChange;
 use crate::error::Result;
 use crate::group::{Batch, Group};
 use crate::limits::*;
 use crate::node::Cluster;
-use crate::node::peer::Ask;
-use crate::node::startup::{StartPhase, StartProgress};
+use crate::node::metadata::store::DocChange;
+use crate::node::metadata::{ClusterDoc, META_GROUP};
+use crate::node::placement::{MetaGroup, NodeTrust, VoteChange};
+use crate::node::rpc::Ask;
+use crate::node::start_progress::{StartPhase, StartProgress};
 use crate::node::storage::NodeIdentity;
-use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 
 impl Cluster {
     /// Reconciles for ever, at every change of the document and at least every [`RECONCILE_INTERVAL`].
-    pub(in crate::node) async fn reconcile(self: Arc<Self>) {
+    pub(crate) async fn reconcile(self: Arc<Self>) {
         let mut changed = self.doc.subscribe();
         loop {
             self.reconcile_once().await;
@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Watches this node's replicas and memory, and hands over its leaderships if its disk is full, for ever.
     /// This runs apart from the other steps, because they may have to wait for other nodes.
-    pub(in crate::node) async fn watch_itself(self: Arc<Self>) {
+    pub(crate) async fn watch_itself(self: Arc<Self>) {
         // What the process took beside its maps and log, at the least since it gave memory back.
         let mut least = u64::MAX;
         loop {
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// Opens every group on this disk before the node takes messages from peers. An open replica knows its
     /// earlier votes, so it grants no vote that contradicts them.
-    pub(in crate::node) async fn recover(
+    pub(crate) async fn recover(
         self: Arc<Self>,
         identity: NodeIdentity,
         progress: &StartProgress,

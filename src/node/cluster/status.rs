@@ -6,19 +6,19 @@ use raft_store::NodeId;
 use raft_store::key::DEFAULT_NAMESPACE;
 use tokio::time::Instant;
 
-use super::doc::{ClusterDoc, META_GROUP, Member};
+use crate::api_types::*;
 use crate::error::{Error, Result};
 use crate::group::Group;
 use crate::limits::{CAUGHT_UP_LAG, VIEW_TIMEOUT};
 use crate::namespace::Eviction;
 use crate::node::Cluster;
-use crate::node::peer::Ask;
+use crate::node::metadata::{ClusterDoc, META_GROUP, Member};
+use crate::node::rpc::Ask;
 use crate::transport::Health;
-use crate::views::*;
 
 impl Cluster {
     /// Returns the entry of this node in the list of members.
-    pub(in crate::node) fn own_view(&self) -> NodeView {
+    pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
         NodeView {
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Returns whether keys of the default namespace make room for others.
-    pub(in crate::node) fn evicts(&self) -> bool {
+    pub(crate) fn evicts(&self) -> bool {
         self.doc().is_some_and(|doc| doc.eviction_of(DEFAULT_NAMESPACE) != Eviction::None)
     }
 
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Returns the state of every node. Nodes that do not answer soon are `down`.
-    pub(in crate::node) async fn members(self: &Arc<Self>) -> Result<Vec<NodeView>> {
+    pub(crate) async fn members(self: &Arc<Self>) -> Result<Vec<NodeView>> {
         let doc = self.requests.member_doc()?;
         let views = doc.nodes.iter().map(|(&node, member)| self.view_of(node, member));
         Ok(futures_util::future::join_all(views).await)
@@ -74,7 +74,7 @@ impl Cluster {
 
     /// Returns every group as its leader sees it. If a group has no leader, returns what this node's replica
     /// or the document knows.
-    pub(in crate::node) async fn group_views(self: &Arc<Self>) -> Result<Vec<GroupView>> {
+    pub(crate) async fn group_views(self: &Arc<Self>) -> Result<Vec<GroupView>> {
         let doc = self.requests.member_doc()?;
         let ids = [META_GROUP].into_iter().chain(doc.groups.keys().copied());
         let views = ids.map(|group| self.group_view_or_hint(&doc, group));
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Returns one group as its leader sees it or, if there is no leader, as this node's own replica or another one does.
-    pub(in crate::node) async fn group_view(self: &Arc<Self>, group: u32, digest: bool) -> Result<GroupView> {
+    pub(crate) async fn group_view(self: &Arc<Self>, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
         let led = self.ask_leader::<GroupView>(group, &Ask::LedGroup { group, digest }, within()).await;
         let mut view = match (led, self.storage.replicas.get(group)) {
@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     /// Returns the state of the whole cluster.
-    pub(in crate::node) async fn cluster_view(self: &Arc<Self>) -> Result<ClusterView> {
+    pub(crate) async fn cluster_view(self: &Arc<Self>) -> Result<ClusterView> {
         let doc = self.requests.member_doc()?;
         let (nodes, groups) = futures_util::future::join(self.members(), self.group_views()).await;
         let nodes = nodes?;
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// Returns whether this node can serve, with the result of each check.
-    pub(in crate::node) fn ready(&self) -> ReadyView {
+    pub(crate) fn ready(&self) -> ReadyView {
         let groups = self.storage.replicas.all();
         let behind = |test: &dyn Fn(&Group) -> bool| {
             let those: Vec<u32> =

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use raft_store::slot::Slot;
 use raft_store::{GroupId, NodeId};
 
-use super::doc::ClusterDoc;
+use crate::api_types::MemberSpec;
 use crate::clock;
 use crate::error::{Error, Result};
 use crate::node::Cluster;
+use crate::node::metadata::ClusterDoc;
 use crate::transport::PeerState;
-use crate::views::MemberSpec;
 
 /// The nodes of the cluster, and the slots that they serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,11 +59,11 @@ pub struct ServedSlots {
 
 impl Cluster {
     /// Returns what this node knows about the cluster. Fails with `not-ready` outside a cluster.
-    pub(in crate::node) fn topology(&self) -> Result<Topology> {
+    pub(crate) fn topology(&self) -> Result<Topology> {
         let doc = self.requests.member_doc().map_err(Error::without_outcome)?;
         let groups: BTreeMap<GroupId, (Option<NodeId>, Vec<NodeId>)> =
             doc.groups.keys().map(|&group| (group, self.leader_and_replicas(&doc, group))).collect();
-        let range = |range: &crate::views::SlotRange| {
+        let range = |range: &crate::api_types::SlotRange| {
             let (leader, replicas) = groups.get(&range.group).cloned().unwrap_or_default();
             let contact = leader.or_else(|| self.stand_in(&replicas));
             ServedSlots { from: range.first, to: range.last, group: range.group, leader, contact, replicas }

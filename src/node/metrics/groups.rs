@@ -10,8 +10,8 @@ use raft_store::wal::Histogram;
 use raft_store::{GroupId, NodeId};
 
 use super::{Exposition, Labelled};
+use crate::api_types::GroupView;
 use crate::group::{AppendTimes, Group, ReplicaStanding, Standing};
-use crate::views::GroupView;
 
 /// The number of bounds shown in a histogram of numbers. Only every second bound is shown: 1, 4, 16 … 16,384.
 const SIZE_BOUNDS: usize = 8;
@@ -170,7 +170,7 @@ fn labelled<const FIRST: u32>(
 
 /// The last known leadership of each group, and the number of changes since the first one.
 #[derive(Debug, Default)]
-pub(in crate::node) struct LeaderChanges(Mutex<BTreeMap<GroupId, SeenLeader>>);
+pub(crate) struct LeaderChanges(Mutex<BTreeMap<GroupId, SeenLeader>>);
 
 #[derive(Debug, Default)]
 struct SeenLeader {
@@ -180,7 +180,7 @@ struct SeenLeader {
 
 impl LeaderChanges {
     /// Notes the term and the leader of a group. The same node in a later term counts as another leadership.
-    pub(in crate::node) fn see(&self, group: GroupId, leadership: (u64, NodeId)) {
+    pub(crate) fn see(&self, group: GroupId, leadership: (u64, NodeId)) {
         let mut all = self.0.lock();
         let seen = all.entry(group).or_default();
         let changed = seen.last.is_some_and(|last| last != leadership);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use raft_store::command::{Command, Encode, Reply};
 
 use super::Exposition;
+use crate::api_types::PeriodView;
 use crate::error::{Outcome, Result};
 use crate::node::{Consistency, Read, ReadOk, WriteOk};
 use crate::trace::{self, Kind, Protocol};
-use crate::views::PeriodView;
 
 /// The names of the protocols. The last one stands for requests by this program itself.
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
@@ -53,7 +53,7 @@ struct Latency {
 
 /// The counters and durations of all operations.
 #[derive(Debug)]
-pub(in crate::node) struct OperationMetrics {
+pub(crate) struct OperationMetrics {
     tables: [ProtocolTable; PROTOCOLS.len()],
     latency: [[Latency; Kind::ALL.len()]; Protocol::ALL.len()],
 }
@@ -75,7 +75,7 @@ impl OperationMetrics {
     }
 
     /// Counts reads by their consistency and outcome.
-    pub(in crate::node) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
+    pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
         let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
         for (read, found) in reads.iter().zip(found) {
             let place = match found {
@@ -92,13 +92,7 @@ impl OperationMetrics {
     }
 
     /// Counts reads for a protocol: `hits` found a value, and `misses` did not.
-    pub(in crate::node) fn read_in_place(
-        &self,
-        protocol: Protocol,
-        consistency: Consistency,
-        hits: u64,
-        misses: u64,
-    ) {
+    pub(crate) fn read_in_place(&self, protocol: Protocol, consistency: Consistency, hits: u64, misses: u64) {
         let counts = &self.tables[protocol as usize].reads[consistency as usize];
         counts.iter().zip([hits, misses]).for_each(|(all, count)| {
             all.fetch_add(count, Relaxed);
@@ -106,12 +100,12 @@ impl OperationMetrics {
     }
 
     /// Counts one page of a scan.
-    pub(in crate::node) fn scanned(&self, consistency: Consistency, failed: bool) {
+    pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
         self.table().scans[consistency as usize][usize::from(failed)].fetch_add(1, Relaxed);
     }
 
     /// Counts writes by their command and outcome.
-    pub(in crate::node) fn written(&self, writes: &[impl Encode], done: &[Result<WriteOk>]) {
+    pub(crate) fn written(&self, writes: &[impl Encode], done: &[Result<WriteOk>]) {
         let table = self.table();
         for (write, done) in writes.iter().zip(done) {
             let place = match done {
@@ -125,7 +119,7 @@ impl OperationMetrics {
     }
 
     /// Records the duration of a call by an adapter.
-    pub(in crate::node) fn took(&self, protocol: Protocol, kind: Kind, took: Duration) {
+    pub(crate) fn took(&self, protocol: Protocol, kind: Kind, took: Duration) {
         let latency = &self.latency[protocol as usize][kind as usize];
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         latency.buckets[BUCKETS_US.partition_point(|bound| *bound < took_us)].fetch_add(1, Relaxed);
@@ -133,12 +127,12 @@ impl OperationMetrics {
     }
 
     /// Returns the upper bounds of the latency buckets, in microseconds.
-    pub(in crate::node) fn latency_bounds_us(&self) -> &'static [u64] {
+    pub(crate) fn latency_bounds_us(&self) -> &'static [u64] {
         &BUCKETS_US
     }
 
     /// Returns the operations by protocol, those of them that failed, and the calls by their duration.
-    pub(in crate::node) fn sums(&self) -> PeriodView {
+    pub(crate) fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
         let calls = self.latency.as_flattened().iter();
         let took = |place: usize| calls.clone().map(|calls| calls.buckets[place].load(Relaxed)).sum();
@@ -216,14 +210,14 @@ impl ProtocolTable {
 /// The numbers of keys that clients of this node looked up and found, or did not find. Look-ups that failed
 /// are not counted.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Lookups {
+pub(crate) struct Lookups {
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
 impl Lookups {
     /// Counts the results of look-ups.
-    pub(in crate::node) fn count(&self, found: &[Result<ReadOk>]) {
+    pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
         let answered = found.iter().flatten();
         let (hits, all) =
             answered.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
@@ -231,13 +225,13 @@ impl Lookups {
     }
 
     /// Adds to both numbers.
-    pub(in crate::node) fn add(&self, hits: u64, misses: u64) {
+    pub(crate) fn add(&self, hits: u64, misses: u64) {
         self.hits.fetch_add(hits, Relaxed);
         self.misses.fetch_add(misses, Relaxed);
     }
 
     /// Returns how many look-ups found a key, and how many did not.
-    pub(in crate::node) fn counts(&self) -> [u64; 2] {
+    pub(crate) fn counts(&self) -> [u64; 2] {
         [&self.hits, &self.misses].map(|count| count.load(Relaxed))
     }
 

@@ -31,25 +31,25 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::Group;
 use crate::limits::*;
 use crate::node::Storage;
-use crate::node::peer::Declined;
+use crate::node::rpc::Declined;
 
 /// A function that returns the free bytes in a folder's file system, for a process without privileges.
-pub(in crate::node) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
+pub(crate) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::node) struct DiskState {
+pub(crate) struct DiskState {
     /// The free bytes, or `None` if the system did not say.
-    pub(in crate::node) free_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// The reason why no client may write, or `None` if clients may.
-    pub(in crate::node) full: Option<String>,
+    pub(crate) full: Option<String>,
 }
 
 /// The disk under the data folder.
-pub(in crate::node) struct DiskWatch {
+pub(crate) struct DiskWatch {
     dir: PathBuf,
     /// The disk is full while fewer bytes than this are free.
-    pub(in crate::node) reserve_bytes: u64,
+    pub(crate) reserve_bytes: u64,
     /// A full disk stays full until this many bytes are free.
     resume_bytes: u64,
     probe: Mutex<Probe>,
@@ -67,7 +67,7 @@ impl fmt::Debug for DiskWatch {
 impl DiskWatch {
     /// Returns a watch on the data folder of `config`. `probe` measures the free space. The reserve grows
     /// with the log's segments.
-    pub(in crate::node) fn new(config: &Config, probe: Probe) -> Self {
+    pub(crate) fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
             reserve_bytes: config.log_segment.saturating_mul(DISK_RESERVE_SEGMENTS),
@@ -79,12 +79,12 @@ impl DiskWatch {
     }
 
     /// Returns the state of the disk at the last check.
-    pub(in crate::node) fn state(&self) -> DiskState {
+    pub(crate) fn state(&self) -> DiskState {
         self.state.lock().clone()
     }
 
     /// Checks the disk. Logs when it becomes full, and when it is no longer full.
-    pub(in crate::node) fn look(&self, log: &SharedLog, snapshots: &SnapshotStore) {
+    pub(crate) fn look(&self, log: &SharedLog, snapshots: &SnapshotStore) {
         let probe = self.probe.lock().clone();
         let free_bytes = probe(&self.dir).ok();
         let mut state = self.state.lock();
@@ -117,7 +117,7 @@ impl DiskWatch {
     }
 
     /// Refuses a client's write while the disk is full.
-    pub(in crate::node) fn check(&self, node: NodeId, group: GroupId) -> Result<(), Declined> {
+    pub(crate) fn check(&self, node: NodeId, group: GroupId) -> Result<(), Declined> {
         let Some(why) = self.state.lock().full.clone() else { return Ok(()) };
         let detail = format!(
             "the disk of node {node} is full: {why}; free space in {} or give it more, and writes resume by \
@@ -129,28 +129,28 @@ impl DiskWatch {
     }
 
     /// Returns whether the node may try once more to hand over a group.
-    pub(in crate::node) fn may_attempt(&self, group: GroupId) -> bool {
+    pub(crate) fn may_attempt(&self, group: GroupId) -> bool {
         self.attempts.lock().get(&group).is_none_or(|made| *made < DISK_HAND_OVERS_MAX)
     }
 
-    pub(in crate::node) fn count_attempt(&self, group: GroupId) {
+    pub(crate) fn count_attempt(&self, group: GroupId) {
         *self.attempts.lock().entry(group).or_default() += 1;
     }
 
     /// Forgets the attempts for all groups except these.
-    pub(in crate::node) fn keep_attempts(&self, led: &[Arc<Group>]) {
+    pub(crate) fn keep_attempts(&self, led: &[Arc<Group>]) {
         self.attempts.lock().retain(|group, _| led.iter().any(|replica| replica.id() == *group));
     }
 
     /// Replaces the probe for all later checks.
     #[cfg(test)]
-    pub(in crate::node) fn pretend(&self, probe: fn(&Path) -> io::Result<u64>) {
+    pub(crate) fn pretend(&self, probe: fn(&Path) -> io::Result<u64>) {
         *self.probe.lock() = Arc::new(probe);
     }
 }
 
 /// Returns the free bytes in a folder's file system, as the system reports them.
-pub(in crate::node) fn free_bytes(dir: &Path) -> io::Result<u64> {
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
@@ -160,7 +160,7 @@ impl Storage {
     /// and the caller hands over its leaderships and stops its replicas. If the log has failed, or no restart
     /// would find it, the node takes no more requests either. Without snapshots the node could go on, but its
     /// log would grow, and no new replica could catch up.
-    pub(in crate::node) async fn watch_disk(self: Arc<Self>) {
+    pub(crate) async fn watch_disk(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let mut looks_without_folder = 0;
         loop {

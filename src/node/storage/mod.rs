@@ -1,11 +1,7 @@
 //! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
 
 mod disk;
-pub mod forced;
-mod identity;
-pub mod lost;
-pub mod offline;
-mod repair;
+pub(super) mod identity;
 mod replicas;
 pub mod snapshot_policy;
 mod snapshots;
@@ -27,46 +23,41 @@ use crate::group::{Group, GroupDeps, SnapshotReceiver};
 use crate::transport::Transport;
 use snapshots::Snapshots;
 
-pub(in crate::node) use disk::{DiskWatch, free_bytes};
-pub(in crate::node) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
-pub(in crate::node) use replicas::Replicas;
+pub(crate) use disk::{DiskWatch, free_bytes};
+pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
+pub(crate) use replicas::Replicas;
 
 /// The addresses of nodes.
-pub(in crate::node) type Addresses = BTreeMap<NodeId, String>;
+pub(crate) type Addresses = BTreeMap<NodeId, String>;
 
 /// This node's storage.
-pub(in crate::node) struct Storage {
-    pub(in crate::node) id: NodeId,
+pub(crate) struct Storage {
+    pub(crate) id: NodeId,
     config: Arc<Config>,
-    transport: Transport,
-    pub(in crate::node) replicas: Replicas,
-    pub(in crate::node) identity: Mutex<IdentityFile>,
-    pub(in crate::node) disk: DiskWatch,
-    pub(in crate::node) snapshots: Snapshots,
+    pub(super) transport: Transport,
+    pub(crate) replicas: Replicas,
+    pub(crate) identity: Mutex<IdentityFile>,
+    pub(crate) disk: DiskWatch,
+    pub(crate) snapshots: Snapshots,
     /// The groups as they were when backups began.
-    pub(in crate::node) cuts: Arc<Cuts>,
+    pub(crate) cuts: Arc<Cuts>,
     /// The group that is repaired now, and the receiver of the snapshot for it.
-    repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
-    pub(in crate::node) leader_changes: LeaderChanges,
+    pub(super) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
+    pub(crate) leader_changes: LeaderChanges,
     /// Bytes that maps and log hold, as last measured.
     memory: AtomicU64,
     /// Whether the log failed. If so, this node's state and its disk may differ.
-    pub(in crate::node) log_failed: AtomicBool,
+    pub(crate) log_failed: AtomicBool,
     /// Wakes the task that watches the disk, after an operation failed.
-    pub(in crate::node) check_disk: Notify,
+    pub(crate) check_disk: Notify,
     /// Wakes the reconciliation, after a replica was repaired.
-    pub(in crate::node) repaired: Notify,
+    pub(crate) repaired: Notify,
     /// The reason why the node cannot go on, or `None` if it can.
-    pub(in crate::node) failure: watch::Sender<Option<String>>,
+    pub(crate) failure: watch::Sender<Option<String>>,
 }
 
 impl Storage {
-    pub(in crate::node) fn new(
-        config: Arc<Config>,
-        deps: GroupDeps,
-        identity: IdentityFile,
-        disk: DiskWatch,
-    ) -> Self {
+    pub(crate) fn new(config: Arc<Config>, deps: GroupDeps, identity: IdentityFile, disk: DiskWatch) -> Self {
         Self {
             id: config.id,
             config,
@@ -87,17 +78,17 @@ impl Storage {
     }
 
     /// Returns the id of this node's disk.
-    pub(in crate::node) fn store_id(&self) -> String {
+    pub(crate) fn store_id(&self) -> String {
         self.identity.lock().identity.store.clone()
     }
 
     /// Returns the id of the node's cluster, once it has entered one.
-    pub(in crate::node) fn cluster_id(&self) -> Option<String> {
+    pub(crate) fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
     }
 
     /// Returns this node's replica of a group, or an error that says why there is none.
-    pub(in crate::node) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
+    pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
         self.replicas.get(group).ok_or_else(|| {
             if let Some(why) = self.replicas.repair_of(group) {
                 let detail = format!("node {} repairs its replica: {why}", self.id);
@@ -111,22 +102,22 @@ impl Storage {
     }
 
     /// Returns whether this node leads a group, as far as it knows.
-    pub(in crate::node) fn leads(&self, group: GroupId) -> bool {
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
     /// Returns the open groups that hold clients' keys.
-    pub(in crate::node) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
+    pub(crate) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
     /// Returns the bytes that maps and log hold, as last measured.
-    pub(in crate::node) fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
     /// Measures the bytes that maps and log hold.
-    pub(in crate::node) fn measure_memory(&self) -> u64 {
+    pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
         let held = maps + self.replicas.deps().log.stats().memory_bytes();
         self.memory.store(held, Ordering::Relaxed);
@@ -134,7 +125,7 @@ impl Storage {
     }
 
     /// Counts changes of leaders, and stops the node when a replica has stopped by itself.
-    pub(in crate::node) fn watch_replicas(&self) {
+    pub(crate) fn watch_replicas(&self) {
         for group in self.replicas.all() {
             if let Some(leadership) = group.leadership_seen() {
                 self.leader_changes.see(group.id(), leadership);
@@ -147,7 +138,7 @@ impl Storage {
     }
 
     /// Notes why the node cannot go on. The first reason stays.
-    pub(in crate::node) fn fail(&self, why: String) {
+    pub(crate) fn fail(&self, why: String) {
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert(why);
@@ -156,19 +147,19 @@ impl Storage {
     }
 
     /// Returns the other members, and where they were last known to listen.
-    pub(in crate::node) fn peers(&self) -> Addresses {
+    pub(crate) fn peers(&self) -> Addresses {
         let file = self.identity.lock();
         let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
         known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
     }
 
     /// Returns the members without a connection to this node, and where they were last known to listen.
-    pub(in crate::node) fn unreached(&self) -> Addresses {
+    pub(crate) fn unreached(&self) -> Addresses {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }
 
     /// Returns the text that names these members to people, as the end of a sentence.
-    pub(in crate::node) fn name_unreached(&self) -> String {
+    pub(crate) fn name_unreached(&self) -> String {
         let unreached = self.unreached().into_iter();
         let named: Vec<String> = unreached.map(|(node, addr)| format!("node {node} at {addr}")).collect();
         if named.is_empty() { String::new() } else { format!("; it does not reach {}", named.join(", ")) }

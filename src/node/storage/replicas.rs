@@ -31,7 +31,7 @@ pub(crate) struct Replicas {
     changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
     /// Wakes the task that repairs groups, after a group was kept closed.
-    pub(in crate::node) repair_soon: Notify,
+    pub(crate) repair_soon: Notify,
 }
 
 impl Replicas {
@@ -233,7 +233,7 @@ impl Replicas {
 
     /// Makes the node refuse to open groups, or lets it open them again.
     #[cfg(test)]
-    pub(in crate::node) fn pretend_stopping(&self, stopping: bool) {
+    pub(crate) fn pretend_stopping(&self, stopping: bool) {
         self.stopping.store(stopping, Ordering::Release);
     }
 

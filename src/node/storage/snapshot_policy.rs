@@ -44,30 +44,30 @@ pub struct Policy {
 
 /// The state of a group, as far as the policy needs it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::node) struct Seen {
+pub(crate) struct Seen {
     /// The bytes of its log.
-    pub(in crate::node) log_bytes: u64,
+    pub(crate) log_bytes: u64,
     /// The approximate bytes of its log after the snapshot.
-    pub(in crate::node) new_bytes: u64,
+    pub(crate) new_bytes: u64,
     /// The approximate number of changes after its snapshot.
-    pub(in crate::node) changes: u64,
+    pub(crate) changes: u64,
     /// The number of entries in its map.
-    pub(in crate::node) items: u64,
+    pub(crate) items: u64,
     /// The bytes by which its map has grown since its snapshot.
-    pub(in crate::node) grown_bytes: u64,
+    pub(crate) grown_bytes: u64,
     /// The bytes of its snapshot, or 0 if it has none.
-    pub(in crate::node) snapshot_bytes: u64,
+    pub(crate) snapshot_bytes: u64,
     /// The time since its last snapshot was taken or tried.
-    pub(in crate::node) waited: Duration,
+    pub(crate) waited: Duration,
     /// The number of failures since its last snapshot was taken.
-    pub(in crate::node) failures: u32,
+    pub(crate) failures: u32,
     /// Whether a follower is receiving its snapshot. If so, a new snapshot would not allow any log to be
     /// purged.
-    pub(in crate::node) under_way: bool,
+    pub(crate) under_way: bool,
     /// Whether maps of its node grow fast.
-    pub(in crate::node) filling: bool,
+    pub(crate) filling: bool,
     /// Whether its snapshot is damaged on disk.
-    pub(in crate::node) damaged: bool,
+    pub(crate) damaged: bool,
 }
 
 impl Policy {
@@ -91,12 +91,12 @@ impl Policy {
 
     /// Returns the bytes of log that are kept although the snapshot covers them, for followers that lag a
     /// little.
-    pub(in crate::node) fn kept(&self) -> u64 {
+    pub(crate) fn kept(&self) -> u64 {
         self.log / 4
     }
 
     /// Returns whether the log has grown too long to be kept for a follower that receives a snapshot.
-    pub(in crate::node) fn gives_up(&self, seen: &Seen) -> bool {
+    pub(crate) fn gives_up(&self, seen: &Seen) -> bool {
         seen.under_way && seen.log_bytes > self.longest(seen)
     }
 
@@ -108,7 +108,7 @@ impl Policy {
 
     /// Returns how urgently a group needs a snapshot, or `None` if it needs none. The group with the largest
     /// number comes first.
-    pub(in crate::node) fn urgency(&self, seen: &Seen) -> Option<f64> {
+    pub(crate) fn urgency(&self, seen: &Seen) -> Option<f64> {
         let paused = seen.failures > 0 && seen.waited < pause_after(seen.failures);
         // The map in memory is whole, and whatever needs the snapshot has to wait for a whole one.
         if seen.damaged && !paused && seen.waited >= pause_after(DAMAGED_PAUSED_AS_FAILED) {

@@ -60,7 +60,7 @@ struct LastSnapshot {
 
 /// What this node knows about its snapshots.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Snapshots {
+pub(crate) struct Snapshots {
     taken: Mutex<BTreeMap<GroupId, LastSnapshot>>,
     /// The stored bytes of each group's current snapshot, as last measured.
     bytes: Mutex<BTreeMap<GroupId, u64>>,
@@ -69,7 +69,7 @@ pub(in crate::node) struct Snapshots {
 
 impl Snapshots {
     /// Notes the bytes that the snapshots take on disk.
-    pub(in crate::node) fn measured(&self, disk_bytes: u64) {
+    pub(crate) fn measured(&self, disk_bytes: u64) {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
 
@@ -84,7 +84,7 @@ impl Snapshots {
 
     /// Notes that a group's snapshot was taken, how long that took, and the bytes that its map had when it began. What came
     /// meanwhile is in the log, so it has to count as growth.
-    pub(in crate::node) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
+    pub(crate) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
             *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
         }
@@ -92,7 +92,7 @@ impl Snapshots {
 
     /// Notes that a group's snapshot failed. Returns the number of failures since the last snapshot was
     /// taken.
-    pub(in crate::node) fn failed(&self, group: GroupId) -> u32 {
+    pub(crate) fn failed(&self, group: GroupId) -> u32 {
         let mut all = self.taken.lock();
         let Some(taken) = all.get_mut(&group) else { return 0 };
         (taken.at, taken.failures) = (Instant::now(), taken.failures.saturating_add(1));
@@ -100,14 +100,14 @@ impl Snapshots {
     }
 
     /// Returns the bytes that the snapshots take on disk, as last measured.
-    pub(in crate::node) fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.disk_bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Storage {
     /// Takes snapshots for ever, whenever they are due.
-    pub(in crate::node) async fn take_snapshots(self: Arc<Self>) {
+    pub(crate) async fn take_snapshots(self: Arc<Self>) {
         let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
             let before = self.map_bytes();
@@ -215,7 +215,7 @@ impl Storage {
     }
 
     /// Writes the metrics of the snapshots.
-    pub(in crate::node) fn snapshot_metrics(&self, text: &mut Exposition) {
+    pub(crate) fn snapshot_metrics(&self, text: &mut Exposition) {
         let disk_bytes = self.snapshots.disk_bytes();
         text.one("quorate_snapshot_disk_bytes", "gauge", "Bytes all snapshots take on disk.", disk_bytes);
         let taken = self.snapshots.taken.lock().clone();

@@ -8,7 +8,8 @@ use raft_store::backup::{BackupFrame, BackupReader, BackupRecord, records};
 use raft_store::command::{Command, Txn};
 
 use super::fakes::{Alone, within};
-use super::three::{self, LONG};
+use super::harness;
+use super::harness::LONG;
 
 /// Returns the values in a backup that is taken now.
 async fn values(alone: &Alone) -> BTreeSet<Vec<u8>> {
@@ -40,8 +41,8 @@ async fn a_backup_has_all_of_a_transaction_or_nothing() {
                 count += 1;
                 // These are in all three groups.
                 let commands =
-                    (0..12).map(|key| three::set(&format!("key:{key}"), count.to_string())).collect();
-                three::write(&node, Command::Txn(Txn { watched: Vec::new(), commands })).await.unwrap();
+                    (0..12).map(|key| harness::set(&format!("key:{key}"), count.to_string())).collect();
+                harness::write(&node, Command::Txn(Txn { watched: Vec::new(), commands })).await.unwrap();
             }
             count
         })

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::super::{Consistency, Node};
 use super::fakes::Alone;
-use super::three::*;
+use super::harness::*;
+use crate::api_types::MemberSpec;
 use crate::error::{ErrorKind, Outcome};
-use crate::views::MemberSpec;
 
 /// What the system is made to say of the free bytes.
 type Pretence = fn(&Path) -> io::Result<u64>;

@@ -14,7 +14,8 @@ use raft_store::map::{
 use raft_store::slot::SLOTS;
 
 use super::super::Consistency;
-use super::super::peer::{self, Declined, Forwarded, GroupAnswer, GroupRead};
+use super::super::rpc;
+use super::super::rpc::{Declined, Forwarded, GroupAnswer, GroupRead};
 use crate::error::{Error, ErrorKind};
 use crate::group::{
     Batch, ChangePlace, ChangesAfter, ChangesPage, Findings, Follower, GroupQuery, PlacedChange, Reading,
@@ -175,43 +176,43 @@ proptest! {
     fn a_forwarded_write_arrives_as_it_left(group: u32, timeout_ms: u64, count: u32, commands in bytes()) {
         let batch = Batch::received(commands, count);
         for trace in [None, Some(Traced::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
-            let body = peer::put_write(group, timeout_ms, &batch, trace.as_deref());
+            let body = rpc::put_write(group, timeout_ms, &batch, trace.as_deref());
             let message = trace.map(|trace| trace.message());
-            prop_assert_eq!(peer::traced(body, peer::write), Ok((message, (group, timeout_ms, batch.clone()))));
+            prop_assert_eq!(rpc::traced(body, rpc::write), Ok((message, (group, timeout_ms, batch.clone()))));
         }
     }
 
     #[test]
     fn a_forwarded_read_arrives_as_it_left(read in read()) {
-        prop_assert_eq!(peer::traced(peer::put_read(&read, None), peer::read), Ok((None, read)));
+        prop_assert_eq!(rpc::traced(rpc::put_read(&read, None), rpc::read), Ok((None, read)));
     }
 
     #[test]
     fn what_was_written_is_told_as_it_was(replies in replies(), declined in declined()) {
         for answer in [Ok(replies), Err(declined)] {
-            let body = peer::put_forwarded(&answer, put_replies);
-            prop_assert_eq!(peer::forwarded(body, raft_store::command::replies), Ok(answer));
+            let body = rpc::put_forwarded(&answer, put_replies);
+            prop_assert_eq!(rpc::forwarded(body, raft_store::command::replies), Ok(answer));
         }
     }
 
     #[test]
     fn what_was_found_is_told_as_it_was(found in answer(), declined in declined()) {
         for answer in [Ok(found), Err(declined)] {
-            let body = peer::put_forwarded(&answer, peer::put_answer);
-            prop_assert_eq!(peer::forwarded(body, peer::answer), Ok(answer));
+            let body = rpc::put_forwarded(&answer, rpc::put_answer);
+            prop_assert_eq!(rpc::forwarded(body, rpc::answer), Ok(answer));
         }
     }
 
     #[test]
     fn a_message_cut_short_or_made_up_is_an_error(found in answer(), noise in bytes(), cut: prop::sample::Index) {
-        let whole = peer::put_forwarded(&Ok(found), peer::put_answer);
+        let whole = rpc::put_forwarded(&Ok(found), rpc::put_answer);
         let short = whole.slice(..cut.index(whole.len()));
-        prop_assert!(peer::forwarded(short, peer::answer).is_err());
+        prop_assert!(rpc::forwarded(short, rpc::answer).is_err());
         // Noise may happen to say something; it only must not take the node down.
-        let _ = peer::traced(noise.clone(), peer::write);
-        let _ = peer::traced(noise.clone(), peer::read);
-        let _: Result<Forwarded<u64>, _> = peer::forwarded(noise.clone(), Decoder::u64);
-        let _ = peer::forwarded(noise.clone(), peer::answer);
-        let _ = peer::forwarded(noise, raft_store::command::replies);
+        let _ = rpc::traced(noise.clone(), rpc::write);
+        let _ = rpc::traced(noise.clone(), rpc::read);
+        let _: Result<Forwarded<u64>, _> = rpc::forwarded(noise.clone(), Decoder::u64);
+        let _ = rpc::forwarded(noise.clone(), rpc::answer);
+        let _ = rpc::forwarded(noise, raft_store::command::replies);
     }
 }

@@ -11,7 +11,8 @@ use raft_store::command::{Command, Expiry, Set};
 
 use super::super::{Consistency, KeyCount, Node, Scan, ScanPage, Scope};
 use super::fakes::{Alone, key, within};
-use super::three::{self, Three, delete, until};
+use super::harness;
+use super::harness::{Three, delete, until};
 use crate::error::{ErrorKind, Result};
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -48,7 +49,7 @@ async fn names(node: &Node, scope: Scope, prefix: &[u8]) -> Vec<Key> {
 async fn fill(node: &Node, count: usize) -> Vec<Key> {
     let names: Vec<String> = (0..count).map(|n| format!("key:{n}")).collect();
     for name in &names {
-        three::write(node, three::set(name, "v")).await.unwrap();
+        harness::write(node, harness::set(name, "v")).await.unwrap();
     }
     let mut keys: Vec<Key> = names.iter().map(|name| key(name)).collect();
     keys.sort_by_key(Position::of);
@@ -82,7 +83,7 @@ async fn slots_prefixes_values_and_counts() {
     let alone = Alone::start().await;
     let node = &alone.node;
     for name in ["{a}1", "{a}2", "b1", "b2", "b3"] {
-        three::write(node, three::set(name, name.to_owned())).await.unwrap();
+        harness::write(node, harness::set(name, name.to_owned())).await.unwrap();
     }
     let slot = Scope::Slot(slot_of(b"a"));
     assert_eq!(names(node, slot, b"").await.len(), 2);
@@ -106,7 +107,7 @@ async fn every_key_may_be_drawn_even_when_all_share_a_slot() {
     let tagged: BTreeSet<Key> = (0..5).map(|n| key(&format!("{{t}}{n}"))).collect();
     for name in &tagged {
         let name = String::from_utf8(name.user_key().to_vec()).unwrap();
-        three::write(node, three::set(&name, "v")).await.unwrap();
+        harness::write(node, harness::set(&name, "v")).await.unwrap();
     }
     let mut drawn = BTreeSet::new();
     let ends = within(PATIENCE);
@@ -124,8 +125,8 @@ async fn a_count_says_how_many_keys_expire_and_how_long_they_live() {
     fill(node, 10).await;
     let ttls_ms = [100_000, 200_000, 300_000];
     for (number, ttl_ms) in ttls_ms.into_iter().enumerate() {
-        let Command::Set(set) = three::set(&format!("key:{number}"), "v") else { panic!("it sets") };
-        three::write(node, Command::Set(Set { expiry: Expiry::AfterMs(ttl_ms), ..set })).await.unwrap();
+        let Command::Set(set) = harness::set(&format!("key:{number}"), "v") else { panic!("it sets") };
+        harness::write(node, Command::Set(Set { expiry: Expiry::AfterMs(ttl_ms), ..set })).await.unwrap();
     }
     let counts = node.count(Scope::All, within(PATIENCE)).await.unwrap();
     let KeyCount { keys, expiring, ttl_ms, .. } = counts[&DEFAULT_NAMESPACE];
@@ -163,10 +164,10 @@ async fn a_page_from_any_node_shows_what_was_just_acknowledged() {
     for round in 0..20 {
         let name = format!("key:{round}");
         let (writer, reader) = (cluster.at(round % 3 + 1), cluster.at((round + 1) % 3 + 1));
-        three::write(writer, three::set(&name, "v")).await.unwrap();
+        harness::write(writer, harness::set(&name, "v")).await.unwrap();
         let (count, found) = (counted(reader, Scope::All).await, names(reader, Scope::All, b"").await);
         assert_eq!((count, found), (Ok(1), vec![key(&name)]));
-        three::write(writer, delete(&name)).await.unwrap();
+        harness::write(writer, delete(&name)).await.unwrap();
         assert_eq!(names(reader, Scope::All, b"").await, Vec::<Key>::new());
     }
 }

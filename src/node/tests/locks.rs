@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::{Consistency, Fence, LockAnswer, Node, Read, WantedLock, lock_key};
 use super::fakes::{key, within};
-use super::three::{LONG, Three};
+use super::harness::{LONG, Three};
 use super::watch::go_around;
 use crate::error::ErrorKind;
 

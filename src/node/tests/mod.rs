@@ -1,36 +1,36 @@
 //! One real node, and peers that answer as a test wants.
 
-mod across;
+mod address_discovery;
+#[cfg(feature = "simulation")]
+mod background_tasks;
 mod backup;
+mod bootstrap;
 mod disk;
 mod encodings;
 mod fakes;
-mod fill;
-mod healing;
-mod joining;
+mod fill_lease;
+mod forward_batching;
+mod harness;
+mod idempotency;
 mod keyspace;
-mod leaving;
-mod loader;
-mod local;
 mod locks;
-mod many;
-mod moved;
-mod once;
-mod plain_sets;
+mod migration;
+mod multi_group;
+mod quiesce;
+mod read_through;
+mod rebalance;
 mod reopened;
 mod repair;
-mod resting;
+mod replica_gc;
 mod routing;
+mod set_fast_path;
 #[cfg(feature = "simulation")]
 mod simulated;
-mod slots;
 mod snapshots;
 mod soak;
+mod stale_leader_hint;
+mod stale_read;
 mod tasks;
-mod three;
-mod together;
-#[cfg(feature = "simulation")]
-mod turns;
+mod txn;
 mod watch;
-mod word;
 mod zones;

@@ -8,7 +8,7 @@ use raft_store::{GroupId, NodeId};
 use super::super::cluster::META_GROUP;
 use super::super::{Consistency, Node};
 use super::fakes::{key, within};
-use super::three::*;
+use super::harness::*;
 use crate::error::ErrorKind;
 
 /// Large enough that a snapshot's chunks take most of the store's files.

@@ -7,7 +7,8 @@ use raft_store::command::{Command, Replies, Reply, Txn, put_replies};
 use raft_store::map::{Lookup, ValuePart};
 
 use super::super::Consistency;
-use super::super::peer::{self, Declined, Forwarded, GroupAnswer, GroupRead};
+use super::super::rpc;
+use super::super::rpc::{Declined, Forwarded, GroupAnswer, GroupRead};
 use super::fakes::*;
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::group::{Batch, Findings, GroupQuery, Reading};
@@ -16,7 +17,7 @@ use crate::limits::PROPOSAL_BYTES_MAX;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn written(outcome: &Forwarded<Replies>) -> Option<Bytes> {
-    Some(peer::put_forwarded(outcome, put_replies))
+    Some(rpc::put_forwarded(outcome, put_replies))
 }
 
 fn done() -> Replies {
@@ -32,7 +33,7 @@ async fn written_to_a_leader_that(
     reply: impl Fn() -> Option<Bytes> + Send + 'static,
 ) -> (Result<Replies>, usize) {
     let alone = Alone::start().await;
-    let leader = Fake::start(2, peer::WRITE, move |_| reply()).await;
+    let leader = Fake::start(2, rpc::WRITE, move |_| reply()).await;
     alone.introduce(2, &leader.addr());
     (write(&alone).await, leader.calls())
 }
@@ -61,8 +62,8 @@ async fn a_write_answered_with_nonsense_is_unknown_and_never_sent_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_refused_where_nobody_leads_goes_to_the_leader_named() {
     let alone = Alone::start().await;
-    let former = Fake::start(2, peer::WRITE, |_| written(&Err(Declined::NotLeader(Some(3))))).await;
-    let leader = Fake::start(3, peer::WRITE, |_| written(&Ok(done()))).await;
+    let former = Fake::start(2, rpc::WRITE, |_| written(&Err(Declined::NotLeader(Some(3))))).await;
+    let leader = Fake::start(3, rpc::WRITE, |_| written(&Ok(done()))).await;
     alone.introduce(2, &former.addr());
     alone.introduce(3, &leader.addr());
     assert_eq!(write(&alone).await, Ok(done()));
@@ -82,7 +83,7 @@ async fn a_write_that_reaches_nobody_is_not_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_no_message_may_carry_is_too_large_and_sent_to_nobody() {
     let alone = Alone::start().await;
-    let leader = Fake::start(2, peer::WRITE, |_| written(&Ok(done()))).await;
+    let leader = Fake::start(2, rpc::WRITE, |_| written(&Ok(done()))).await;
     alone.introduce(2, &leader.addr());
     let half = set("key", "v".repeat(PROPOSAL_BYTES_MAX / 2));
     let txn = Command::Txn(Txn { watched: vec![], commands: vec![half.clone(), half] });
@@ -97,7 +98,7 @@ async fn a_write_that_no_message_may_carry_is_too_large_and_sent_to_nobody() {
 async fn hints_that_go_in_a_circle_end_at_the_deadline() {
     let alone = Alone::start().await;
     let [one, other] = [(2, 3), (3, 2)].map(|(node, hint)| {
-        Fake::start(node, peer::WRITE, move |_| written(&Err(Declined::NotLeader(Some(hint)))))
+        Fake::start(node, rpc::WRITE, move |_| written(&Err(Declined::NotLeader(Some(hint)))))
     });
     let (one, other) = (one.await, other.await);
     alone.introduce(2, &one.addr());
@@ -121,8 +122,8 @@ async fn a_read_whose_answer_is_lost_is_asked_again() {
     let alone = Alone::start().await;
     let reading = Reading { time_ms: 9, version: 1, parted: 0, findings: Findings::Keys(vec![Lookup::Miss]) };
     let found = GroupAnswer { answer: reading, staleness_ms: None };
-    let answer = peer::put_forwarded(&Ok(found.clone()), peer::put_answer);
-    let leader = Fake::start(2, peer::READ, move |call| (call > 1).then(|| answer.clone())).await;
+    let answer = rpc::put_forwarded(&Ok(found.clone()), rpc::put_answer);
+    let leader = Fake::start(2, rpc::READ, move |call| (call > 1).then(|| answer.clone())).await;
     alone.introduce(2, &leader.addr());
     // The first try forgets the leader; somebody has to name it again.
     let read = |timeout_ms| GroupRead {

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use super::super::cluster::META_GROUP;
 use super::super::simulation::{Parts, Role, wal_options};
 use super::super::{Consistency, Node, WriteOk};
-use super::three::{read, set, write};
+use super::harness::{read, set, write};
 use crate::config::Config;
 use crate::error::Result;
-use crate::transport::wires::Wires;
+use crate::transport::memory_net::Wires;
 
 /// How long a node is driven before the next has its turn.
 const TURN: Duration = Duration::from_millis(1);

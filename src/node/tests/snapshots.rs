@@ -1,7 +1,7 @@
 //! What a node tells of its snapshots.
 
 use super::fakes::{key, within};
-use super::three::*;
+use super::harness::*;
 
 /// An idle group is due for none for long, so nothing else would end what the alert on failures looks at.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -8,7 +8,7 @@ use raft_store::GroupId;
 use raft_store::command::Command;
 use raft_store::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_VOLUME_BYTES};
 
-use super::super::snapshot_policy::Policy;
+use super::super::storage::snapshot_policy::Policy;
 use super::fakes::*;
 
 /// Values that are written over and over.

@@ -1,6 +1,6 @@
 //! A node with a dead essential task is not ready.
 
-use super::three::{Three, until};
+use super::harness::{Three, until};
 use crate::node::Node;
 
 /// Returns the detail of the check `tasks` if that check fails.

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::{Node, Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 use super::fakes::{key, within};
-use super::three::{LONG, Three, set, write};
+use super::harness::{LONG, Three, set, write};
+use crate::api_types::{Operation, OperationState};
 use crate::error::Result;
 use crate::node::Consistency;
-use crate::views::{Operation, OperationState};
 
 const KEYS: usize = 60;
 

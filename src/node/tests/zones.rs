@@ -3,7 +3,7 @@
 use raft_store::NodeId;
 
 use super::super::Consistency;
-use super::three::{Three, read, set, until, write};
+use super::harness::{Three, read, set, until, write};
 
 const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 const KEYS: usize = 20;

@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
 
-use super::spare;
+use super::buffer_pool;
 use crate::limits::RESP_READ_BYTES;
-use crate::resp::parse::Parser;
+use crate::resp::protocol::parse::Parser;
 use crate::tls::Stream;
 
 /// The least room to make for an argument that is larger than one read, in bytes.
@@ -46,7 +46,7 @@ pub(super) fn poll_receive(
                 Poll::Pending | Poll::Ready(Err(_)) if all > 0 => break,
                 received => ready!(received)?,
             };
-            spare::furnish(input);
+            buffer_pool::furnish(input);
             input.extend_from_slice(&scratch[..received]);
             all += received;
             if received < scratch.len() || input.len() >= bytes_max {

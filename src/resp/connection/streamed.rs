@@ -4,10 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::client_memory::MemoryCharge;
 use crate::limits::SUBSCRIBER_OUTPUT_BYTES_MAX;
-use crate::resp::encode;
-use crate::resp::hub::PublishedMessage;
+use crate::resp::protocol::Value;
+use crate::resp::protocol::encode;
+use crate::resp::pubsub::PublishedMessage;
 use crate::resp::session::Session;
-use crate::resp::value::Value;
 
 /// A message whose beginning is in the reply buffer. Nothing else may be appended to that buffer until it is complete.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::accept::tests::answers_at_the_end;
 use crate::config::Config;
 use crate::limits::RESP_READ_BYTES;
+use crate::listener::tests::answers_at_the_end;
 use crate::node::Starting;
 use crate::resp::Resp;
 

@@ -6,31 +6,31 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::{CommandRow, RespMetrics};
 use crate::node::Node;
-use crate::resp::table;
+use crate::resp::command_table;
 
 /// The values of all counters at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::resp) struct Totals {
+pub(crate) struct Totals {
     /// Counters by their names in `INFO`.
-    pub(in crate::resp) stats: BTreeMap<&'static str, u64>,
+    pub(crate) stats: BTreeMap<&'static str, u64>,
     /// The calls of each command, by its name. Commands that nobody called are left out.
-    pub(in crate::resp) commands: BTreeMap<&'static str, Calls>,
+    pub(crate) commands: BTreeMap<&'static str, Calls>,
     /// The number of error answers, by their first word.
-    pub(in crate::resp) errors: BTreeMap<String, u64>,
+    pub(crate) errors: BTreeMap<String, u64>,
 }
 
 /// The counters of one command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::resp) struct Calls {
+pub(crate) struct Calls {
     /// How often the command was carried out.
-    pub(in crate::resp) calls: u64,
+    pub(crate) calls: u64,
     /// The total time of these calls, from the start of a command until its answer. If commands are carried
     /// out together, each of them counts the time of all.
-    pub(in crate::resp) total_us: u64,
+    pub(crate) total_us: u64,
     /// How often the command was refused before it was carried out.
-    pub(in crate::resp) refused: u64,
+    pub(crate) refused: u64,
     /// How many of the `calls` were answered with an error.
-    pub(in crate::resp) failed: u64,
+    pub(crate) failed: u64,
 }
 
 impl Calls {
@@ -71,12 +71,12 @@ impl Totals {
 
 impl RespMetrics {
     /// Returns how much the counters have grown since `CONFIG RESETSTAT` was last called.
-    pub(in crate::resp) fn since_reset(&self, node: &Node) -> Totals {
+    pub(crate) fn since_reset(&self, node: &Node) -> Totals {
         self.totals(node).since(&self.reset.lock())
     }
 
     /// Makes [`Self::since_reset`] count from zero again.
-    pub(in crate::resp) fn reset(&self, node: &Node) {
+    pub(crate) fn reset(&self, node: &Node) {
         *self.reset.lock() = self.totals(node);
     }
 
@@ -84,7 +84,7 @@ impl RespMetrics {
         let errors = self.errors.lock().clone();
         let rows = self.rows.iter().map(Calls::of).enumerate();
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
-        let named = rows.filter(|(row, calls)| *row < table::rows() && *calls != Calls::default());
+        let named = rows.filter(|(row, calls)| *row < command_table::rows() && *calls != Calls::default());
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let [hits, misses] = node.looked_up();
         let stats = BTreeMap::from([
@@ -100,6 +100,10 @@ impl RespMetrics {
             ("keyspace_misses", misses),
             ("total_error_replies", errors.values().sum()),
         ]);
-        Totals { stats, commands: named.map(|(row, calls)| (table::name_of(row), calls)).collect(), errors }
+        Totals {
+            stats,
+            commands: named.map(|(row, calls)| (command_table::name_of(row), calls)).collect(),
+            errors,
+        }
     }
 }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::{Call, command, help, no_subcommand, wrong_number};
-use crate::resp::facts;
-use crate::resp::value::Value;
+use crate::resp::command_info;
+use crate::resp::protocol::Value;
 
 const HELP: &[&str] = &[
     "CAT [<category>]",
@@ -21,11 +21,11 @@ pub(super) fn run(call: &Call<'_>) -> Value {
     };
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"whoami", []) => Value::Bulk(Bytes::from(call.session.user().to_owned())),
-        (b"cat", []) => Value::Array(facts::CATEGORIES.map(Value::text).to_vec()),
+        (b"cat", []) => Value::Array(command_info::CATEGORIES.map(Value::text).to_vec()),
         (b"cat", [category]) => match command::in_category(category) {
             Some(names) => Value::Array(names.into_iter().map(Value::text).collect()),
             None => {
-                let category = crate::resp::outcome::quoted(category);
+                let category = crate::resp::reply::quoted(category);
                 Value::err(format_args!("Unknown category '{category}'"))
             }
         },

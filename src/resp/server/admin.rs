@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::client_args::{is, number};
 use super::{Call, no_subcommand};
 use crate::limits::RESP_DEBUG_SLEEP_MAX;
-use crate::resp::value::Value;
+use crate::resp::protocol::Value;
 
 /// `TIME`: seconds and microseconds of the wall clock.
-pub(in crate::resp) fn time(now_ms: u64) -> Value {
+pub(crate) fn time(now_ms: u64) -> Value {
     let part = |number: u64| Value::Bulk(Bytes::from(number.to_string()));
     Value::Array(vec![part(now_ms / 1000), part(now_ms % 1000 * 1000)])
 }

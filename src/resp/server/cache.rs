@@ -15,11 +15,12 @@ use crate::auth::Verb;
 use crate::error::{ErrorKind, Result};
 use crate::limits::{REQUEST_NAME_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
 use crate::node::{Consistency, FillToken, FillTurn, Read, RequestName, WantedFill, WriteOk};
-use crate::resp::data::args::too_long;
+use crate::resp::command_table;
+use crate::resp::command_table::What;
+use crate::resp::commands::args::too_long;
 use crate::resp::plan::{Applied, Few, Plan};
-use crate::resp::table::{self, What};
-use crate::resp::value::Value;
-use crate::resp::{errors, guard};
+use crate::resp::protocol::Value;
+use crate::resp::{acl, errors};
 
 const LONGEST_MS: u64 = REQUEST_TIMEOUT_MAX.as_millis() as u64;
 
@@ -175,9 +176,9 @@ pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
         }
         _ => return syntax(),
     };
-    let caller = guard::caller(call.node.gate(), call.session, &call.context);
+    let caller = acl::caller(call.node.gate(), call.session, &call.context);
     if !caller.is_ok_and(|caller| caller.keys(Verb::Write, namespace, covered).is_ok()) {
-        return Value::Error(guard::NO_KEY.to_owned());
+        return Value::Error(acl::NO_KEY.to_owned());
     }
     match call.node.invalidate(all, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
         Ok(()) => Value::OK,
@@ -199,11 +200,12 @@ async fn write_once(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> Resul
     let [word, arguments @ ..] = words else { return Err(syntax()) };
     let not_repeated =
         || Value::err("CACHE.ONCE takes a command that changes keys by itself, such as INCR or LPUSH");
-    let known = table::find(word).filter(|known| known.spec.takes(words.len())).ok_or_else(not_repeated)?;
+    let known =
+        command_table::find(word).filter(|known| known.spec.takes(words.len())).ok_or_else(not_repeated)?;
     let What::Data(command) = known.what else { return Err(not_repeated()) };
-    let caller = guard::caller(call.node.gate(), call.session, &call.context);
+    let caller = acl::caller(call.node.gate(), call.session, &call.context);
     let plan = command.plan(&call.context, arguments)?;
-    guard::check_plan(call.node.gate(), &caller, known.spec, &call.context, &plan)?;
+    acl::check_plan(call.node.gate(), &caller, known.spec, &call.context, &plan)?;
     let Plan::Write { mut commands, shape } = plan else { return Err(not_repeated()) };
     let command = commands.pop().filter(|_| commands.is_empty()).ok_or_else(not_repeated)?;
     let caller = caller.map(|caller| caller.name().to_owned()).unwrap_or_default();
@@ -224,10 +226,10 @@ fn done(written: Result<WriteOk>) -> Value {
 
 fn key_of(call: &mut Call<'_>, key: &Bytes, verbs: &[Verb]) -> Result<Key, Value> {
     let key = Key::new(call.context.namespace, key).map_err(Value::err)?;
-    let caller = guard::caller(call.node.gate(), call.session, &call.context);
-    match verbs.iter().all(|verb| guard::may(&caller, *verb, (&key).into())) {
+    let caller = acl::caller(call.node.gate(), call.session, &call.context);
+    match verbs.iter().all(|verb| acl::may(&caller, *verb, (&key).into())) {
         true => Ok(key),
-        false => Err(Value::Error(guard::NO_KEY.to_owned())),
+        false => Err(Value::Error(acl::NO_KEY.to_owned())),
     }
 }
 

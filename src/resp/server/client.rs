@@ -8,8 +8,8 @@ use super::client_args::{is, is_long, is_name, name, number, too_long};
 use super::{Call, help, no_subcommand, tracking, wrong_number};
 use crate::config::NoConsistency;
 use crate::resp::clients::RespClient;
+use crate::resp::protocol::Value;
 use crate::resp::session::ReplyMode;
-use crate::resp::value::Value;
 
 const HELP: &[&str] = &[
     "CONSISTENCY [linearizable|lease|local]",
@@ -88,7 +88,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
         (b"unblock", [_, _]) => Value::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         (b"help", []) => help("CLIENT", HELP),
         (b"pause", _) => {
-            let subcommand = crate::resp::outcome::quoted(subcommand);
+            let subcommand = crate::resp::reply::quoted(subcommand);
             Value::err(format_args!("CLIENT {subcommand} is not supported"))
         }
         (
@@ -130,12 +130,12 @@ fn set_info(call: &Call<'_>, what: &[u8], value: &Bytes) -> Value {
         what if is(what, "lib-name") => 0,
         what if is(what, "lib-ver") => 1,
         _ => {
-            let what = crate::resp::outcome::quoted(what);
+            let what = crate::resp::reply::quoted(what);
             return Value::err(format_args!("Unrecognized option '{what}'"));
         }
     };
     if !is_name(value) {
-        let what = crate::resp::outcome::quoted(what).to_ascii_lowercase();
+        let what = crate::resp::reply::quoted(what).to_ascii_lowercase();
         return Value::err(format_args!("{what} cannot contain spaces, newlines or special characters."));
     }
     if is_long(value) {
@@ -190,7 +190,7 @@ impl ClientType {
             word if is(word, "pubsub") => Ok(Self::Subscriber),
             word if ["master", "replica", "slave"].iter().any(|name| is(word, name)) => Ok(Self::Server),
             word => {
-                let word = crate::resp::outcome::quoted(word);
+                let word = crate::resp::reply::quoted(word);
                 Err(Value::err(format_args!("Unknown client type '{word}'")))
             }
         }
@@ -219,10 +219,7 @@ struct Victims {
 fn kill(call: &mut Call<'_>, filter: &[Bytes]) -> Value {
     let old_form = filter.len() == 1;
     let victims = if old_form {
-        Ok(Victims {
-            addr: Some(crate::resp::outcome::quoted(&filter[0]).into_owned()),
-            ..Victims::default()
-        })
+        Ok(Victims { addr: Some(crate::resp::reply::quoted(&filter[0]).into_owned()), ..Victims::default() })
     } else {
         victims(filter)
     };
@@ -241,7 +238,7 @@ fn kill(call: &mut Call<'_>, filter: &[Bytes]) -> Value {
 fn victims(mut filter: &[Bytes]) -> Result<Victims, Value> {
     let mut victims = Victims { spare_me: true, ..Victims::default() };
     while let [what, value, rest @ ..] = filter {
-        let text = || Some(crate::resp::outcome::quoted(value).into_owned());
+        let text = || Some(crate::resp::reply::quoted(value).into_owned());
         match what {
             what if is(what, "id") => {
                 let id = number(value).filter(|id| *id > 0);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::limits::RESP_NAME_BYTES_MAX;
-use crate::resp::value::Value;
+use crate::resp::protocol::Value;
 
 /// The error for an invalid name.
 const BAD_NAME: &str = "Client names cannot contain spaces, newlines or special characters.";

@@ -4,11 +4,12 @@ use bytes::Bytes;
 
 use super::client_args::is;
 use super::{Call, help, no_subcommand, wrong_number};
-use crate::resp::data::glob::Glob;
-use crate::resp::data::spec::Spec;
-use crate::resp::facts::{self, Begin, Find, KeyPlace};
-use crate::resp::table;
-use crate::resp::value::Value;
+use crate::resp::command_info;
+use crate::resp::command_info::{Begin, Find, KeyPlace};
+use crate::resp::command_table;
+use crate::resp::commands::glob::Glob;
+use crate::resp::commands::spec::Spec;
+use crate::resp::protocol::Value;
 
 const HELP: &[&str] = &[
     "(no subcommand)",
@@ -29,18 +30,18 @@ const HELP: &[&str] = &[
 
 /// `COMMAND [COUNT|DOCS|GETKEYS|GETKEYSANDFLAGS|INFO|LIST|HELP]`.
 pub(super) fn run(call: &Call<'_>) -> Value {
-    let every = || Value::Array(table::all().iter().map(|known| details(known.spec)).collect());
+    let every = || Value::Array(command_table::all().iter().map(|known| details(known.spec)).collect());
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return every() };
     let word = subcommand.to_ascii_lowercase();
     match (word.as_slice(), arguments) {
-        (b"count", []) => Value::count(table::rows()),
+        (b"count", []) => Value::count(command_table::rows()),
         (b"info", []) => every(),
-        (b"info", names) => {
-            Value::Array(names.iter().map(|name| table::named(name).map_or(Value::Null, details)).collect())
-        }
-        (b"docs", []) => Value::Map(table::all().iter().map(|known| docs(known.spec)).collect()),
+        (b"info", names) => Value::Array(
+            names.iter().map(|name| command_table::named(name).map_or(Value::Null, details)).collect(),
+        ),
+        (b"docs", []) => Value::Map(command_table::all().iter().map(|known| docs(known.spec)).collect()),
         (b"docs", names) => {
-            Value::Map(names.iter().filter_map(|name| table::named(name)).map(docs).collect())
+            Value::Map(names.iter().filter_map(|name| command_table::named(name)).map(docs).collect())
         }
         (b"list", filter) => list(filter),
         (b"getkeys", [_, _, ..]) => keys(arguments, |key, _| key),
@@ -59,7 +60,7 @@ fn simple(words: &[&'static str]) -> Value {
 
 /// Returns a command in the form of `COMMAND INFO`.
 fn details(spec: &'static Spec) -> Value {
-    let Some(facts) = facts::of(spec.name) else { return Value::Null };
+    let Some(facts) = command_info::of(spec.name) else { return Value::Null };
     let [first, last, step] = facts.positions.map(Value::Int);
     Value::Array(vec![
         Value::text(spec.name),
@@ -121,7 +122,7 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
 }
 
 fn list(filter: &[Bytes]) -> Value {
-    let names = table::every().map(|spec| spec.name);
+    let names = command_table::every().map(|spec| spec.name);
     let chosen: Vec<&'static str> = match filter {
         [] => names.collect(),
         [word, kind, pattern] if is(word, "filterby") && is(kind, "pattern") => {
@@ -139,10 +140,10 @@ fn list(filter: &[Bytes]) -> Value {
 
 /// Returns the served commands of a category, or `None` if there is no such category.
 pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
-    let category = facts::CATEGORIES.iter().find(|known| is(category, known))?;
-    let names = table::every().map(|spec| spec.name);
+    let category = command_info::CATEGORIES.iter().find(|known| is(category, known))?;
+    let names = command_table::every().map(|spec| spec.name);
     let is_in = |name: &&str| {
-        facts::of(name).is_some_and(|facts| facts.categories.iter().any(|of| of[1..] == **category))
+        command_info::of(name).is_some_and(|facts| facts.categories.iter().any(|of| of[1..] == **category))
     };
     Some(names.filter(is_in).collect())
 }
@@ -150,7 +151,7 @@ pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
 /// Returns the keys of the command that these words call. The closure makes the answer for a key from the key
 /// and its flags.
 fn keys(words: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
-    let Some(facts) = facts::called(words) else { return Value::err("Invalid command specified") };
+    let Some(facts) = command_info::called(words) else { return Value::err("Invalid command specified") };
     if facts.keys.is_empty() {
         return Value::err("The command has no key arguments");
     }

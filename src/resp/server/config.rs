@@ -10,11 +10,11 @@ use super::client_args::{is, number};
 use super::{Call, help, no_subcommand, wrong_number};
 use crate::limits::{RESP_KEEPALIVE, SLOW_KEPT_MAX, TRACKED_KEYS_CEILING};
 use crate::namespace::{Eviction, KeyEventLetters};
-use crate::resp::data::glob::Glob;
+use crate::resp::commands::glob::Glob;
 use crate::resp::errors;
-use crate::resp::outcome::quoted;
+use crate::resp::protocol::Value;
+use crate::resp::reply::quoted;
 use crate::resp::session::Face;
-use crate::resp::value::Value;
 
 const HELP: &[&str] = &[
     "GET <pattern> [<pattern> ...]",

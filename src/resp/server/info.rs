@@ -7,15 +7,15 @@ use raft_store::key::NamespaceId;
 use tokio::time::Instant;
 
 use super::client_args::is;
-use super::greet::REDIS_VERSION;
+use super::connection::REDIS_VERSION;
 use super::{Call, cluster, config};
 use crate::auth::Verb;
 use crate::limits::VIEW_TIMEOUT;
 use crate::node::KeyCount;
 use crate::resp::keyspace;
 use crate::resp::metrics::totals::Totals;
+use crate::resp::protocol::Value;
 use crate::resp::session::Face;
-use crate::resp::value::Value;
 
 /// Lines with a name and a value each.
 type InfoLines = Vec<String>;

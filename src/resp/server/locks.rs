@@ -12,8 +12,8 @@ use super::client_args::{is, millis};
 use crate::auth::Verb;
 use crate::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
 use crate::node::{LockAnswer, WantedLock, lock_key};
-use crate::resp::value::Value;
-use crate::resp::{errors, guard};
+use crate::resp::protocol::Value;
+use crate::resp::{acl, errors};
 
 /// `LOCK.ACQUIRE name owner ms [WAIT ms]`: the fence, or null if somebody else has the lock.
 pub(super) async fn acquire(call: &mut Call<'_>) -> Value {
@@ -55,9 +55,9 @@ pub(super) async fn release(call: &mut Call<'_>) -> Value {
 /// Returns the key of a lock and the name of its owner, if the caller may write that key.
 fn lock_of(call: &mut Call<'_>, name: &[u8], owner: &Bytes) -> Result<(Key, String), Value> {
     let key = lock_key(call.context.namespace, name).map_err(|error| errors::answer(&error))?;
-    let caller = guard::caller(call.node.gate(), call.session, &call.context);
-    if !guard::may(&caller, Verb::Write, (&key).into()) {
-        return Err(Value::Error(guard::NO_KEY.to_owned()));
+    let caller = acl::caller(call.node.gate(), call.session, &call.context);
+    if !acl::may(&caller, Verb::Write, (&key).into()) {
+        return Err(Value::Error(acl::NO_KEY.to_owned()));
     }
     let fits = !owner.is_empty() && owner.len() <= LOCK_OWNER_BYTES_MAX;
     let owner = String::from_utf8(owner.to_vec()).ok().filter(|_| fits);

@@ -8,7 +8,7 @@ mod client_args;
 mod cluster;
 mod command;
 mod config;
-pub(super) mod greet;
+pub(super) mod connection;
 mod info;
 mod locks;
 pub(super) mod pubsub;
@@ -19,13 +19,13 @@ mod tracking;
 use bytes::Bytes;
 
 use super::RespShared;
-use super::data::spec::{KeyPositions, NO_FLAGS, Spec};
-use super::hub::TopicKind;
+use super::commands::spec::{KeyPositions, NO_FLAGS, Spec};
 use super::plan::Context;
-use super::script::commands;
+use super::protocol::Value;
+use super::pubsub::TopicKind;
+use super::scripting::commands;
 use super::session::Session;
 use super::transaction;
-use super::value::Value;
 use crate::node::Node;
 
 pub(super) use admin::time;
@@ -157,8 +157,8 @@ pub(super) fn unfit_for_queue(server: Server, arguments: &[Bytes]) -> Option<Val
 pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
         Server::Acl => acl::run(call),
-        Server::Asking => greet::ok(call),
-        Server::Auth => greet::auth(call),
+        Server::Asking => connection::ok(call),
+        Server::Auth => connection::auth(call),
         Server::CacheAbsent => cache::absent(call).await,
         Server::CacheGet => cache::get(call).await,
         Server::CacheInvalidate => cache::invalidate(call).await,
@@ -170,30 +170,30 @@ pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
         Server::Config => config::run(call).await,
         Server::Debug => admin::debug(call).await,
         Server::Discard => transaction::discard(call),
-        Server::Echo => greet::echo(call.arguments),
+        Server::Echo => connection::echo(call.arguments),
         Server::Eval | Server::EvalRo | Server::Evalsha | Server::EvalshaRo => {
             let sent = [(server, call.arguments)];
             commands::several(call, &sent).await.pop().unwrap_or(Value::Null)
         }
         Server::Exec => transaction::exec(call).await,
         Server::Function => admin::function(call),
-        Server::Hello => greet::hello(call),
+        Server::Hello => connection::hello(call),
         Server::Info => info::run(call).await,
         Server::LockAcquire => locks::acquire(call).await,
         Server::LockRelease => locks::release(call).await,
         Server::Multi => transaction::multi(call),
-        Server::Ping if call.session.only_hears() => greet::pong(call.arguments),
-        Server::Ping => greet::ping(call.arguments),
+        Server::Ping if call.session.only_hears() => connection::pong(call.arguments),
+        Server::Ping => connection::ping(call.arguments),
         Server::Psubscribe => pubsub::subscribe(call, TopicKind::Pattern).await,
         Server::Publish => pubsub::publish(call, false).await,
         Server::Pubsub => pubsub::pubsub(call).await,
         Server::Punsubscribe => pubsub::unsubscribe(call, TopicKind::Pattern).await,
-        Server::Quit => greet::quit(call),
-        Server::Readonly => greet::readonly(call, true),
-        Server::Readwrite => greet::readonly(call, false),
-        Server::Reset => greet::reset(call),
+        Server::Quit => connection::quit(call),
+        Server::Readonly => connection::readonly(call, true),
+        Server::Readwrite => connection::readonly(call, false),
+        Server::Reset => connection::reset(call),
         Server::Script => commands::script(call).await,
-        Server::Select => greet::select(call),
+        Server::Select => connection::select(call),
         Server::Slowlog => slowlog::run(call),
         Server::Spublish => pubsub::publish(call, true).await,
         Server::Ssubscribe => pubsub::subscribe(call, TopicKind::Shard).await,
@@ -201,7 +201,7 @@ pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
         Server::Sunsubscribe => pubsub::unsubscribe(call, TopicKind::Shard).await,
         Server::Time => admin::time(call.context.wall_ms),
         Server::Unsubscribe => pubsub::unsubscribe(call, TopicKind::Channel).await,
-        Server::Unwatch => greet::unwatch(call),
+        Server::Unwatch => connection::unwatch(call),
         Server::Wait => admin::wait(call),
         Server::Watch => transaction::watch(call).await,
     })
@@ -209,13 +209,13 @@ pub(super) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
 
 /// Returns the answer to an unknown subcommand.
 pub(super) fn no_subcommand(command: &str, subcommand: &[u8]) -> Value {
-    let subcommand = super::outcome::quoted(subcommand);
+    let subcommand = super::reply::quoted(subcommand);
     Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
 /// Returns the answer to a subcommand with too many or too few arguments.
 pub(super) fn wrong_number(command: &str, subcommand: &[u8]) -> Value {
-    let subcommand = super::outcome::quoted(subcommand).to_ascii_lowercase();
+    let subcommand = super::reply::quoted(subcommand).to_ascii_lowercase();
     Value::err(format_args!("wrong number of arguments for '{command}|{subcommand}' command"))
 }
 

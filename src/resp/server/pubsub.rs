@@ -12,12 +12,12 @@ use super::{Call, help, no_subcommand, wrong_number};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::node::{ChannelMessage, KeyEventMessage, Node};
 use crate::resp::RespShared;
-use crate::resp::data::glob::Glob;
-use crate::resp::guard::channels::may_inspect;
-use crate::resp::hub::{Hub, Subscriptions, TopicKind};
+use crate::resp::acl::channels::may_inspect;
+use crate::resp::commands::glob::Glob;
+use crate::resp::protocol::Value;
+use crate::resp::pubsub::{Hub, Subscriptions, TopicKind};
 use crate::resp::session::Face;
-use crate::resp::value::Value;
-use crate::turn::Turn;
+use crate::yield_budget::Turn;
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
@@ -100,7 +100,7 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
 }
 
 /// Sends messages to all nodes. Returns the number of subscribers that they reached.
-pub(in crate::resp) async fn publish_everywhere(
+pub(crate) async fn publish_everywhere(
     node: &Node,
     hub: &Arc<Hub>,
     is_shard: bool,
@@ -117,7 +117,7 @@ pub(in crate::resp) async fn publish_everywhere(
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
-pub(in crate::resp) async fn publish_key_events(node: &Node, hub: &Hub, events: &[KeyEventMessage]) {
+pub(crate) async fn publish_key_events(node: &Node, hub: &Hub, events: &[KeyEventMessage]) {
     let mut body = vec![KEY_EVENTS];
     for (key, (channel, text)) in events {
         put_bytes(&mut body, key.as_bytes());
@@ -129,7 +129,7 @@ pub(in crate::resp) async fn publish_key_events(node: &Node, hub: &Hub, events: 
 }
 
 /// Answers a message of another node.
-pub(in crate::resp) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
+pub(crate) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
     let (mut input, mut out) = (Decoder::new(message), Vec::new());
     match input.u8()? {
         what @ (PUBLISH | SPUBLISH) => {

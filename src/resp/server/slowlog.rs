@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::client_args::number;
 use super::{Call, help, no_subcommand, wrong_number};
-use crate::resp::value::Value;
+use crate::resp::protocol::Value;
 use crate::trace::Slow;
 
 /// The number of entries that `SLOWLOG GET` returns by default, as in Redis.

@@ -1,7 +1,7 @@
 //! The subcommands of commands about connections and the server, with their descriptions.
 
 use super::about;
-use crate::resp::data::spec::Spec;
+use crate::resp::commands::spec::Spec;
 
 const HELP: &str = "What there is to ask.";
 

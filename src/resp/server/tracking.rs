@@ -9,11 +9,11 @@ use super::Call;
 use super::client_args::{is, number};
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::resp::clients::RespClient;
-use crate::resp::hub::Subscriptions;
+use crate::resp::protocol::Value;
+use crate::resp::pubsub::Subscriptions;
 use crate::resp::session::ARGUMENT_BYTES;
-use crate::resp::tracker::TrackingClient;
-use crate::resp::tracking::{Tracking, TrackingMode};
-use crate::resp::value::Value;
+use crate::resp::tracking::TrackingClient;
+use crate::resp::tracking::session::{Tracking, TrackingMode};
 
 /// The options of `CLIENT TRACKING ON`.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! Short requests that ask for huge replies, or that would store a lot of data.
 
-use quorate::resp::data::commands;
+use quorate::resp::commands::commands;
 use raft_store::limits::REPLY_BYTES_MAX;
 
 use crate::support::{Cluster, Process, Redis, eventually, request};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use quorate::clock::wall_ms;
 use quorate::config::Config;
 use quorate::tls::Dialer;
-use quorate::tls::authority::{Authority, Purpose, Validity};
+use quorate::tls::ca::{Authority, Purpose, Validity};
 use tempfile::TempDir;
 
 /// Holds now, and for a day.

@@ -1,6 +1,6 @@
 //! Clusters whose nodes show each other certificates.
 
-use quorate::tls::authority::Purpose;
+use quorate::tls::ca::Purpose;
 
 use super::{figure, http};
 use crate::support::{Certs, Cluster, Server, eventually, fresh_config, yesterday};

@@ -1,6 +1,6 @@
 //! Who speaks plain text, believes another authority, or shows no certificate or a wrong one, is turned away.
 
-use quorate::tls::authority::Purpose;
+use quorate::tls::ca::Purpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use quorate::tls::Dialer;
-use quorate::tls::authority::Purpose;
+use quorate::tls::ca::Purpose;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::transport::net::Net;
-use crate::transport::tuning::Tuning;
+use crate::transport::options::Tuning;
 
 #[tokio::test]
 async fn packed_frames_of_all_sizes_come_out_as_they_went_in() {

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
-use super::super::tuning::Tuning;
+use super::super::options::Tuning;
 use super::super::{AnswerSender, CallError, Lane, Net, Transport, TransportConfig};
 use super::harness::*;
 use crate::limits::PEER_QUEUE_BYTES_MAX;

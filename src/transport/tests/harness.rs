@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::super::connection::FrameReader;
 use super::super::frame::{FrameKind, PeerFrame};
-use super::super::hello::{Hello, PROTOCOL_VERSION, Welcome};
-use super::super::tuning::Tuning;
+use super::super::handshake::{Hello, PROTOCOL_VERSION, Welcome};
+use super::super::options::Tuning;
 use super::super::{AnswerSender, CallError, From, Handler, Lane, Net, Service, Transport, TransportConfig};
 use crate::limits::FRAME_BYTES_MAX;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::wires::Wires;
+use super::super::memory_net::Wires;
 use super::super::{CallError, Lane, Transport, TransportConfig};
 use super::harness::{call, echo};
 

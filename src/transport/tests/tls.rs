@@ -9,12 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::frame::{FrameKind, PeerFrame};
-use super::super::tuning::Tuning;
+use super::super::options::Tuning;
 use super::super::{CallError, Lane, Net, Transport};
 use super::harness::*;
 use crate::clock::wall_ms;
 use crate::config::Config;
-use crate::tls::authority::{Authority, Purpose, Validity};
+use crate::tls::ca::{Authority, Purpose, Validity};
 use crate::tls::{Dialer, Security};
 
 /// An authority, and what it signed, in a folder.

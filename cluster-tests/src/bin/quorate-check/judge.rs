@@ -7,15 +7,15 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Context;
-use cluster_tests::checker::bounds::Bounds;
+use cluster_tests::checker::clock_bounds::Bounds;
 use cluster_tests::checker::minimal::minimal;
 use cluster_tests::checker::model::Model;
 use cluster_tests::checker::register::Register;
 use cluster_tests::checker::unique_set::UniqueSet;
 use cluster_tests::checker::{Verdict, Violation, check_linearizable, check_within, explain};
+use cluster_tests::corpus;
 use cluster_tests::edn::{self, Subject};
 use cluster_tests::history::{self, Operation};
-use cluster_tests::public;
 use cluster_tests::timeline::{Drawing, page};
 
 use crate::{Arguments, End};
@@ -63,7 +63,7 @@ fn read(file: &Path, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     if is_edn(file) {
         return edn::read(file, subject);
     }
-    history::read(file).or_else(|ours| public::read(file).map_err(|_| ours))
+    history::read(file).or_else(|ours| corpus::read(file).map_err(|_| ours))
 }
 
 /// Judges by a model, and writes what fails where that was asked for: the verdict, and the time it took in s.

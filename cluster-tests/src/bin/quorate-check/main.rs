@@ -12,8 +12,8 @@ use std::time::Instant;
 use anyhow::Context;
 use clap::Parser;
 use cluster_tests::checker::generate::{Mix, Shape, generate};
+use cluster_tests::corpus;
 use cluster_tests::edn::Subject;
-use cluster_tests::public;
 
 /// Judges histories: prints a verdict for each key.
 #[derive(Debug, Parser)]
@@ -93,7 +93,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<End> {
 
 fn agree(folder: &Path) -> anyhow::Result<End> {
     let began = Instant::now();
-    let all = public::check_all(folder)?;
+    let all = corpus::check_all(folder)?;
     let mut out = std::io::stdout().lock();
     let wrong: Vec<_> = all.iter().filter(|known| !known.agrees()).collect();
     for known in &wrong {

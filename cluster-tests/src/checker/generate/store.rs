@@ -6,7 +6,7 @@ use crate::history::{Expect, Expires, Input, Output, Seen};
 
 /// The store.
 #[derive(Debug, Clone, Default)]
-pub(in crate::checker) struct Store {
+pub(crate) struct Store {
     entries: HashMap<String, Entry>,
     version: u64,
 }
@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// Carries one operation out at this group time.
-    pub(in crate::checker) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
+    pub(crate) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
         if self.entries.get(key).is_some_and(|e| e.deadline_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);
         }

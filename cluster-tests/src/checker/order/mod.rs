@@ -17,7 +17,7 @@ mod time;
 mod versions;
 
 use super::{Kind, Violation, by_key, describe};
-use crate::checker::bounds::Bounds;
+use crate::checker::clock_bounds::Bounds;
 use crate::history::{Consistency, Input, Operation, Outcome, Output};
 
 /// Every fault the cheap checks find.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::sweep::largest_before;
 use super::{Found, Kind, is_local, may_write, over_at, says_absent, version};
-use crate::checker::bounds::Bounds;
+use crate::checker::clock_bounds::Bounds;
 use crate::history::{Operation, Outcome, Output};
 
 pub(super) fn check<'a>(operations: &[&'a Operation], bounds: &Bounds, found: &mut impl Found<'a>) {

@@ -3,8 +3,8 @@
 //! Which faults there are and how often they come is the [`Plan`]'s; this draws each one's moment, place and length, does it and
 //! undoes it. Faults overlap as they fall.
 
-mod change;
-mod cut;
+mod admin;
+mod partition;
 mod timed;
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use super::net::Link;
 use super::plan::Fault;
 use super::seed::Seed;
 
-pub(super) use change::end_moves;
+pub(super) use admin::end_moves;
 
 /// Most parts in a million that a clock is fast or slow: far worse than quartz, and well within what a lease allows for.
 const DRIFT_PPM_MAX: i64 = 20_000;

@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use super::cut::around;
+use super::partition::around;
 use super::{Nemesis, Undo};
 use crate::sim::clock::MS;
 use crate::sim::cluster::Cluster;

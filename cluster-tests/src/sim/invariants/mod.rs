@@ -16,7 +16,7 @@ mod state_machine_safety;
 #[cfg(test)]
 mod tests;
 mod time_and_versions;
-mod votes_kept;
+mod vote_durability;
 
 use std::collections::BTreeSet;
 
@@ -121,7 +121,7 @@ impl Default for Invariants {
             Box::<leader_completeness::LeaderCompleteness>::default(),
             Box::<state_machine_safety::StateMachineSafety>::default(),
             Box::<same_state::SameState>::default(),
-            Box::<votes_kept::VotesKept>::default(),
+            Box::<vote_durability::VotesKept>::default(),
             Box::<time_and_versions::TimeAndVersions>::default(),
             Box::<snapshot_covers_purge::SnapshotCoversPurge>::default(),
             Box::<joint_members::JointMembers>::default(),

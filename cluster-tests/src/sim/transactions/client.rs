@@ -11,8 +11,8 @@ use rand::seq::SliceRandom;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::ask::{ListOperation, Question, SeenList, TxnAnswer};
 use super::lists::ListNames;
+use super::request::{ListOperation, Question, SeenList, TxnAnswer};
 use crate::checker::transactions::Transaction;
 use crate::history::{Consistency, Outcome};
 use crate::sim::clock::MS;

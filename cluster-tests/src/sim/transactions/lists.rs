@@ -5,24 +5,24 @@
 
 use std::collections::BTreeSet;
 
-use quorate::ring::SlotTable;
+use quorate::node::ring::SlotTable;
 
-use crate::sim::ask::key;
 use crate::sim::clock::SECOND;
 use crate::sim::plan::Plan;
+use crate::sim::request::key;
 
 /// How long a list is in use, ns.
 const USED_FOR_NS: u64 = 3 * SECOND;
 
 /// The lists of one simulation.
 #[derive(Debug, Clone)]
-pub(in crate::sim) struct ListNames {
+pub(crate) struct ListNames {
     tags: Vec<String>,
 }
 
 impl ListNames {
     /// Finds names in all groups of a new cluster, one group after the other.
-    pub(in crate::sim) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(plan: &Plan) -> Self {
         let groups: BTreeSet<u32> = (1..=plan.groups).collect();
         let table = SlotTable::default().shared_among(&groups);
         let tag = |number: u64| {
@@ -35,13 +35,13 @@ impl ListNames {
     }
 
     /// Returns the lists that are in use at a time.
-    pub(in crate::sim) fn at(&self, now_ns: u64) -> impl Iterator<Item = String> {
+    pub(crate) fn at(&self, now_ns: u64) -> impl Iterator<Item = String> {
         let generation = now_ns / USED_FOR_NS;
         self.tags.iter().map(move |tag| format!("{{{tag}}}-{generation}"))
     }
 
     /// Returns all lists that were in use until a time.
-    pub(in crate::sim) fn until(&self, now_ns: u64) -> Vec<String> {
+    pub(crate) fn until(&self, now_ns: u64) -> Vec<String> {
         (0..=now_ns / USED_FOR_NS).flat_map(|generation| self.at(generation * USED_FOR_NS)).collect()
     }
 }

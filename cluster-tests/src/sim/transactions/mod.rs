@@ -3,14 +3,14 @@
 //! They share the nodes and the faults with the other clients, but have keys of their own and a history of their
 //! own, which [`crate::checker::transactions`] judges.
 
-mod ask;
 mod client;
-mod free;
 mod lists;
+mod lock_leaks;
+mod request;
 
 use self::client::{TxnClient, TxnRequest};
-pub(super) use self::free::check_free;
 pub(super) use self::lists::ListNames;
+pub(super) use self::lock_leaks::check_free;
 use super::cluster::Cluster;
 use super::outcome::Violation;
 use super::plan::Plan;

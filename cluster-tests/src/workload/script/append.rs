@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use super::{Script, Step};
 use crate::history::{Input, Operation, Output};
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Lists at one time.
 const KEYS: u64 = 6;

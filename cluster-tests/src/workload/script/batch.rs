@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Script, Step};
 use crate::history::{Consistency, Expect, Input, Operation, Output};
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Keys at one time; the first of them hold numbers, the rest values.
 const KEYS: u64 = 24;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Script, Step};
 use crate::history::Input;
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Keys at one time.
 const KEYS: u64 = 12;

@@ -2,8 +2,8 @@
 
 use super::{LastSeen, Script, Step};
 use crate::history::{Expect, Input, Operation};
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Keys at one time.
 const KEYS: u64 = 3;

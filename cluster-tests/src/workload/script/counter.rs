@@ -2,8 +2,8 @@
 
 use super::{Script, Step};
 use crate::history::Input;
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Numbers at one time.
 const KEYS: u64 = 4;

@@ -3,8 +3,8 @@
 
 use super::{Script, Step};
 use crate::history::{Expect, Input, Operation, Output};
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Locks at one time: few, so that clients fight for them.
 const KEYS: u64 = 3;

@@ -15,8 +15,8 @@ mod ttl;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::draw::Draw;
 use super::kind::Kind;
+use super::random::Draw;
 use super::shared::Shared;
 use crate::history::{Input, Operation};
 

@@ -2,7 +2,7 @@
 
 use super::{LastSeen, Script, Step};
 use crate::history::{Expect, Input, Operation};
-use crate::workload::draw::Draw;
+use crate::workload::random::Draw;
 
 /// The script.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Script, Step};
 use crate::history::{Consistency, Expect, Input};
-use crate::workload::draw::Draw;
+use crate::workload::random::Draw;
 use crate::workload::shared::Shared;
 
 /// Most elements of one run: all of them are read through every node in the end.

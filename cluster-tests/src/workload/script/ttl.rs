@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{LastSeen, Script, Step};
 use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output};
-use crate::workload::draw::Draw;
 use crate::workload::kind::Kind;
+use crate::workload::random::Draw;
 
 /// Nanoseconds in a millisecond.
 const NS_PER_MS: u64 = 1_000_000;

@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::budget::DecodeBudget;
 use super::form;
-use super::packed::{PackedElements, PackedEncoding};
+use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
 use crate::codec::{DecodeError, Decoder};
 use crate::collection::arguments::double;
-use crate::collection::items::ItemsBuilder;
+use crate::collection::paged_list::ItemsBuilder;
 use crate::collection::{Collection, Dict, SortedSet};
 
 /// Marks a quicklist node that is one long element.

@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 
 use super::budget::DecodeBudget;
 use super::strings::{number, skip_string, string};
-use super::{DumpedValue, FieldDeadlines, checksum_on, fields, skip};
+use super::{DumpedValue, FieldDeadlines, checksum_on, field_ttl, skip};
 use crate::codec::{DecodeError, Decoder};
 
 /// A key of a dump.
@@ -228,7 +228,7 @@ impl DumpReader {
             }
             let (mut encoded, database) = (input.clone(), self.database);
             skip::value(form, self.is_valkey, input)?;
-            let decoded = match fields::read(form, self.is_valkey, &mut encoded) {
+            let decoded = match field_ttl::read(form, self.is_valkey, &mut encoded) {
                 Ok(Some(hash)) => Ok(hash),
                 Ok(None) => DumpedValue::read(form, &mut encoded).map(|value| (value, Vec::new())),
                 Err(error) => Err(error),

@@ -5,14 +5,14 @@
 
 mod budget;
 mod collections;
-mod fields;
+mod field_ttl;
 mod file;
-mod packed;
+mod listpack;
 mod skip;
 mod stream;
 mod strings;
 
-pub use fields::FieldDeadlines;
+pub use field_ttl::FieldDeadlines;
 pub use file::{DumpFileError, DumpItem, DumpReader, DumpedKey};
 
 use bytes::Bytes;
@@ -101,7 +101,8 @@ impl DumpedValue {
     pub fn load_with_fields(dump: &Bytes) -> Result<(Self, FieldDeadlines), DumpError> {
         let mut input = unsealed(dump)?;
         let form = input.u8()?;
-        let found = match fields::read(form, dump[dump.len() - SEAL_BYTES] >= VALKEY_VERSION, &mut input)? {
+        let found = match field_ttl::read(form, dump[dump.len() - SEAL_BYTES] >= VALKEY_VERSION, &mut input)?
+        {
             Some(found) => found,
             None => (Self::read(form, &mut input)?, FieldDeadlines::new()),
         };

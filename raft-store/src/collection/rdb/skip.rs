@@ -2,7 +2,7 @@
 //! too large, and decodes a value only once, when all its bytes have arrived.
 
 use super::strings::{count, number, skip_string};
-use super::{fields, form};
+use super::{field_ttl, form};
 use crate::codec::{DecodeError, Decoder};
 use crate::collection::stream::ID_BYTES;
 
@@ -37,18 +37,18 @@ pub(super) fn value(form: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
             skip_string(input)
         }),
         form::STREAM | form::STREAM_2 | form::STREAM_3 => stream(form, input),
-        fields::VALKEY_HASH if is_valkey => each(input, |input| {
+        field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
             pair(input)?;
             time_or_score(input)
         }),
-        fields::HASH => {
+        field_ttl::HASH => {
             time_or_score(input)?;
             each(input, |input| {
                 number(input)?;
                 pair(input)
             })
         }
-        fields::HASH_LISTPACK => {
+        field_ttl::HASH_LISTPACK => {
             time_or_score(input)?;
             skip_string(input)
         }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::budget::DecodeBudget;
 use super::form;
-use super::packed::{PackedElements, PackedEncoding};
+use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
 use crate::codec::{DecodeError, Decoder, put_u64};
-use crate::collection::items::ItemsBuilder;
+use crate::collection::paged_list::ItemsBuilder;
 use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
 use crate::collection::validation::PENDING_HEAD_BYTES;
 use crate::command::parse_integer;

@@ -1,11 +1,11 @@
 //! What each command does to a map, by value.
 
-mod across;
-mod branch;
 mod budget;
+mod cross_group_txn;
 mod encoding;
-mod lifetimes;
+mod if_then_else;
 mod redis;
+mod ttl_policy;
 mod txn;
 
 use bytes::Bytes;

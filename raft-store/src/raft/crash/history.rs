@@ -12,7 +12,7 @@ use crate::GroupId;
 use crate::command::{AssignSlots, Command, Condition, Content, Delete, Expiry, Incr, Packer, Set};
 use crate::key::Key;
 use crate::map::{Lookup, SlotSet, TtlMap};
-use crate::power::Chance;
+use crate::power_loss::Chance;
 use crate::raft::{
     ApplyObserver, GroupSnapshot, GroupStateMachine, LeaderId, LogId, Membership, Payload, RaftEntry,
     StoredMembership,

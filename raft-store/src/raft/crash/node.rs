@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::by_hand::ByHand;
+use super::manual_log::ByHand;
 use super::plan::Step;
 use super::replica::{Known, Replica};
-use crate::power::{Chance, Power};
+use crate::power_loss::{Chance, Power};
 use crate::snapshot_store::SnapshotStore;
 use crate::snapshot_store::faulty::FaultySnapshots;
 use crate::wal::testing::FaultyDisk;

@@ -1,6 +1,6 @@
 //! What is done to the replicas of a node, drawn from a seed.
 
-use crate::power::Chance;
+use crate::power_loss::Chance;
 
 /// One step for one group, as openraft or the node would take it. What does not fit the group's state does nothing.
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine as _, StorageHelper};
 
-use super::held::{Held, Log};
+use super::durable_state::{Held, Log};
 use super::history::{ENTRIES, History};
 use super::node::Stores;
 use crate::raft::{

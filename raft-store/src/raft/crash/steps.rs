@@ -8,7 +8,7 @@ use openraft::storage::{
 use openraft::type_config::TypeConfigExt as _;
 use openraft::vote::RaftLeaderId as _;
 
-use super::held::Held;
+use super::durable_state::Held;
 use super::history::ENTRIES;
 use super::node::Stores;
 use super::plan::Step;

@@ -14,14 +14,14 @@
 //! - Neither a full disk nor damaged snapshots make it fail. New snapshots are put off, and an install waits.
 
 mod builder;
-mod covers;
-mod gate;
+mod commit_guard;
 mod install;
-mod loads;
+mod live_install;
+mod meta;
 mod panics;
 mod pin;
+mod preload;
 mod restore;
-mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -37,8 +37,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use live_install::ComingMap;
 use panics::catch_apply_panic;
-use takeover::ComingMap;
 
 use super::types::*;
 use crate::command::{PackedEntry, Replies};
@@ -53,12 +53,12 @@ use crate::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::{GroupId, allocator};
 
 pub use builder::GroupSnapshotBuilder;
-pub use covers::snapshot_meta;
-pub use gate::CommitGate;
-pub use loads::Loads;
+pub use commit_guard::CommitGate;
+pub use live_install::Takeover;
+pub use meta::snapshot_meta;
 pub use pin::SnapshotPin;
+pub use preload::Loads;
 pub use restore::replay_offline;
-pub use takeover::Takeover;
 
 /// The map, shared by the task that applies entries and the tasks that read.
 pub type SharedMap = Arc<RwLock<TtlMap>>;
@@ -258,7 +258,7 @@ impl GroupStateMachine {
 
     /// Makes the content of a snapshot the state, as fast as the machine can.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
-        let meta = covers::snapshot_meta(&snapshot)?;
+        let meta = meta::snapshot_meta(&snapshot)?;
         let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
         let old = self.replace(map, &meta);
         // Freeing millions of entries takes a while, so no task waits for it.
@@ -333,7 +333,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         if meta.last_log_id < self.last_applied() {
             return Err(self.corrupt(format_args!("a snapshot of {meta} would go back")));
         }
-        let held = covers::snapshot_meta(&snapshot)?;
+        let held = meta::snapshot_meta(&snapshot)?;
         if *meta != held {
             return Err(self.corrupt(format_args!("a snapshot of {meta} holds {held}")));
         }
@@ -371,11 +371,11 @@ fn free(mut dropped: Dropped) {
 
 /// Converts a stored snapshot to openraft's type.
 fn whole(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
-    Ok(Snapshot { meta: covers::snapshot_meta(&snapshot)?, snapshot })
+    Ok(Snapshot { meta: meta::snapshot_meta(&snapshot)?, snapshot })
 }
 
 /// Runs `work`, which takes long or waits for the disk, on a thread that may block.
-pub(in crate::raft) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     crate::blocking::run(work).await.map_err(io::Error::other)?

@@ -3,9 +3,9 @@
 
 mod commit;
 mod damage;
+mod disk_full;
 mod frames;
-mod full;
-mod pieces;
+mod large_chunks;
 mod simulated;
 mod space;
 

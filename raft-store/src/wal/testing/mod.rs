@@ -10,8 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile};
-pub use crate::power::Chance;
-use crate::power::Power;
+pub use crate::power_loss::Chance;
+use crate::power_loss::Power;
 use content::Content;
 
 /// What happens at a given operation (write, sync, create, rename, remove) of the disk.

@@ -1,8 +1,8 @@
 //! What the log knows of commits: nothing that is not so, and soon what is.
 
-use super::rig::{Rig, entry, id};
-use crate::wal::memory::LogChange;
+use super::harness::{Rig, entry, id};
 use crate::wal::record::{EntryId, LogEntry};
+use crate::wal::state::LogChange;
 use crate::wal::testing::FaultyDisk;
 
 fn commit(rig: &Rig, id: EntryId) {

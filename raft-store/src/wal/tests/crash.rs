@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::rig::{Life, Model, Rig, entry};
+use super::harness::{Life, Model, Rig, entry};
 use crate::wal::WalError;
-use crate::wal::memory::LogChange;
+use crate::wal::state::LogChange;
 use crate::wal::testing::{Chance, Fault, FaultyDisk};
 
 const STEPS: u64 = 100;

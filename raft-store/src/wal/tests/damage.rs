@@ -1,12 +1,12 @@
 //! Damage that no crash explains is refused, by file and offset, and never served.
 
-use super::rig::{OPTIONS, Rig, entry, id};
+use super::harness::{OPTIONS, Rig, entry, id};
 use crate::wal::WalError;
 use crate::wal::disk::Disk;
 use crate::wal::frame::{self, FRAME_BYTES, HEADER_BYTES, Home, parse, segment_name};
-use crate::wal::memory::LogChange;
 use crate::wal::options::WalOptions;
 use crate::wal::record::LogEntry;
+use crate::wal::state::LogChange;
 use crate::wal::testing::{Chance, Fault, FaultyDisk};
 
 /// A log of several batches in several segments, none of them purged or moved.

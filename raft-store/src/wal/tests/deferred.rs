@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use super::rig::{OPTIONS, entry};
+use super::harness::{OPTIONS, entry};
 use crate::wal::frame::segment_name;
 use crate::wal::testing::{Chance, Fault, FaultyDisk};
 use crate::wal::{LogSteps, SharedLog, WalError, WalOptions};

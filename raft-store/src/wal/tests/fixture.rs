@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::oneshot;
 
-use super::rig::{OPTIONS, id};
+use super::harness::{OPTIONS, id};
 use crate::GroupId;
 use crate::wal::{EntryId, LogEntry, SharedLog, WalOptions};
 

@@ -1,9 +1,9 @@
 //! Space: purged segments go, and a group that lags keeps none.
 
-use super::rig::{OPTIONS, Rig, entry, id};
+use super::harness::{OPTIONS, Rig, entry, id};
 use crate::GroupId;
-use crate::wal::memory::LogChange;
 use crate::wal::options::WalOptions;
+use crate::wal::state::LogChange;
 use crate::wal::testing::FaultyDisk;
 
 fn write(rig: &mut Rig, group: GroupId, indexes: std::ops::Range<u64>) {

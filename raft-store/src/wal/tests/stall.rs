@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::rig::{OPTIONS, Rig, entry};
+use super::harness::{OPTIONS, Rig, entry};
 use crate::wal::background::{Background, Inline};
 use crate::wal::disk::DiskFile;
-use crate::wal::memory::Memory;
+use crate::wal::preallocate::{SegmentSource, Supply};
 use crate::wal::segment::{Pool, Retired, Zeros};
-use crate::wal::supply::{SegmentSource, Supply};
+use crate::wal::state::Memory;
 use crate::wal::testing::FaultyDisk;
 
 /// Has each segment ready just after the writer heard that it is not, and wakes it before it waits.

@@ -1,7 +1,7 @@
 //! One healthy cluster, spoiled in one way at a time.
 
 use super::*;
-use crate::views::{GroupSummary, HealthView, MemberSpec, ReplicaView};
+use crate::api_types::{GroupSummary, HealthView, MemberSpec, ReplicaView};
 
 fn node(id: u64) -> NodeView {
     let http = format!("127.0.0.1:707{}", id - 1);

@@ -6,9 +6,9 @@ use crate::backup::{BackupHead, BackupSchedule};
 use crate::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QuotaExceeded, UnknownNamespace,
 };
-use crate::http::backup::ImportedView;
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::backup::ImportedView;
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{REPLACE, TIMEOUT};
 use crate::http::openapi::problems::{BODY, FAULTS};
 

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
+use crate::api_types::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
 use crate::error::ErrorKind::{
     Conflict, InvalidValue, OperationRunning, UnknownMember, UnknownOperation, WouldLoseQuorum,
 };
-use crate::http::cluster::{DrainBody, Formed, InitBody, MemberBody, Members, PauseBody};
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::cluster::{DrainBody, Formed, InitBody, MemberBody, Members, PauseBody};
+use crate::http::handlers::operations::Operations;
 use crate::http::openapi::document::Document;
 use crate::http::openapi::headers::LOCATION;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{TIMEOUT, WAIT};
 use crate::http::openapi::problems::{ADMIN, BODY};
-use crate::http::operations::Operations;
-use crate::views::{ClusterView, HistoryView, NodeView, Operation, RebalanceView};
 
 const TAG: &str = "cluster";
 

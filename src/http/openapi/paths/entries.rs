@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::error::ErrorKind::{InvalidValue, MediaType, Miss, NotANumber, QueueFull, TooLarge, TooStale};
-use crate::http::openapi::call::DescribedCall;
 use crate::http::openapi::document::Document;
 use crate::http::openapi::headers::{
     AGE, CACHE_CONTROL as CACHED, CACHE_STATUS, CONSISTENCY as CONSISTENT, DescribedHeader, ETAG, FILL,
     GROUP, LOCATION, NOSNIFF, STALENESS, TIME, TYPE,
 };
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{
     CACHE_CONTROL, CONSISTENCY, FENCE, FILL_TOKEN, FILLING, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH,
     IF_NONE_MATCH, KEEP_TAGS, MAX_STALENESS, REFRESH, ROUTE, TIMEOUT, TTL, WAIT,

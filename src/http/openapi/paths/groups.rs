@@ -3,15 +3,15 @@
 use serde_json::json;
 
 use super::cluster::{admin, begins};
+use crate::api_types::GroupView;
 use crate::error::ErrorKind::{
     Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownMember,
 };
-use crate::http::groups::{AddGroupsBody, Groups, Led, MoveSlotsBody, NodeBody, SnapshotTaken};
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::groups::{AddGroupsBody, Groups, Led, MoveSlotsBody, NodeBody, SnapshotTaken};
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{DIGEST, LOCAL};
 use crate::http::openapi::problems::BODY;
-use crate::views::GroupView;
 
 const TAG: &str = "groups";
 

@@ -5,9 +5,9 @@ use serde_json::json;
 use crate::error::ErrorKind::{
     BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
 };
-use crate::http::locks::{LockBody, LockView, Released};
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::locks::{LockBody, LockView, Released};
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{OWNER, TIMEOUT, WAIT};
 use crate::http::openapi::problems::{BODY, FAULTS};
 

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use crate::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded, UnknownNamespace,
 };
-use crate::http::mirror::{MergedView, MirrorView};
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::mirror::{MergedView, MirrorView};
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::{GONE, ORIGIN, TIMEOUT};
 use crate::http::openapi::problems::{BODY, FAULTS};
 use crate::http::openapi::schemas::reference;

@@ -6,10 +6,10 @@ mod entries;
 mod groups;
 mod locks;
 mod mirror;
+mod multi_key;
 mod namespaces;
 mod node;
 mod redis;
-mod several;
 mod tokens;
 
 use super::document::Document;
@@ -31,7 +31,7 @@ pub(super) const TAGS: [(&str, &str); 10] = [
 /// Describes every route.
 pub(super) fn add(document: &mut Document) {
     entries::add(document);
-    several::add(document);
+    multi_key::add(document);
     locks::add(document);
     redis::add(document);
     cluster::add(document);

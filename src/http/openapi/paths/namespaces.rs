@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::cluster::admin;
+use crate::api_types::NamespaceView;
 use crate::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
-use crate::http::namespaces::{NamespaceDeleted, Namespaces};
+use crate::http::handlers::namespaces::{NamespaceDeleted, Namespaces};
 use crate::http::openapi::document::Document;
 use crate::http::openapi::problems::BODY;
 use crate::namespace::NamespaceSettings;
-use crate::views::NamespaceView;
 
 const TAG: &str = "namespaces";
 

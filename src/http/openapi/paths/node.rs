@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 
 use super::cluster::admin;
+use crate::api_types::ReadyView;
 use crate::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
-use crate::http::log::{Changed, LogView};
-use crate::http::openapi::call::DescribedCall;
+use crate::http::handlers::log_filter::{Changed, LogView};
+use crate::http::handlers::slow_log::SlowView;
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::VERBOSE;
 use crate::http::openapi::problems::BODY;
-use crate::http::slow::SlowView;
-use crate::views::ReadyView;
 
 const TAG: &str = "node";
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::http::openapi::call::DescribedCall;
 use crate::http::openapi::document::Document;
+use crate::http::openapi::operation::DescribedCall;
 use crate::http::openapi::parameters::TIMEOUT;
 use crate::http::openapi::problems::{BODY, FAULTS};
 

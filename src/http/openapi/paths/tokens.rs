@@ -3,11 +3,11 @@
 use serde_json::json;
 
 use super::cluster::admin;
+use crate::api_types::TokenView;
 use crate::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
+use crate::http::handlers::tokens::{TokenBody, TokenCreated, TokenDeleted, Tokens};
 use crate::http::openapi::document::Document;
 use crate::http::openapi::problems::BODY;
-use crate::http::tokens::{TokenBody, TokenCreated, TokenDeleted, Tokens};
-use crate::views::TokenView;
 
 const TAG: &str = "tokens";
 

@@ -12,7 +12,7 @@ use raft_store::NodeId;
 use raft_store::slot::SLOTS;
 
 use crate::node::{PeerState, ServedSlots, Sign, Topology};
-use crate::resp::value::Value;
+use crate::resp::protocol::Value;
 
 /// The cluster as clients see it now.
 pub(super) struct ClusterReport<'a> {
@@ -116,7 +116,7 @@ impl ClusterReport<'_> {
     pub(super) fn replicas_of(&self, id: &[u8]) -> Value {
         let nodes = || self.topology.nodes.keys().copied();
         let Some(master) = nodes().find(|&node| self.id(node).as_bytes() == id) else {
-            return Value::err(format_args!("Unknown node {}", crate::resp::outcome::quoted(id)));
+            return Value::err(format_args!("Unknown node {}", crate::resp::reply::quoted(id)));
         };
         if self.master_of(master).is_some() {
             return Value::err("The specified node is not a master");

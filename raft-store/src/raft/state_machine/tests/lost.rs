@@ -1,6 +1,6 @@
 //! What becomes of a group's snapshot when another group meets trouble in the same database.
 
-use super::takeover::{replica, sent};
+use super::live_install::{replica, sent};
 use super::*;
 
 #[tokio::test]

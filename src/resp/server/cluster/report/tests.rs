@@ -1,5 +1,5 @@
 use super::*;
-use crate::views::MemberSpec;
+use crate::api_types::MemberSpec;
 
 /// Three nodes: 1 leads slot 1, 2 leads slot 2, and 3, which holds both, is in this state.
 fn topology(third: PeerState) -> Topology {
