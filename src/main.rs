@@ -1,8 +1,8 @@
 //! `quorate`: one binary for the server, the demo cluster and the command line.
 
 #[global_allocator]
-static ALLOCATOR: raft_store::allocator::Allocator = raft_store::allocator::Allocator;
+static ALLOCATOR: quorate_alloc::Allocator = quorate_alloc::Allocator;
 
 fn main() -> std::process::ExitCode {
-    quorate::cli::main()
+    quorate_cli::main()
 }

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use quorate::node::ring::SlotTable;
-use raft_store::command::{Command, Condition, Content, Expiry, PackedEntry, Packer, Set};
-use raft_store::key::{DEFAULT_NAMESPACE, Key};
-use raft_store::map::TtlMap;
-use raft_store::slot::slot_of;
+use quorate_node::ring::SlotTable;
+use quorate_state::command::{Command, Condition, Content, Expiry, PackedEntry, Packer, Set};
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::map::TtlMap;
+use quorate_base::slot::slot_of;
 
 /// Keys in the map.
 const KEYS: u64 = 100_000;
@@ -121,7 +121,7 @@ mod ring {
         let next = Cell::new(0_u16);
         bencher.bench_local(|| {
             next.set(next.get().wrapping_add(7919));
-            table.group_of(next.get() % raft_store::slot::SLOTS)
+            table.group_of(next.get() % quorate_base::slot::SLOTS)
         });
     }
 

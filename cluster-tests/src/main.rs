@@ -8,9 +8,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use cluster_tests::checker::transactions;
-use cluster_tests::scenario::Scenario;
-use cluster_tests::{binary, checker, edn, history, report};
+use quorate_checker::transactions;
+use quorate_harness::scenario::Scenario;
+use quorate_harness::{binary, report};
+use quorate_checker;
+use quorate_checker::{edn, history};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs real nodes under faults, and judges histories.
@@ -58,7 +60,7 @@ fn main() -> anyhow::Result<ExitCode> {
             verdict.is_ok()
         }
         Arguments::Check { file } => {
-            let verdict = checker::check(&history::read(&file)?);
+            let verdict = quorate_checker::check(&history::read(&file)?);
             write!(out, "{verdict}")?;
             verdict.is_ok()
         }

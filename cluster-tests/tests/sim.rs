@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_tests::sim::profiles::Focus;
-use cluster_tests::sim::sweep::Sweep;
-use cluster_tests::sim::{Options, run_apart};
+use quorate_sim::profiles::Focus;
+use quorate_sim::sweep::Sweep;
+use quorate_sim::{Options, run_apart};
 
 /// Simulated seconds of faults in each of these.
 const SECONDS: u64 = 3;

@@ -2,6 +2,7 @@
 //!
 //! Comments do not count, and neither do words inside longer names; what is in a test counts like anything else.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -162,7 +163,7 @@ fn dependencies_point_down_only() {
     }
     let layers = layers.concat();
     for leaf in [
-        "listener",
+        "accept",
         "auth",
         "client_memory",
         "clock",
@@ -170,7 +171,8 @@ fn dependencies_point_down_only() {
         "error",
         "limits",
         "version",
-        "api_types",
+        "views",
+        "ring",
         "config",
         "tls",
         "trace",
@@ -189,6 +191,36 @@ fn every_module_says_what_it_is_for() {
     let silent = |source: &Source| !source.text.starts_with("//!") && !source.path.ends_with("/tests.rs");
     let silent: Vec<String> = all.into_iter().filter(silent).map(|source| source.path).collect();
     assert_eq!(silent, Vec::<String>::new(), "modules that do not begin with //!");
+}
+
+/// Parts of paths of code that tests the product, and is no part of it.
+const FOR_TESTS: &[&str] =
+    &["tests", "testing", "simulat", "mutants", "crash", "model", "arbitrary", "faulty"];
+/// The names that stand for one thing in two forms: one for each feature, or with the errors of a crate.
+const IN_TWO_FORMS: &[&str] = &["Runtime", "Result"];
+
+/// Returns the name of the type that a line of code defines, if it defines one for its module.
+fn defined_type(line: &str) -> Option<&str> {
+    let kinds = ["struct ", "enum ", "trait ", "type "];
+    let (before, rest) = kinds.iter().find_map(|kind| line.split_once(kind))?;
+    let is_item = before.is_empty() || (before.starts_with("pub") && before.ends_with(' '));
+    is_item.then(|| rest.split(|c: char| !c.is_alphanumeric()).next())?
+}
+
+#[test]
+fn a_type_name_means_one_thing() {
+    let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for Source { path, text } in sources(&["src", "raft-store/src"]) {
+        if FOR_TESTS.iter().any(|word| path.contains(word)) {
+            continue;
+        }
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for name in product.lines().filter_map(defined_type) {
+            places.entry(name.to_owned()).or_default().push(path.clone());
+        }
+    }
+    places.retain(|name, places| places.len() > 1 && !IN_TWO_FORMS.contains(&name.as_str()));
+    assert_eq!(places, BTreeMap::new(), "types of the same name");
 }
 
 /// The documents for people, by their path.

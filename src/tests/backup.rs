@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use quorate::config::Config;
+use quorate_common::config::Config;
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
@@ -47,7 +47,7 @@ fn exported(cluster: &Cluster) -> Vec<String> {
 
 /// Returns a deadline that is far from where [`exported`] rounds the other way.
 fn whole_second_in(seconds: u64) -> u64 {
-    quorate::clock::wall_ms() / 1000 + seconds
+    quorate_util::clock::wall_ms() / 1000 + seconds
 }
 
 async fn fill(cluster: &Cluster) -> Redis {

@@ -1,14 +1,11 @@
-//! `quorate::client` with a cluster.
+//! `quorate_client` with a cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::client::{
-    ChangeEvent, ChangesOf, Client, EntryValue, GoneCause, HttpPeers, NearCache, NearOptions, OriginAnswer,
-    OriginError, Put,
-};
+use quorate_client::{ChangeEvent, ChangesOf, Client, EntryValue, GoneCause, HttpPeers, NearCache, NearOptions, OriginAnswer, OriginError, Put};
 
 use crate::support::{Cluster, Server, eventually};
 

@@ -1,8 +1,8 @@
 //! What a node makes of a data folder that is not whole.
 
-use quorate::config::Config;
-use quorate::node::Node;
-use quorate::node::recovery::lost_wal::{examine, set_aside};
+use quorate_common::config::Config;
+use quorate_node::Node;
+use quorate_node::recovery::lost_wal::{examine, set_aside};
 
 use crate::support::{eventually, fresh_config};
 

@@ -4,9 +4,9 @@ use std::process::Command as ProcessCommand;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_store::codec::Decoder;
-use raft_store::command::{Command, Condition, Expiry, Set, content};
-use raft_store::key::Key;
+use quorate_base::codec::Decoder;
+use quorate_state::command::{Command, Condition, Expiry, Set, content};
+use quorate_base::key::Key;
 use tokio::time::Instant;
 
 use crate::support::{Cluster, Redis};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::client::{Client, Mirror, Put};
+use quorate_client::{Client, Mirror, Put};
 use tokio::task::JoinHandle;
 
 use crate::support::{Cluster, Redis, eventually};

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use raft_store::snapshot_store::SnapshotStore;
-use raft_store::wal::{EntryId, SharedLog, WalOptions};
+use quorate_snapshots::SnapshotStore;
+use quorate_wal::{EntryId, SharedLog, WalOptions};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -249,8 +249,6 @@ async fn a_key_that_stops_every_replica_is_removed_as_the_runbook_describes() {
     nodes.assert_replicas_equal().await;
 }
 
-/// The seeded panic exists only with the feature `simulation`, which `cargo test --workspace` enables.
-#[cfg(feature = "simulation")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_stops_every_replica_is_skipped_as_the_runbook_describes() {
     let mut nodes = Nodes::start().await;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::arguments::LoadArguments;
-use super::cost::Cost;
 use super::generator::Choice;
+use super::cost::Cost;
+use super::threads::Crew;
 use super::progress::Progress;
 use super::recorder::Recorder;
 use super::series::{Sample, Sampler};
-use super::threads::Crew;
 use super::window::Window;
 use crate::driver::Driver;
 

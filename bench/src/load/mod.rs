@@ -3,9 +3,10 @@
 
 pub(crate) mod arguments;
 mod arrivals;
-pub(crate) mod cost;
-mod fill;
 mod generator;
+pub(crate) mod cost;
+mod threads;
+mod fill;
 mod inserted;
 pub(crate) mod keys;
 mod measure;
@@ -15,7 +16,6 @@ pub(crate) mod recorder;
 pub(crate) mod series;
 #[cfg(test)]
 mod tests;
-mod threads;
 mod timer;
 mod window;
 mod worker;

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use raft_store::command::{Command, PackedEntry, Packer};
-use raft_store::limits::PACKED_COMMANDS_MAX;
+use quorate_state::command::{Command, PackedEntry, Packer};
+use quorate_base::limits::PACKED_COMMANDS_MAX;
 
 use super::latency::{histogram, record};
 use super::replica::Replica;

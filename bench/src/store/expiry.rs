@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use raft_store::command::{Command, Expiry, PackedEntry};
-use raft_store::map::TtlMap;
-use raft_store::snapshot::{self, ChunkWriter};
+use quorate_state::command::{Command, Expiry, PackedEntry};
+use quorate_state::map::TtlMap;
+use quorate_state::snapshot;
+use quorate_state::snapshot::ChunkWriter;
 use serde_json::json;
 
 use super::drive::{Driver, Seen};

@@ -1,9 +1,9 @@
 //! Keys, values and packed entries, each a function of its number: what one run wrote another can write again.
 
 use bytes::Bytes;
-use raft_store::command::{Command, Condition, Content, Delete, Expiry, PackedEntry, Packer, Set};
-use raft_store::key::{DEFAULT_NAMESPACE, Key};
-use raft_store::map::TtlMap;
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, PackedEntry, Packer, Set};
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::map::TtlMap;
 
 /// Bytes of every key, without its namespace.
 pub(crate) const KEY_BYTES: usize = 16;

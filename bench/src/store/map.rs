@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use raft_store::command::{Command, Expiry, PackedEntry};
-use raft_store::map::{Lookup, TtlMap};
+use quorate_state::command::{Command, Expiry, PackedEntry};
+use quorate_state::map::{Lookup, TtlMap};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
 

@@ -4,8 +4,8 @@
 //! is written anew twice, in other orders and with other lengths, which is where an allocator's holes show.
 
 use clap::{Args, ValueEnum};
-use raft_store::command::Expiry;
-use raft_store::map::TtlMap;
+use quorate_state::command::Expiry;
+use quorate_state::map::TtlMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -10,13 +10,13 @@ use futures_util::{StreamExt, stream};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::vote::RaftLeaderId;
 use openraft::{RaftLogReader, entry::RaftEntry as _};
-use raft_store::GroupId;
-use raft_store::command::{AssignSlots, Command, PackedEntry, Packer};
-use raft_store::map::SlotSet;
-use raft_store::raft::types::{LeaderId, LogId, Payload, RaftEntry};
-use raft_store::raft::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, Loads, SharedMap};
-use raft_store::snapshot_store::{SnapshotStore, StoredSnapshot};
-use raft_store::wal::{SharedLog, WalOptions};
+use quorate_base::GroupId;
+use quorate_state::command::{AssignSlots, Command, PackedEntry, Packer};
+use quorate_state::map::SlotSet;
+use raft_store::{GroupLog, GroupSnapshotBuilder, GroupStateMachine, Loads, SharedMap};
+use raft_store::types::{LeaderId, LogId, Payload, RaftEntry};
+use quorate_snapshots::{SnapshotStore, StoredSnapshot};
+use quorate_wal::{SharedLog, WalOptions};
 
 use super::process::clock_ns;
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use raft_store::command::{Command, Expiry};
-use raft_store::snapshot_store::StoredSnapshot;
+use quorate_state::command::{Command, Expiry};
+use quorate_snapshots::StoredSnapshot;
 use serde_json::{Value, json};
 
 use super::drive::{Driver, Seen};

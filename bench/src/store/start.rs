@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use raft_store::GroupId;
-use raft_store::command::{Expiry, PackedEntry};
+use quorate_base::GroupId;
+use quorate_state::command::{Expiry, PackedEntry};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -3,7 +3,7 @@ use super::*;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::node::storage::snapshot_policy::Policy;
+use quorate_node::storage::snapshot_policy::Policy;
 
 fn in_temp() -> (tempfile::TempDir, Option<std::path::PathBuf>) {
     let dir = tempfile::tempdir().unwrap();
@@ -69,7 +69,7 @@ fn a_start_loads_every_group_and_its_tail() {
 
 #[test]
 fn a_due_tail_is_as_long_as_a_node_lets_it_get() {
-    let config = quorate::config::Config::default();
+    let config = quorate_common::config::Config::default();
     let interval = Duration::from_secs(config.snapshot_interval);
     let policy = Policy::new(config.snapshot_log, interval, 3);
     let due = start::Tail::read("due").unwrap();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use raft_store::wal::{Disk, DiskFile, FsDisk};
+use quorate_wal::{Disk, DiskFile, FsDisk};
 
 use super::latency::{histogram, record};
 

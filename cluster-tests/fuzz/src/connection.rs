@@ -1,9 +1,9 @@
 //! What a connection must do with any bytes at all: parse, plan, carry out, answer; all but the socket and the cluster.
 
 use bytes::BytesMut;
-use quorate::resp::protocol::encode;
-use quorate::resp::protocol::encode::RespVersion;
-use quorate::resp::protocol::parse::{Limits, Parser};
+use quorate_redis::protocol::encode;
+use quorate_redis::protocol::encode::RespVersion;
+use quorate_redis::protocol::parse::{Limits, Parser};
 
 use crate::answers;
 use crate::server::{Server, VALUE_BYTES_MAX};
@@ -49,7 +49,7 @@ mod tests {
             let mut input = BytesMut::from(&Mutator::of(number).connection()[..]);
             while let Ok(Some(frame)) = parser.next(&mut input) {
                 match server.call(&frame) {
-                    quorate::resp::protocol::Value::Error(_) => errors += 1,
+                    quorate_redis::protocol::Value::Error(_) => errors += 1,
                     _ => answers += 1,
                 }
             }

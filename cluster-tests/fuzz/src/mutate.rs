@@ -58,9 +58,9 @@ impl Mutator {
 
     /// A data command with about as many arguments as it takes.
     fn command(&mut self) -> Vec<Vec<u8>> {
-        let count = quorate::resp::commands::commands().count();
+        let count = quorate_redis::commands::commands().count();
         let at = self.below(count);
-        let spec = quorate::resp::commands::commands().nth(at).map(|command| command.spec);
+        let spec = quorate_redis::commands::commands().nth(at).map(|command| command.spec);
         let Some(spec) = spec else { return Vec::new() };
         let needed = spec.arity.unsigned_abs() as usize - 1;
         let takes_more = spec.arity < 0 && self.below(2) == 0;

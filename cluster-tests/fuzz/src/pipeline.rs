@@ -1,7 +1,7 @@
 //! What the parser must do with any bytes at all.
 
 use bytes::{Bytes, BytesMut};
-use quorate::resp::protocol::parse::{Frame, Limits, Parser, ProtocolError};
+use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 
 /// Small, so that inputs of some hundred bytes reach every one of them.
 pub const LIMITS: Limits = Limits {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate::resp::commands::keyspace::{drawn, matching, scanned};
-use quorate::resp::plan::{Applied, Context, Few, Found, Keyspace, Plan, TakePlan};
-use quorate::resp::protocol::Value;
-use raft_store::command::{Command, Packer, Replies};
-use raft_store::key::Key;
-use raft_store::limits::FLOAT_TEXT_BYTES_MAX;
-use raft_store::map::{Entry, Lookup, TtlMap, ValuePart};
+use quorate_redis::commands::keyspace::{drawn, matching, scanned};
+use quorate_redis::plan::{Applied, Context, Found, Keyspace, Plan, TakePlan};
+use quorate_node::types::Few;
+use quorate_redis::protocol::Value;
+use quorate_state::command::{Command, Packer, Replies};
+use quorate_base::key::Key;
+use quorate_base::limits::FLOAT_TEXT_BYTES_MAX;
+use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
 /// Longest value here, in bytes: small, so that inputs reach it, and more than a sum of decimals has, which no limit of
 /// values holds.
@@ -49,7 +50,7 @@ impl Server {
     pub fn call(&mut self, frame: &[Bytes]) -> Value {
         self.time_ms += STEP_MS;
         self.context.wall_ms += STEP_MS;
-        let Some(command) = quorate::resp::commands::find(&frame[0]) else {
+        let Some(command) = quorate_redis::commands::find(&frame[0]) else {
             return Value::err("unknown command");
         };
         if !command.spec.takes(frame.len()) {

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
 use clap::ValueEnum;
-use cluster_tests::cluster::Storage;
-use cluster_tests::crash::plan::{FaultKind, Plan};
-use cluster_tests::drive::Drive;
-use cluster_tests::nemesis::Until;
-use cluster_tests::scenario::Scenario;
-use cluster_tests::workload::{Mix, Protocol};
-use cluster_tests::{crash, disk, memory, nemesis, seed};
+use quorate_harness::cluster::Storage;
+use quorate_harness::crash::plan::{FaultKind, Plan};
+use quorate_harness::drive::Drive;
+use quorate_harness::nemesis::Until;
+use quorate_harness::scenario::Scenario;
+use quorate_harness::workload::{Mix, Protocol};
+use quorate_harness::{crash, disk, memory, nemesis, seed};
 
 #[cfg(feature = "mutants")]
 pub(crate) use self::simulated::Mutants;

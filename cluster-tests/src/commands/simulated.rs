@@ -3,9 +3,11 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use cluster_tests::sim::profiles::Focus;
-use cluster_tests::sim::sweep::{self, Sweep};
-use cluster_tests::{edn, history, sim};
+use quorate_sim::profiles::Focus;
+use quorate_sim::sweep;
+use quorate_sim::sweep::Sweep;
+use quorate_checker::{edn, history};
+use quorate_sim;
 
 /// Simulations.
 #[derive(Debug, clap::Args)]
@@ -42,22 +44,22 @@ pub(crate) struct Sim {
 impl Sim {
     /// Runs them; whether nothing was wrong.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
-        let options = sim::Options { seconds: self.seconds, focus: self.focus, print: self.trace };
+        let options = quorate_sim::Options { seconds: self.seconds, focus: self.focus, print: self.trace };
         let keep = self.keep.unwrap_or_else(std::env::temp_dir);
         if let Some(seed) = self.seed {
-            let outcome = sim::run(seed, &options);
+            let outcome = quorate_sim::run(seed, &options);
             let good = outcome.violation.is_none();
             if !good {
                 std::fs::create_dir_all(&keep)?;
-                history::write(&sim::history_of(seed, &keep), &outcome.history)?;
+                history::write(&quorate_sim::history_of(seed, &keep), &outcome.history)?;
                 let transactions = edn::transactions_to_text(&outcome.transactions);
-                std::fs::write(sim::transactions_of(seed, &keep), transactions)?;
+                std::fs::write(quorate_sim::transactions_of(seed, &keep), transactions)?;
             }
             if self.json {
                 writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
                 return Ok(good);
             }
-            let sim::Outcome { trace_hash, simulated_s, ref history, .. } = outcome;
+            let quorate_sim::Outcome { trace_hash, simulated_s, ref history, .. } = outcome;
             let operations = history.len();
             writeln!(
                 out,
@@ -80,7 +82,7 @@ impl Sim {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mutants {
     /// Which, by name or number; all when none is named.
-    mutants: Vec<raft_store::mutants::Mutant>,
+    mutants: Vec<quorate_base::mutants::Mutant>,
     /// Seeds to try at the most for each; its stated bound when not given.
     #[arg(long)]
     seeds: Option<u64>,
@@ -100,7 +102,7 @@ impl Mutants {
     /// Hunts them; whether each was caught in time.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         let Self { mutants, seeds, first, seconds, jobs } = self;
-        cluster_tests::mutants::Score { mutants, seeds, first, seconds, jobs }.run(out)
+        quorate_sim::mutants::Score { mutants, seeds, first, seconds, jobs }.run(out)
     }
 }
 

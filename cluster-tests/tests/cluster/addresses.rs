@@ -3,15 +3,15 @@
 use std::io::{Write as _, stderr};
 
 use anyhow::ensure;
-use cluster_tests::admin;
-use cluster_tests::client::Resp;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::{Consistency, Input, Outcome};
-use cluster_tests::process::run;
-use cluster_tests::workload::Protocol;
-use cluster_tests::{binary, nemesis, wait};
+use quorate_harness::admin;
+use quorate_harness::client::Resp;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::{Consistency, Input, Outcome};
+use quorate_harness::process::run;
+use quorate_harness::workload::Protocol;
+use quorate_harness::{binary, nemesis, wait};
 
-use super::support::{FAILOVER_MAX, get, set};
+use crate::support::{FAILOVER_MAX, get, set};
 
 /// Keys enough to have some in each of three groups.
 const KEYS: usize = 20;

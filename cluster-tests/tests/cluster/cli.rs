@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use cluster_tests::cluster::{Options, with_cluster};
-use cluster_tests::process::run;
-use cluster_tests::{binary, ports};
+use quorate_harness::cluster::{Options, with_cluster};
+use quorate_harness::process::run;
+use quorate_harness::{binary, ports};
 
 /// Runs `quorate` against one endpoint: exit code and stdout.
 async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i32, String)> {

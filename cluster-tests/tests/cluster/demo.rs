@@ -4,12 +4,12 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_tests::cluster::{READY_TIMEOUT, turn};
-use cluster_tests::history::Consistency;
-use cluster_tests::process::{Launch, Process, run, tail};
-use cluster_tests::{binary, ports, wait};
+use quorate_harness::cluster::{READY_TIMEOUT, turn};
+use quorate_checker::history::Consistency;
+use quorate_harness::process::{Launch, Process, run, tail};
+use quorate_harness::{binary, ports, wait};
 
-use super::support::{get, set};
+use crate::support::{get, set};
 
 /// Within this everything has stopped after SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(20);

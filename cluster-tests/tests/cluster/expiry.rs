@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use cluster_tests::client::Client;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::{Consistency, Input, Outcome};
-use cluster_tests::{admin, wait};
+use quorate_harness::client::Client;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::{Consistency, Input, Outcome};
+use quorate_harness::{admin, wait};
 
-use super::support::{FAILOVER_MAX, get, set, set_eventually};
+use crate::support::{FAILOVER_MAX, get, set, set_eventually};
 
 /// Time to live of the keys; longer than what is done to the cluster meanwhile takes.
 const TTL: Duration = Duration::from_secs(6);

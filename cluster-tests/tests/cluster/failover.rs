@@ -1,9 +1,9 @@
 //! Nodes die or freeze while 16 clients write: nothing acknowledged is lost, writes go on, reads are not stale.
 
-use cluster_tests::admin;
-use cluster_tests::cluster::{Options, with_cluster};
+use quorate_harness::admin;
+use quorate_harness::cluster::{Options, with_cluster};
 
-use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, everything};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_under_load_loses_nothing_and_catches_up() -> anyhow::Result<()> {

@@ -1,11 +1,11 @@
 //! Nodes join and leave, voters are added and removed, under write load and through any node.
 
 use anyhow::ensure;
-use cluster_tests::admin;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::wait;
+use quorate_harness::admin;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::wait;
 
-use super::support::{FAILOVER_MAX, every_group_takes_writes, everything};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, everything};
 
 /// The group of the cluster's own state.
 const META_GROUP: u64 = 0;

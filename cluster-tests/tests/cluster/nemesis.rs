@@ -3,7 +3,7 @@
 use std::io::{Write, stderr};
 use std::time::Duration;
 
-use cluster_tests::nemesis;
+use quorate_harness::nemesis;
 
 /// How long faults come.
 const SHORT: Duration = Duration::from_secs(12);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::process::run;
-use cluster_tests::{admin, binary, wait};
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_harness::process::run;
+use quorate_harness::{admin, binary, wait};
 
-use super::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, everything};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, everything};
 
 /// Longer than any test.
 const NEVER_MS: u64 = 3_600_000;

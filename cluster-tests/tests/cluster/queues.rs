@@ -1,12 +1,12 @@
 //! Workers take numbers from a queue while leaders die.
 
-use cluster_tests::admin;
-use cluster_tests::cluster::{Options, with_cluster};
-use cluster_tests::history::Outcome;
-use cluster_tests::queues::QueueClients;
-use cluster_tests::workload::Protocol;
+use quorate_harness::admin;
+use quorate_harness::cluster::{Options, with_cluster};
+use quorate_checker::history::Outcome;
+use quorate_harness::queues::QueueClients;
+use quorate_harness::workload::Protocol;
 
-use super::support::FAILOVER_MAX;
+use crate::support::FAILOVER_MAX;
 
 /// Numbers taken between two faults.
 const NUMBERS: u64 = 200;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::Consistency;
-use cluster_tests::process::run;
-use cluster_tests::{admin, binary, wait};
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::Consistency;
+use quorate_harness::process::run;
+use quorate_harness::{admin, binary, wait};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};
 
 /// Within this a node notices that it is alone.
 const NOTICE_MAX: Duration = Duration::from_secs(10);

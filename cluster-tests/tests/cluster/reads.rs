@@ -1,11 +1,11 @@
 //! What one node acknowledged, every other shows at once.
 
-use cluster_tests::client::Client;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::{Consistency, Expect, Input, Outcome, Output};
-use cluster_tests::workload::Workload;
+use quorate_harness::client::Client;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output};
+use quorate_harness::workload::Workload;
 
-use super::support::{FAILOVER_MAX, get, plain, set};
+use crate::support::{FAILOVER_MAX, get, plain, set};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn set_through_any_node_is_read_through_every_other() -> anyhow::Result<()> {

@@ -1,14 +1,14 @@
 //! What clients of the Redis protocol see, judged like what others see: while leaders die, on both ports.
 
-use cluster_tests::client::Resp;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::{Input, Outcome, Output};
-use cluster_tests::lists::ListClients;
-use cluster_tests::workload::{Protocol, Workload};
-use cluster_tests::{admin, wait};
-use raft_store::slot::SLOTS;
+use quorate_harness::client::Resp;
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::{Input, Outcome, Output};
+use quorate_harness::lists::ListClients;
+use quorate_harness::workload::{Protocol, Workload};
+use quorate_harness::{admin, wait};
+use quorate_base::slot::SLOTS;
 
-use super::support::{FAILOVER_MAX, every_group_takes_writes, registers};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 
 /// Writes acknowledged between two faults.
 const WRITES: u64 = 300;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_tests::cluster::{Cluster, Options, with_cluster};
-use cluster_tests::history::Consistency;
-use cluster_tests::http::{Http, request};
-use cluster_tests::workload::Workload;
-use cluster_tests::{admin, wait};
+use quorate_harness::cluster::{Cluster, Options, with_cluster};
+use quorate_checker::history::Consistency;
+use quorate_harness::http::{Http, request};
+use quorate_harness::workload::Workload;
+use quorate_harness::{admin, wait};
 use hyper::Method;
 use serde_json::Value;
 
-use super::support::{FAILOVER_MAX, get, registers, set, set_eventually};
+use crate::support::{FAILOVER_MAX, get, registers, set, set_eventually};
 
 /// How long it may take until enough is written and purged.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(40);

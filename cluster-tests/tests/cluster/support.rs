@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cluster_tests::admin;
-use cluster_tests::client::Client;
-use cluster_tests::history::{Consistency, Input, Outcome, Output, Seen};
-use cluster_tests::wait;
-use cluster_tests::workload::{Mix, Workload};
+use quorate_harness::admin;
+use quorate_harness::client::Client;
+use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
+use quorate_harness::wait;
+use quorate_harness::workload::{Mix, Workload};
 use futures_util::future::try_join_all;
-use raft_store::slot::slot_of;
+use quorate_base::slot::slot_of;
 
 /// Within this, writes must go on after a node died: election, and a machine shared with all the clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);

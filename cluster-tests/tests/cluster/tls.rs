@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
-use cluster_tests::cluster::{READY_TIMEOUT, turn};
-use cluster_tests::process::{Launch, Process, run};
-use cluster_tests::{binary, ports, wait};
+use quorate_harness::cluster::{READY_TIMEOUT, turn};
+use quorate_harness::process::{Launch, Process, run};
+use quorate_harness::{binary, ports, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_tests::cluster::{Options, with_cluster};
-use cluster_tests::history::{Consistency, Input, Outcome};
-use cluster_tests::workload::{Kind, Mix};
+use quorate_harness::cluster::{Options, with_cluster};
+use quorate_checker::history::{Consistency, Input, Outcome};
+use quorate_harness::workload::{Kind, Mix};
 
-use super::support::{FAILOVER_MAX, everything};
+use crate::support::{FAILOVER_MAX, everything};
 
 /// Writes after which every kind has had its turn many times.
 const WRITES: u64 = 4000;

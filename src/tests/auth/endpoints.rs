@@ -1,6 +1,6 @@
 //! Every endpoint the router has, without a token, with a wrong one, with one for something else, and with the right one.
 
-use quorate::http::{ENDPOINTS, RouteAccess};
+use quorate_http::{ENDPOINTS, RouteAccess};
 
 use super::tell;
 use crate::support::{Guarded, Reply};

@@ -119,7 +119,7 @@ async fn wrong_tokens_are_counted_and_right_ones_always_let_in() {
         let name = format!("quorate_auth_decisions_total{{protocol=\"http\",result=\"{result}\"}} ");
         text.lines().find_map(|line| line.strip_prefix(&name)).and_then(|n| n.parse::<u64>().ok()).unwrap()
     };
-    assert!(value("wrong") >= quorate::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
+    assert!(value("wrong") >= quorate_common::limits::AUTH_FAILURES_MAX && value("limited") >= 1, "{text}");
     assert_eq!((value("missing"), value("allowed") >= 1), (1, true), "{text}");
     guarded.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::limits::TOKENS_CONFIRM_INTERVAL;
+use quorate_common::limits::TOKENS_CONFIRM_INTERVAL;
 use serde_json::json;
 
 use super::tell;

@@ -1,6 +1,6 @@
 //! Pages of other sites, which reach a node through the browser of whoever looks at them.
 
-use quorate::config::Config;
+use quorate_common::config::Config;
 
 use crate::support::{Cluster, Guarded};
 

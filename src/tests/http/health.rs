@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use quorate::config::Config;
-use quorate::node::Starting;
+use quorate_common::config::Config;
+use quorate_node::Starting;
 
 use crate::support::{Client, Cluster, Server, eventually, fresh_config};
 
@@ -83,7 +83,7 @@ async fn a_starting_node_is_alive_says_how_far_it_is_and_refuses_everything_else
     let starting = Starting::new();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let stopped = async { stopped.await.unwrap_or_default() };
-    let served = tokio::spawn(quorate::http::serve(listener, starting.clone(), stopped));
+    let served = tokio::spawn(quorate_http::serve(listener, starting.clone(), stopped));
     assert_eq!(client.get("/livez").await.status, 200);
     assert_eq!(client.get("/console/app.js").await.status, 200);
     let view = client.get("/readyz?verbose").await.json(503);

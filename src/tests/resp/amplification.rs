@@ -1,7 +1,7 @@
 //! Short requests that ask for huge replies, or that would store a lot of data.
 
-use quorate::resp::commands::commands;
-use raft_store::limits::REPLY_BYTES_MAX;
+use quorate_redis::commands::commands;
+use quorate_base::limits::REPLY_BYTES_MAX;
 
 use crate::support::{Cluster, Process, Redis, eventually, request};
 

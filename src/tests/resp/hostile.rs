@@ -1,6 +1,6 @@
 //! Requests that are malformed, huge or half-sent, and commands that ask for more than their length shows.
 
-use quorate::limits::{RESP_ARGUMENTS_MAX, RESP_QUEUED_COMMANDS_MAX, RESP_SERVER_WORDS_MAX};
+use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_QUEUED_COMMANDS_MAX, RESP_SERVER_WORDS_MAX};
 
 use crate::support::{Cluster, Redis, request};
 

@@ -1,6 +1,6 @@
 //! Clients that take more than their share.
 
-use quorate::limits::{RESP_ARGUMENTS_MAX, RESP_OUTPUT_BYTES_MAX};
+use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_OUTPUT_BYTES_MAX};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 

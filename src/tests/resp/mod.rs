@@ -1,19 +1,18 @@
 //! The Redis protocol over real connections: order, bounds, transactions, redirections, stop.
 
 mod amplification;
+mod limits;
 mod client_memory;
 mod compressed;
 mod databases;
-mod fairness;
+mod metrics;
 mod foreign;
 mod hostile;
-mod limits;
+mod read_fast_path;
 mod long_commands;
 mod many_clients;
-mod metrics;
 mod pipelines;
 mod queues;
-mod read_fast_path;
 mod redirects;
 mod replication;
 mod scans;
@@ -23,3 +22,4 @@ mod sessions;
 mod stop;
 mod tracking;
 mod transactions;
+mod fairness;

@@ -1,8 +1,8 @@
 //! A listener that stops, and one whose node is not there yet.
 
-use quorate::config::Config;
-use quorate::node::Starting;
-use quorate::resp::{Face, Resp};
+use quorate_common::config::Config;
+use quorate_node::Starting;
+use quorate_resp::{Face, Resp};
 use tokio::net::TcpListener;
 
 use crate::support::{Cluster, Redis, request};

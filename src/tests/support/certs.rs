@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use quorate::clock::wall_ms;
-use quorate::config::Config;
-use quorate::tls::Dialer;
-use quorate::tls::ca::{Authority, Purpose, Validity};
+use quorate_util::clock::wall_ms;
+use quorate_common::config::Config;
+use quorate_net::tls::Dialer;
+use quorate_net::tls::ca::{Authority, Purpose, Validity};
 use tempfile::TempDir;
 
 /// Holds now, and for a day.

@@ -3,10 +3,10 @@
 
 use std::net::SocketAddr;
 
-use quorate::config::Config;
-use quorate::node::{Node, Starting};
-use quorate::resp::{Face, Resp};
-use quorate::tls::{ClientListener, Security};
+use quorate_common::config::Config;
+use quorate_node::{Node, Starting};
+use quorate_resp::{Face, Resp};
+use quorate_net::tls::{ClientListener, Security};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -85,7 +85,7 @@ impl Server {
             let listener = TcpListener::from_std(http_listener)?;
             let listener = ClientListener::new(listener, certificates.clients());
             let mut served = JoinSet::new();
-            served.spawn(quorate::http::serve(listener, node.clone(), stopped(stopping.clone())));
+            served.spawn(quorate_http::serve(listener, node.clone(), stopped(stopping.clone())));
             for (face, listener) in [(Face::Plain, resp_listener), (Face::Cluster, cluster_listener)] {
                 let (redis, listener) = (redis.clone(), TcpListener::from_std(listener)?);
                 let listener = ClientListener::new(listener, certificates.clients());

@@ -1,9 +1,9 @@
 //! What the tests share: nodes that run in this process, and a client for each protocol they speak.
 
-mod auth;
 mod certs;
 mod client;
 mod cluster;
+mod auth;
 mod process;
 mod redis;
 mod served;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(crate) use auth::Guarded;
 pub(crate) use certs::{Certs, today, yesterday};
 pub(crate) use client::{Client, Reply};
 pub(crate) use cluster::{Cluster, Server, fresh_config};
+pub(crate) use auth::Guarded;
 pub(crate) use process::Process;
 pub(crate) use redis::{Redis, request};
 pub(crate) use served::Served;

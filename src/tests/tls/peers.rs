@@ -1,6 +1,6 @@
 //! Clusters whose nodes show each other certificates.
 
-use quorate::tls::ca::Purpose;
+use quorate_net::tls::ca::Purpose;
 
 use super::{figure, http};
 use crate::support::{Certs, Cluster, Server, eventually, fresh_config, yesterday};
@@ -33,7 +33,7 @@ async fn three_nodes_with_certificates_are_a_cluster() {
 }
 
 /// A node that may not be let in, by what the cluster's node counts; it never becomes a member.
-async fn stays_out(certs: &Certs, joins_as: impl Fn(&mut quorate::config::Config), reason: &str) {
+async fn stays_out(certs: &Certs, joins_as: impl Fn(&mut quorate_common::config::Config), reason: &str) {
     let cluster = Cluster::single_with(|config| certs.configure(config, "node")).await;
     let first = &cluster.servers[0];
     let mut config = fresh_config(2);
@@ -53,7 +53,7 @@ async fn stays_out(certs: &Certs, joins_as: impl Fn(&mut quorate::config::Config
 async fn a_node_of_another_authority_stays_out() {
     let (certs, other) = (Certs::new(), Certs::new());
     // It believes the cluster's authority, so that it is the cluster that refuses.
-    let joins = |config: &mut quorate::config::Config| {
+    let joins = |config: &mut quorate_common::config::Config| {
         other.configure(config, "node");
         config.tls_ca = Some(certs.file("ca.pem"));
     };

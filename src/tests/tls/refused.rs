@@ -1,6 +1,6 @@
 //! Who speaks plain text, believes another authority, or shows no certificate or a wrong one, is turned away.
 
-use quorate::tls::ca::Purpose;
+use quorate_net::tls::ca::Purpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -87,7 +87,7 @@ async fn clients_that_must_show_a_certificate_are_served_with_a_good_one_only() 
     // Of another authority, though the client believes the server.
     let stranger = {
         let [cert, key] = ["client.pem", "client.key"].map(|name| other.file(name));
-        quorate::tls::Dialer::from_files(&certs.file("ca.pem"), Some((&cert, &key))).unwrap()
+        quorate_net::tls::Dialer::from_files(&certs.file("ca.pem"), Some((&cert, &key))).unwrap()
     };
     let cases =
         [(certs.dialer(), "no-certificate"), (certs.dialer_as("late"), "expired"), (stranger, "untrusted")];

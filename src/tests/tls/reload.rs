@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use quorate::tls::Dialer;
-use quorate::tls::ca::Purpose;
+use quorate_net::tls::Dialer;
+use quorate_net::tls::ca::Purpose;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

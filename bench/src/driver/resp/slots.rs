@@ -1,7 +1,7 @@
 //! Which node has which slot: what `CLUSTER SLOTS` says, corrected by what servers answer.
 
 use anyhow::{bail, ensure};
-use raft_store::slot::SLOTS;
+use quorate_base::slot::SLOTS;
 
 use super::value::Value;
 

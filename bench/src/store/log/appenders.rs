@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use raft_store::GroupId;
-use raft_store::wal::{EntryId, LogEntry, SharedLog};
+use quorate_base::GroupId;
+use quorate_wal::{EntryId, LogEntry, SharedLog};
 use tokio::sync::{Mutex, MutexGuard, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
-use raft_store::GroupId;
-use raft_store::wal::{SharedLog, WalOptions, WalStats};
+use quorate_base::GroupId;
+use quorate_wal::{SharedLog, WalOptions, WalStats};
 use serde_json::json;
 
 use super::fill;

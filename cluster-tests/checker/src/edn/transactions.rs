@@ -1,0 +1,135 @@
+//! Transactions of Jepsen and Elle: `:value` is a list of `[:append key element]`, `[:w key value]` and
+//! `[:r key found]`. Reads of a bank show a map of balances.
+//!
+//! The time of a call or return is its place in the history, because not every history has clocks.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail};
+
+use super::read::plain;
+use super::value::{self, Value};
+use crate::transactions::bank::Balances;
+use crate::transactions::{MicroOp, Transaction};
+use crate::history::Outcome;
+
+/// Reads a history of transactions over lists or registers.
+pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
+    let mut history: Vec<Transaction> = Vec::new();
+    let mut running: BTreeMap<u64, usize> = BTreeMap::new();
+    for (place, map) in (0..).zip(maps(text)?) {
+        let Some(client) = client(&map) else { continue };
+        let outcome = match map.get("type").as_name() {
+            "invoke" => {
+                running.insert(client, history.len());
+                Outcome::Unknown
+            }
+            "ok" => Outcome::Ok,
+            "fail" => Outcome::Fail,
+            "info" => Outcome::Unknown,
+            other => bail!("nothing is known of :type :{other}"),
+        };
+        let operations = operations(map.get("value"), outcome).with_context(|| map.to_string())?;
+        if map.get("type").as_name() == "invoke" {
+            history.push(Transaction { client, call_ns: place, return_ns: place, outcome, operations });
+            continue;
+        }
+        let called = running.remove(&client).with_context(|| format!("an answer without a call: {map}"))?;
+        history[called] = Transaction { return_ns: place, outcome, operations, ..history[called].clone() };
+    }
+    Ok(history)
+}
+
+/// Writes a history of transactions over lists, one map a line, by time.
+pub fn transactions_to_text(history: &[Transaction]) -> String {
+    let mut lines: Vec<((u64, bool), String)> = Vec::new();
+    // A client that does not know what became of a transaction goes on as another process.
+    for (process, transaction) in history.iter().enumerate() {
+        let Transaction { call_ns, return_ns, outcome, operations, .. } = transaction;
+        let operations: Vec<String> = operations.iter().map(written).collect();
+        let line = |name, time_ns| {
+            let value = operations.join(" ");
+            format!("{{:process {process}, :type :{name}, :f :txn, :value [{value}], :time {time_ns}}}\n")
+        };
+        let name = match outcome {
+            Outcome::Ok => "ok",
+            Outcome::Fail => "fail",
+            Outcome::Unknown => "info",
+        };
+        // A call and a return at the same time are concurrent, so the call comes first.
+        lines.push(((*call_ns, false), line("invoke", *call_ns)));
+        lines.push(((*return_ns, true), line(name, *return_ns)));
+    }
+    lines.sort_by_key(|(place, _)| *place);
+    lines.into_iter().map(|(_, line)| line).collect()
+}
+
+fn written(operation: &MicroOp) -> String {
+    match operation {
+        MicroOp::Append { key, element } => format!("[:append {key:?} {element}]"),
+        MicroOp::Read { key, list } => {
+            let list: Vec<String> = list.iter().map(u64::to_string).collect();
+            format!("[:r {key:?} [{}]]", list.join(" "))
+        }
+    }
+}
+
+/// Reads what the reads of a bank's accounts showed.
+pub fn parse_balances(text: &str) -> anyhow::Result<Vec<Balances>> {
+    let shown = |map: Value| match map.get("value") {
+        Value::Map(accounts) if map.get("f").as_name() == "read" && map.get("type").as_name() == "ok" => {
+            accounts.iter().map(balance).collect()
+        }
+        _ => None,
+    };
+    Ok(maps(text)?.into_iter().filter_map(shown).collect())
+}
+
+fn balance((account, balance): &(Value, Value)) -> Option<(String, i64)> {
+    if let Value::Int(balance) = balance { Some((account.to_string(), *balance)) } else { None }
+}
+
+/// A history is one vector of maps, or the maps alone.
+fn maps(text: &str) -> anyhow::Result<Vec<Value>> {
+    let forms = value::parse(text)?.into_iter();
+    let maps = forms.flat_map(|form| if let Value::List(maps) = form { maps } else { vec![form] });
+    Ok(maps.collect())
+}
+
+/// Returns the process that asked, or `None` for the nemesis. A history without processes has one client.
+fn client(map: &Value) -> Option<u64> {
+    match map.get("process") {
+        Value::Nil => Some(0),
+        process => process.as_u64(),
+    }
+}
+
+/// Returns the operations of a transaction. Reads without an answer are left out.
+fn operations(value: &Value, outcome: Outcome) -> anyhow::Result<Vec<MicroOp>> {
+    let Value::List(operations) = value else { bail!("the value is no transaction") };
+    let operation = |operation: &Value| {
+        let Value::List(parts) = operation else { bail!("{operation} is no operation") };
+        let [name, key, argument] = &parts[..] else { bail!("{operation} has not three parts") };
+        let key = plain(key);
+        Ok(match name.as_name() {
+            "append" | "w" => Some(MicroOp::Append { key, element: element(argument)? }),
+            "r" if outcome != Outcome::Ok => None,
+            "r" => Some(MicroOp::Read { key, list: elements(argument)? }),
+            other => bail!("nothing is known of :{other}"),
+        })
+    };
+    operations.iter().map(operation).filter_map(Result::transpose).collect()
+}
+
+fn element(value: &Value) -> anyhow::Result<u64> {
+    value.as_u64().with_context(|| format!("{value} is no element"))
+}
+
+/// Returns the elements of a list, or the only one of a register.
+fn elements(value: &Value) -> anyhow::Result<Vec<u64>> {
+    match value {
+        Value::Nil => Ok(Vec::new()),
+        Value::List(list) => list.iter().map(element).collect(),
+        value => Ok(vec![element(value)?]),
+    }
+}

@@ -1,0 +1,87 @@
+//! Public histories of transactions, each judged by its model, get the verdicts that are known.
+
+use super::*;
+use crate::check_linearizable;
+use crate::unique_set::UniqueSet;
+use crate::edn::{self, Subject, parse_balances, parse_transactions};
+
+fn read(file: &str) -> String {
+    std::fs::read_to_string(format!("{}/../data/transactions/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+fn lists(file: &str) -> TxnVerdict {
+    check(&parse_transactions(&read(file)).unwrap())
+}
+
+fn registers(file: &str) -> TxnVerdict {
+    registers::check(&parse_transactions(&read(file)).unwrap())
+}
+
+#[track_caller]
+fn is_only(kind: AnomalyKind, verdict: &TxnVerdict) {
+    let kinds: Vec<AnomalyKind> = verdict.anomalies.iter().map(|anomaly| anomaly.kind).collect();
+    assert_eq!(kinds, [kind], "{verdict}");
+}
+
+#[test]
+fn lists_of_which_nobody_saw_an_element() {
+    is_only(AnomalyKind::G2, &lists("list-append-gh-30.edn"));
+}
+
+#[test]
+fn registers_whose_order_is_not_known() {
+    let verdict = registers("rw-register.edn");
+    assert!(verdict.is_ok(), "{verdict}");
+}
+
+#[test]
+fn a_long_fork_is_a_cycle_too() {
+    is_only(AnomalyKind::G2, &registers("long-fork.edn"));
+}
+
+#[test]
+fn banks_keep_their_money() {
+    for file in ["bank.edn", "bank-neg.edn"] {
+        let reads = parse_balances(&read(file)).unwrap();
+        assert!(!reads.is_empty());
+        assert_eq!(bank::first_wrong(&reads, true), None, "{file}");
+    }
+    let mut reads = parse_balances(&read("bank.edn")).unwrap();
+    *reads[100].values_mut().next().unwrap() += 1;
+    assert_eq!(bank::first_wrong(&reads, true), Some(&reads[100]));
+}
+
+/// The elements were added as `[key element]` and are shown without their key, so nothing that was added is
+/// there. Without the keys the history is right.
+#[test]
+fn a_set_that_shows_other_elements() {
+    let is_right = |text: &str| {
+        let history = edn::parse(text, Subject::Set).unwrap();
+        check_linearizable(&UniqueSet, &history).is_ok()
+    };
+    let text = read("set_full.edn");
+    assert!(!is_right(&text));
+    let without_key = |line: &str| match line.split_once(":f :add, :value [0 ") {
+        Some((before, after)) => format!("{before}:f :add, :value {}\n", after.replacen(']', "", 1)),
+        None => format!("{line}\n"),
+    };
+    assert!(is_right(&text.lines().map(without_key).collect::<String>()));
+}
+
+#[test]
+fn a_written_history_reads_back() {
+    let shape = TxnShape { transactions: 200, lists: 3, clients: 5, lost: 0.2, seed: 3 };
+    let mut history = generate(&shape);
+    // A lost append is seen in both.
+    for broken in [false, true] {
+        if broken {
+            history.push(ok(u64::MAX - 3, u64::MAX - 2, "list-0-0:"));
+        }
+        let back = parse_transactions(&edn::transactions_to_text(&history)).unwrap();
+        let operations = |history: &[Transaction]| -> Vec<_> {
+            history.iter().map(|transaction| (transaction.outcome, transaction.operations.clone())).collect()
+        };
+        assert_eq!(operations(&back), operations(&history));
+        assert_eq!(check(&back).is_ok(), !broken);
+    }
+}

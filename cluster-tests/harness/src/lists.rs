@@ -1,0 +1,144 @@
+//! Clients of the Redis protocol whose operations are transactions over lists in all groups: scripts, `MULTI`, `MGET`
+//! and single commands, mixed. [`quorate_checker::transactions`] judges what they saw.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use quorate_checker::transactions;
+use quorate_checker::transactions::{MicroOp, Transaction};
+use crate::client::{ListOperation, Resp, Together};
+use quorate_checker::history::Outcome;
+use quorate_checker::edn;
+use crate::wait;
+
+/// Where a run's history is written.
+pub const HISTORY: &str = "lists.edn";
+/// Lists in use at once. Their slots are in all groups.
+const LISTS: u64 = 6;
+/// How long a list is in use: reads show all of it.
+const USED_FOR: Duration = Duration::from_secs(5);
+/// Most lists in one transaction.
+const LISTS_MAX: usize = 4;
+/// Longest pause between two transactions of a client.
+const PAUSE_MS_MAX: u64 = 40;
+/// The elements of two clients are so far apart, so no element is appended twice.
+const ELEMENTS_STEP: u64 = 1_000_000;
+
+/// Clients at work until told to stop, or dropped.
+#[derive(Debug)]
+pub struct ListClients {
+    stop: watch::Sender<bool>,
+    tasks: JoinSet<Vec<Transaction>>,
+    succeeded: Arc<AtomicU64>,
+}
+
+impl ListClients {
+    /// Starts clients that speak to the plain ports of these nodes.
+    pub fn start(nodes: &[(u64, SocketAddr)], clients: u64, seed: u64) -> Self {
+        let (stop, stopped) = watch::channel(false);
+        let (succeeded, epoch) = (Arc::<AtomicU64>::default(), Instant::now());
+        let mut tasks = JoinSet::new();
+        for id in 0..clients {
+            let client = ListClient {
+                id,
+                random: StdRng::seed_from_u64(seed.wrapping_add(id)),
+                resp: Resp::default(),
+                nodes: nodes.iter().map(|(_, address)| *address).collect(),
+                epoch,
+                appended: 0,
+                succeeded: succeeded.clone(),
+            };
+            tasks.spawn(client.run(stopped.clone()));
+        }
+        Self { stop, tasks, succeeded }
+    }
+
+    /// Waits until `count` more transactions have succeeded, each within `pause_max` of the one before.
+    pub async fn succeed(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+        wait::grows("another transaction succeeds", &self.succeeded, count, pause_max).await
+    }
+
+    /// Stops the clients, writes what they saw into a folder, and judges it.
+    pub async fn judge(mut self, folder: &Path) -> anyhow::Result<Vec<Transaction>> {
+        self.stop.send_replace(true);
+        let mut history = Vec::new();
+        while let Some(seen) = self.tasks.join_next().await {
+            history.extend(seen?);
+        }
+        history.sort_by_key(|transaction| transaction.call_ns);
+        let file = folder.join(HISTORY);
+        std::fs::write(&file, edn::transactions_to_text(&history))?;
+        let verdict = transactions::check(&history);
+        ensure!(verdict.is_ok(), "history {}: {verdict}", file.display());
+        Ok(history)
+    }
+}
+
+struct ListClient {
+    id: u64,
+    random: StdRng,
+    resp: Resp,
+    nodes: Vec<SocketAddr>,
+    epoch: Instant,
+    appended: u64,
+    succeeded: Arc<AtomicU64>,
+}
+
+impl ListClient {
+    async fn run(mut self, stopped: watch::Receiver<bool>) -> Vec<Transaction> {
+        let mut history = Vec::new();
+        while !*stopped.borrow() {
+            let transaction = self.transact().await;
+            self.succeeded.fetch_add(u64::from(transaction.outcome == Outcome::Ok), Ordering::Relaxed);
+            history.push(transaction);
+            sleep(Duration::from_millis(self.random.random_range(0..=PAUSE_MS_MAX))).await;
+        }
+        history
+    }
+
+    async fn transact(&mut self) -> Transaction {
+        let node = self.nodes.choose(&mut self.random).copied().expect("there are nodes");
+        let (operations, how) = self.choose();
+        let call_ns = self.epoch.elapsed().as_nanos() as u64;
+        let (outcome, lists) = self.resp.transact(node, &operations, how).await;
+        let return_ns = self.epoch.elapsed().as_nanos() as u64;
+        // Without an answer nobody knows what was read.
+        let seen = |((key, element), list): (ListOperation, Option<&Vec<u64>>)| match element {
+            Some(element) => Some(MicroOp::Append { key, element }),
+            None => Some(MicroOp::Read { key, list: list?.clone() }),
+        };
+        let numbered = operations.into_iter().enumerate();
+        let operations = numbered.filter_map(|(at, operation)| seen((operation, lists.get(at)))).collect();
+        Transaction { client: self.id, call_ns, return_ns, outcome, operations }
+    }
+
+    /// Chooses lists, whether to read each or to append to it, and by which commands.
+    fn choose(&mut self) -> (Vec<ListOperation>, Together) {
+        let generation = self.epoch.elapsed().as_secs() / USED_FOR.as_secs();
+        let mut lists: Vec<String> = (0..LISTS).map(|list| format!("list-{list}-{generation}")).collect();
+        lists.shuffle(&mut self.random);
+        lists.truncate(self.random.random_range(1..=LISTS_MAX));
+        let how = [Together::Script, Together::Multi, Together::Single, Together::Read];
+        let how = how.choose(&mut self.random).copied().unwrap_or(Together::Script);
+        if how == Together::Single {
+            lists.truncate(1);
+        }
+        let mut operation = |list| {
+            let appends = how != Together::Read && self.random.random();
+            self.appended += u64::from(appends);
+            (list, appends.then_some(self.id * ELEMENTS_STEP + self.appended))
+        };
+        (lists.into_iter().map(&mut operation).collect(), how)
+    }
+}

@@ -1,0 +1,89 @@
+//! Applications with a near cache: what it returns must never be older than it says.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, HttpPeers, NearCache, NearOptions, NearRead};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::{sleep, timeout};
+
+use super::plan::SEED_STEP;
+use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
+use crate::workload;
+
+/// The bound on the age of what these caches return.
+const AGE_MAX: Duration = Duration::from_secs(2);
+/// How long an answer is waited for.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Between two reads of one reader.
+const PAUSE: Duration = Duration::from_millis(5);
+/// Numbers of clients from here on are theirs.
+const FIRST_CLIENT: u64 = 2_000_000;
+
+/// An application that reads through a cache of its own.
+pub(super) struct NearReader {
+    client: u64,
+    node: u64,
+    keys: u64,
+    random: StdRng,
+    epoch: Instant,
+    cache: NearCache,
+}
+
+impl NearReader {
+    /// Creates a reader of keys `0..keys` that asks the node at this place first; times count from `epoch`.
+    pub(super) fn new(
+        nodes: &[(u64, SocketAddr)],
+        place: usize,
+        (keys, seed): (u64, u64),
+        epoch: Instant,
+    ) -> Self {
+        let mut endpoints: Vec<String> =
+            nodes.iter().map(|(_, address)| format!("http://{address}")).collect();
+        endpoints.rotate_left(place);
+        let client =
+            Client::with(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(ANSWER_TIMEOUT);
+        let options = NearOptions { max_age: AGE_MAX, ..NearOptions::default() };
+        let (node, cache) = (nodes[place].0, NearCache::new(client, options));
+        let client = FIRST_CLIENT + node;
+        let random = StdRng::seed_from_u64(seed ^ client.wrapping_mul(SEED_STEP));
+        Self { client, node, keys, random, epoch, cache }
+    }
+
+    pub(super) async fn run(mut self, stopped: tokio::sync::watch::Receiver<bool>) -> Vec<Operation> {
+        let mut history = Vec::new();
+        while !*stopped.borrow() {
+            history.extend(self.read().await);
+            sleep(PAUSE).await;
+        }
+        history
+    }
+
+    async fn read(&mut self) -> Option<Operation> {
+        let key = workload::name(self.random.random_range(0..self.keys));
+        let call_ns = self.epoch.elapsed().as_nanos() as u64;
+        let NearRead { entry, age } = timeout(ANSWER_TIMEOUT, self.cache.get(&key)).await.ok()?.ok()?;
+        let return_ns = self.epoch.elapsed().as_nanos() as u64;
+        let seen = entry.map(|entry| Seen {
+            value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
+            version: Some(entry.version),
+        });
+        // An age counts back from the answer here, and from the call in a history.
+        let age_ms = age.as_millis() as u64 + 1;
+        Some(Operation {
+            client: self.client,
+            process: self.client,
+            node: self.node,
+            key,
+            call_ns,
+            return_ns,
+            input: Input::Get(Consistency::Local),
+            output: Some(Output::Read(seen)),
+            outcome: Outcome::Ok,
+            age_ms: Some(age_ms),
+            ..Operation::default()
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! Judges what became of the crowd's keys (`crowd.rs`): a write that was acknowledged is there, or an entry of the log
+//! evicted just that write.
+//!
+//! Keys with a deadline are left out, since nobody knows whether they expired or were lost. So are keys about whose last
+//! write nobody can be sure, because an answer was lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_common::error::Error;
+use quorate_util::outcome::Outcome;
+use quorate_common::config::consistency::Consistency;
+use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_state::command::{Reply, Victim};
+use quorate_base::key::Key;
+use quorate_state::map::{Position, ValuePart};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::clock::SECOND;
+use crate::outcome::Violation;
+use crate::run::Run;
+
+/// How long the keys may take to be read, ns of simulated time.
+const READ_WITHIN_NS: u64 = 30 * SECOND;
+/// How long one read may take.
+const READ_MAX: Duration = Duration::from_secs(5);
+
+/// What is known of the last write to a key.
+#[derive(Debug, Clone, Copy, Default)]
+struct LastWrite {
+    version: u64,
+    expires: bool,
+    /// Writes without an answer. A process that dies gives none.
+    unanswered: u64,
+}
+
+/// The last write to each key. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LastWrites(Arc<Mutex<BTreeMap<Key, LastWrite>>>);
+
+impl LastWrites {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, LastWrite>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that keys are about to be written.
+    pub(crate) fn begin(&self, keys: &[Key]) {
+        let mut all = self.lock();
+        keys.iter().for_each(|key| all.entry(key.clone()).or_default().unanswered += 1);
+    }
+
+    /// Notes the answer about each of the keys.
+    pub(crate) fn end(&self, keys: &[Key], answers: &[Result<WriteOk, Error>]) {
+        let mut all = self.lock();
+        for (key, answer) in keys.iter().zip(answers) {
+            let last = all.entry(key.clone()).or_default();
+            if answer.as_ref().is_err_and(|error| error.outcome != Some(Outcome::NotApplied)) {
+                continue;
+            }
+            last.unanswered -= 1;
+            if let Ok(WriteOk { reply: Reply::Written(written), .. }) = answer
+                && written.version > last.version
+            {
+                (last.version, last.expires) = (written.version, written.deadline.is_some());
+            }
+        }
+    }
+
+    /// Returns the keys that must be there unless they were evicted, each with its version.
+    fn lasting(&self) -> Vec<(Key, u64)> {
+        let lasts = |last: &LastWrite| last.unanswered == 0 && last.version > 0 && !last.expires;
+        self.lock()
+            .iter()
+            .filter(|(_, last)| lasts(last))
+            .map(|(key, last)| (key.clone(), last.version))
+            .collect()
+    }
+}
+
+/// Everything that an entry of a log evicted, or would have.
+#[derive(Debug, Default)]
+pub(crate) struct Evictions(BTreeSet<(Position, u64)>);
+
+impl Evictions {
+    pub(crate) fn note(&mut self, victims: impl IntoIterator<Item = Victim>) {
+        self.0.extend(victims.into_iter().map(|Victim { position, version }| (position, version)));
+    }
+}
+
+/// Reads the keys whose last write is known, and looks for a reason if one is not there.
+pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
+    let lasting = run.cluster.last_writes().lasting();
+    let Some(number) = run.cluster.numbers(|machine| machine.node().is_some()).first().copied() else {
+        return Ok(());
+    };
+    let until_ns = run.cluster.now_ns + READ_WITHIN_NS;
+    let mut left: Vec<(Key, u64)> = lasting;
+    while !left.is_empty() {
+        let found = read(run, number, left.iter().map(|(key, _)| key.clone()).collect())?;
+        let mut unread = Vec::new();
+        for ((key, version), found) in left.into_iter().zip(found) {
+            match found {
+                Ok(found) => judge(run, &key, version, found.entry.map(|entry| entry.version))?,
+                Err(_) => unread.push((key, version)),
+            }
+        }
+        left = unread;
+        if !left.is_empty() && run.cluster.now_ns >= until_ns {
+            let detail =
+                format!("{} keys of the crowd were not read; {}", left.len(), run.cluster.describe());
+            return Err(Violation::new("liveness", detail));
+        }
+        run.tick()?;
+    }
+    Ok(())
+}
+
+fn judge(run: &Run, key: &Key, version: u64, found: Option<u64>) -> Result<(), Violation> {
+    if found == Some(version) || found.is_none() && run.evictions().0.contains(&(Position::of(key), version))
+    {
+        return Ok(());
+    }
+    let detail = format!("{key:?} was last written at version {version} and not evicted; found {found:?}");
+    Err(Violation::new("lost-write", detail))
+}
+
+/// Reads keys through one node.
+pub(crate) fn read(
+    run: &mut Run,
+    number: u64,
+    keys: Vec<Key>,
+) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
+    let (tell, mut told) = oneshot::channel();
+    let (consistency, max_staleness) = (Consistency::Linearizable, None);
+    let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Head };
+    let reads: Vec<Read> = keys.into_iter().map(read).collect();
+    let count = reads.len();
+    if let Some(machine) = run.cluster.machines.get(&number) {
+        machine.spawn(move |node| async move {
+            // Who asked waits.
+            let _ = tell.send(node.read_many(reads, Instant::now() + READ_MAX).await);
+        });
+    }
+    let mut found = None;
+    run.until("the crowd's keys are read", 2 * READ_WITHIN_NS, |_| {
+        match told.try_recv() {
+            Ok(all) => found = Some(all),
+            Err(oneshot::error::TryRecvError::Closed) => found = Some(Vec::new()),
+            Err(oneshot::error::TryRecvError::Empty) => {}
+        }
+        found.is_some()
+    })?;
+    let mut found = found.unwrap_or_default();
+    let lost = || Err(Error::of_read(quorate_common::error::ErrorKind::Timeout, "no answer"));
+    found.resize_with(count, lost);
+    Ok(found)
+}

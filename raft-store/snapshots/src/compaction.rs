@@ -1,0 +1,122 @@
+//! Frees disk space: removes volumes that are no longer needed, and empties those of which little is needed.
+
+use std::sync::Arc;
+
+use crate::{CurrentSnapshot, Result, SnapshotStore, StoreShared, StoreState};
+use quorate_base::limits::{SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES};
+
+impl StoreState {
+    /// Returns the current changes that a volume recorded.
+    fn current_in(&self, volume: u64) -> impl Iterator<Item = &CurrentSnapshot> {
+        self.current.values().filter(move |current| current.volume == volume)
+    }
+
+    /// Returns whether a volume is still needed. It is, too, if it records that a group has no snapshot any
+    /// more, because another volume may contain an old one.
+    fn needs(&self, volume: u64) -> bool {
+        self.current_in(volume).next().is_some()
+    }
+
+    fn live_bytes(&self, volume: u64) -> u64 {
+        self.current_in(volume).filter_map(|current| Some(current.record.as_ref()?.bytes)).sum()
+    }
+}
+
+impl StoreShared {
+    /// Removes the volumes that contain nothing current and have no readers or writers.
+    pub(crate) fn remove_unneeded(&self) -> Result<()> {
+        loop {
+            let unneeded = {
+                let mut state = self.state.lock();
+                if state.common.as_ref().is_some_and(|common| !common.takes_more()) {
+                    state.common = None;
+                }
+                let idle = state.volumes.iter().filter(|(_, volume)| Arc::strong_count(volume) == 1);
+                idle.map(|(&number, _)| number).find(|&number| !state.needs(number))
+            };
+            let Some(number) = unneeded else { return self.close_idle() };
+            let volume = self.state.lock().volumes.get(&number).cloned();
+            // The volume stays in the list until its files are removed, so that the next sweep can try again
+            // after a failure.
+            volume.map_or(Ok(()), |volume| volume.remove())?;
+            self.state.lock().volumes.remove(&number);
+        }
+    }
+
+    /// Frees the memory of the volumes that have no readers or writers.
+    fn close_idle(&self) -> Result<()> {
+        let volumes: Vec<_> = self.state.lock().volumes.values().cloned().collect();
+        // There is one reference in the store's list, and one in this list.
+        volumes.iter().filter(|volume| Arc::strong_count(volume) == 2).try_for_each(|volume| volume.rest())
+    }
+
+    /// Returns the volume with the most unneeded bytes, if all volumes together take too much space.
+    fn most_wasteful(&self) -> Result<Option<u64>> {
+        let (volumes, live): (Vec<u64>, u64) = {
+            let state = self.state.lock();
+            let idle = state.volumes.iter().filter(|(_, volume)| Arc::strong_count(volume) == 1);
+            (
+                idle.map(|(&number, _)| number).collect(),
+                state.volumes.keys().map(|&n| state.live_bytes(n)).sum(),
+            )
+        };
+        let most = live.saturating_mul(SNAPSHOT_DISK_FACTOR_MAX).saturating_add(SNAPSHOT_DISK_SLACK_BYTES);
+        if self.disk.bytes(None)? <= most {
+            return Ok(None);
+        }
+        let waste = |number: u64| {
+            let live = self.state.lock().live_bytes(number);
+            let waste = self.disk.bytes(Some(number)).unwrap_or(0).saturating_sub(live);
+            // A volume that is mostly needed is not worth a copy.
+            (waste > live).then_some((waste, number))
+        };
+        Ok(volumes.into_iter().filter_map(waste).max().map(|(_, number)| number))
+    }
+}
+
+impl SnapshotStore {
+    /// Empties the volume with the most unneeded bytes, so that it can be removed.
+    pub(crate) fn empty_the_most_wasteful(&self) -> Result<()> {
+        self.0.most_wasteful()?.map_or(Ok(()), |volume| self.empty(volume))
+    }
+
+    /// Writes the current snapshots of a volume to another one, if there is room for them.
+    fn empty(&self, number: u64) -> Result<()> {
+        let (groups, live) = {
+            let state = self.0.state.lock();
+            let here = state.current.iter().filter(|(_, current)| current.volume == number);
+            (here.map(|(&group, _)| group).collect::<Vec<_>>(), state.live_bytes(number))
+        };
+        if self.0.disk.room.fits(self.0.disk.place.free(), live).is_err() {
+            return Ok(());
+        }
+        tracing::info!(volume = number, live, "snapshots are written again, to give back the room of others");
+        for group in groups {
+            let Some(old) = self.current(group) else {
+                self.0.change(group, None, None)?;
+                continue;
+            };
+            let mut writer = self.writer(group);
+            for index in 0..old.chunks() {
+                writer.put_raw(&old.read_raw(index)?)?;
+            }
+            self.0.commit(&writer.finish(old.covers().clone())?)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(any(test, feature = "simulation"))]
+impl SnapshotStore {
+    /// Empties every volume that has no readers or writers, as a sweep does with a wasteful one.
+    pub fn rewrite(&self) -> Result<()> {
+        let _changing = self.0.changing.lock();
+        let volumes = self.0.state.lock().volumes.clone();
+        let idle = volumes.into_iter().filter(|(_, volume)| Arc::strong_count(volume) == 2);
+        idle.map(|(number, _)| number)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .try_for_each(|volume| self.empty(volume))?;
+        self.0.remove_unneeded()
+    }
+}

@@ -1,0 +1,260 @@
+//! The only file that uses sled: an ordered map of byte strings that is durable after a flush.
+//!
+//! It relies on this behaviour, read from the source of sled 1.0.0-alpha.124: a flush is one frame of sled's
+//! metadata log. The frame is written after the leaves it names are synced, and sled never overwrites a leaf
+//! that the last durable frame names. So a failed flush leaves the state of the flush before it.
+//!
+//! It works around these problems:
+//! - sled keeps every leaf it has written in memory until the database is opened again (`max_unflushed_epoch`
+//!   is never cleared, so nothing evicts the leaf). After its first error it answers every call with an error
+//!   (`volume`).
+//! - sled's background flusher aborts the process when the disk fails. It is turned off: this code flushes,
+//!   and gets the error.
+//! - A failed flush is never marked complete, so the next one waits for ever. Dropping a `Db` flushes, and so
+//!   do dropping an iterator and opening a database. So after a failure the `Db` is leaked with `forget`,
+//!   which keeps its locks (`folder` then opens a copy made of links). Iterators are only used when nothing
+//!   waits to be flushed. sled does not move leaves by itself here, so their flush writes nothing and cannot
+//!   fail.
+//! - Threads cannot share a `Db`, but it can be cloned. Clones flush when they are dropped, so they are
+//!   dropped together. Each clone has its own cache, so there are few.
+//! - Opening a database runs the `sync` command twice, for the whole machine, and creates 80 files. So
+//!   snapshots share databases.
+//! - Damage can make sled panic. No panic leaves this file.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::{io, mem};
+
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
+
+use crate::directory::CHILDREN;
+use quorate_base::blocking::cores;
+use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
+
+/// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
+/// large.
+const LEAF_FANOUT: usize = 4;
+/// The zstd level with which sled compresses leaves, which cannot be turned off. It is a fast level, because
+/// chunks are already compressed. The example `compression` compares the levels: what a slower one saves is
+/// lost again because slots have fixed sizes.
+const ZSTD_LEVEL: i32 = -7;
+/// The part of a file's slots that sled keeps in use by copying leaves into the gaps. 0 turns that off.
+const FILL_RATIO: f32 = 0.0;
+/// The number of attempts to lock the database before it counts as locked by another user.
+const LOCK_TRIES_MAX: u32 = 100;
+
+type Db = sled::Db<LEAF_FANOUT>;
+
+/// Keys with their values, in order of the keys.
+pub(crate) type Pairs = Vec<(Bytes, Bytes)>;
+
+/// An open, ordered map of byte strings. After an error its results are not valid any more. The caller then
+/// abandons it ([`Database::abandon`]) and opens it again.
+pub(crate) trait Database: Send + Sync {
+    /// Returns the value of `key`. Several threads may call this at once.
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
+    /// Returns all pairs whose keys begin with `prefix`. Must not be called while writes wait to be flushed.
+    fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs>;
+    /// Sets the value of `key`. It is durable after the next flush.
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()>;
+    /// Makes all earlier writes durable: either all of them or none.
+    fn flush(&mut self) -> io::Result<()>;
+    /// Flushes and closes the database. If this fails, the database is abandoned.
+    fn close(self: Box<Self>) -> io::Result<()>;
+    /// Gives up the database without another write. If it is `dirty` (written to since its last successful
+    /// flush), its memory and its locks are not released.
+    fn abandon(self: Box<Self>, dirty: bool);
+}
+
+/// Returns whether `error` says that the disk, or a share of it, is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Returns whether `error` says that stored bytes differ from what was written.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// An open sled database, with one clone for each thread that may use it at once.
+pub(crate) struct Sled {
+    /// The clones that no thread uses. `Sled` has no clones at all only once it is closed.
+    idle: Mutex<Vec<Db>>,
+    given_back: Condvar,
+}
+
+impl Sled {
+    /// Opens the database in the folder `path`, and creates it if necessary. Fails with `WouldBlock` if
+    /// another user has it open. There are several attempts, because child processes that other code starts
+    /// may briefly hold a lock that was just released. Every attempt runs the `sync` command.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let mut config = sled::Config::new()
+            .path(path)
+            .flush_every_ms(None)
+            .cache_capacity_bytes(SNAPSHOT_CACHE_BYTES)
+            .zstd_compression_level(ZSTD_LEVEL);
+        config.target_heap_file_fill_ratio = FILL_RATIO;
+        let _no_other_child = CHILDREN.lock();
+        for _ in 0..LOCK_TRIES_MAX {
+            match guarded(|| config.open()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::yield_now(),
+                result => {
+                    return Ok(Self::of(vec![result?; cores().min(SNAPSHOT_READERS_MAX)]));
+                }
+            }
+        }
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    fn of(clones: Vec<Db>) -> Self {
+        Self { idle: Mutex::new(clones), given_back: Condvar::new() }
+    }
+
+    /// Runs `work` with the first clone that is idle.
+    fn with<T>(&self, work: impl FnOnce(&Db) -> io::Result<T>) -> io::Result<T> {
+        let mut idle = self.idle.lock();
+        let db = loop {
+            match idle.pop() {
+                Some(db) => break db,
+                None => self.given_back.wait(&mut idle),
+            }
+        };
+        drop(idle);
+        let result = guarded(|| work(&db));
+        self.idle.lock().push(db);
+        self.given_back.notify_one();
+        result
+    }
+}
+
+/// Turns a panic into an error. The caller must abandon the database that panicked.
+fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("the database panicked: {text}")))
+    })
+}
+
+impl Database for Sled {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.with(|db| Ok(db.get(key)?.map(Bytes::from_owner)))
+    }
+
+    /// The range has no upper bound. With one, sled would read on to the last leaf to look for what the bound
+    /// excludes.
+    fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs> {
+        self.with(|db| {
+            let mut pairs = Pairs::new();
+            for pair in db.range(prefix..) {
+                let (key, value) = pair?;
+                if !key.starts_with(prefix) {
+                    break;
+                }
+                pairs.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
+            }
+            Ok(pairs)
+        })
+    }
+
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.with(|db| db.insert(key, value).map(drop))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.with(|db| db.flush().map(drop))
+    }
+
+    fn close(mut self: Box<Self>) -> io::Result<()> {
+        match self.flush() {
+            Ok(()) => {
+                let clones = mem::take(self.idle.get_mut());
+                guarded(move || {
+                    drop(clones);
+                    Ok(())
+                })
+            }
+            Err(error) => {
+                self.abandon(true);
+                Err(error)
+            }
+        }
+    }
+
+    /// Dropping the clones flushes. If nothing waits to be written, that flush does nothing, whatever failed
+    /// before.
+    fn abandon(mut self: Box<Self>, dirty: bool) {
+        let clones = mem::take(self.idle.get_mut());
+        if dirty {
+            mem::forget(clones);
+            return;
+        }
+        let dropped = guarded(move || {
+            drop(clones);
+            Ok(())
+        });
+        if let Err(error) = dropped {
+            tracing::warn!(%error, "the snapshot database was not closed cleanly");
+        }
+    }
+}
+
+impl Drop for Sled {
+    /// Flushes and closes a database that its owner only dropped. An error is only logged, because writes
+    /// that were not flushed may be lost.
+    fn drop(&mut self) {
+        let clones = mem::take(self.idle.get_mut());
+        if !clones.is_empty()
+            && let Err(error) = Box::new(Self::of(clones)).close()
+        {
+            tracing::warn!(%error, "the snapshot database was not closed cleanly");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_user_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = Sled::open(dir.path()).unwrap();
+        let second = Sled::open(dir.path()).map(drop);
+        assert_eq!(second.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn threads_read_at_once_what_one_has_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let value = |n: u8| vec![n; 100_000];
+        let mut database = Sled::open(dir.path()).unwrap();
+        (0..100).for_each(|n| database.insert(&[n], &value(n)).unwrap());
+        let check = |database: &Sled| {
+            let all = || {
+                (0..=100)
+                    .for_each(|n| assert_eq!(database.get(&[n]).unwrap(), (n < 100).then(|| value(n).into())))
+            };
+            std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(all))));
+        };
+        check(&database);
+        Box::new(database).close().unwrap();
+        check(&Sled::open(dir.path()).unwrap());
+    }
+
+    #[test]
+    fn databases_open_again_while_others_do() {
+        let open_often = || {
+            let dir = tempfile::tempdir().unwrap();
+            (0..20).for_each(|_| drop(Sled::open(dir.path()).unwrap()));
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(open_often))));
+    }
+
+    #[test]
+    fn a_panic_becomes_an_error_that_quotes_it() {
+        let error = guarded::<()>(|| panic!("leaf {}", 7)).unwrap_err();
+        assert_eq!(error.to_string(), "the database panicked: leaf 7");
+    }
+}

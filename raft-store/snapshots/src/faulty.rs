@@ -1,0 +1,290 @@
+//! Databases in memory that fail on demand, for tests and simulation. They behave like the real ones: after
+//! an error every call fails, and unflushed writes are gone when a database is opened again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::Result;
+#[cfg(any(test, feature = "simulation"))]
+use crate::SnapshotStore;
+use crate::database::{Database, Pairs};
+use crate::disk::StorePlace;
+#[cfg(any(test, feature = "simulation"))]
+use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::Power;
+
+/// The number of a volume, and a key in it.
+type Key = (u64, Vec<u8>);
+
+/// The way in which a flush fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FlushFault {
+    /// Nothing of the flush is durable.
+    Before(io::ErrorKind),
+    /// The whole flush is durable, but it still returns an error.
+    After(io::ErrorKind),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// The data that a crash would leave.
+    pub(crate) durable: BTreeMap<Key, Bytes>,
+    volumes: BTreeSet<u64>,
+    /// The total size of the values that fit, in bytes, if there is a bound.
+    capacity: Option<u64>,
+    /// Whether the disk reports its free space. Otherwise the free space is unknown.
+    tells_room: bool,
+    /// The number of writes before one fails, and its error.
+    write_fault: Option<(u32, io::ErrorKind)>,
+    /// The number of flushes before one fails, and how it fails.
+    pub(crate) flush_fault: Option<(u32, FlushFault)>,
+    /// The keys whose values cannot be read.
+    pub(crate) damaged: BTreeSet<Key>,
+    /// The number of times that a database was opened.
+    pub(crate) opened: u32,
+    /// The writes since the last flush, in order.
+    unflushed: Vec<(Key, Bytes)>,
+    power: Power,
+}
+
+impl Memory {
+    fn used(&self) -> u64 {
+        self.durable.values().map(|value| value.len() as u64).sum()
+    }
+}
+
+/// The disk below a snapshot store, which tests and simulators can control. Clones are the same disk.
+#[derive(Debug, Clone, Default)]
+pub struct FaultySnapshots(pub(crate) Arc<Mutex<Memory>>);
+
+impl FaultySnapshots {
+    /// Returns the disk as a power loss at this moment would leave it: without unflushed writes. The death of
+    /// the process has the same effect. Earlier handles do not affect the new disk. It has no faults and no
+    /// bounds.
+    pub fn crashed(&self) -> Self {
+        let disk = self.0.lock();
+        let (durable, damaged) = (disk.durable.clone(), disk.damaged.clone());
+        Self(Arc::new(Mutex::new(Memory {
+            durable,
+            damaged,
+            volumes: disk.volumes.clone(),
+            ..Memory::default()
+        })))
+    }
+
+    /// Limits the room for values to `bytes` in all, from now on. `None` removes the limit. With `is_reported` the
+    /// disk reports its free space to the store. Without it the store learns that the disk is full only when
+    /// a flush fails.
+    pub fn set_capacity(&self, bytes: Option<u64>, is_reported: bool) {
+        let mut disk = self.0.lock();
+        (disk.capacity, disk.tells_room) = (bytes, is_reported);
+    }
+
+    /// Makes the `nth` write from now fail (0 is the next one).
+    pub fn fail_write(&self, nth: u32, kind: io::ErrorKind) {
+        self.0.lock().write_fault = Some((nth, kind));
+    }
+
+    /// Makes the `nth` flush from now fail (0 is the next one).
+    pub fn fail_flush(&self, nth: u32, fault: FlushFault) {
+        self.0.lock().flush_fault = Some((nth, fault));
+    }
+
+    /// Damages the `nth` stored value, modulo their number, so that reading it fails. Returns `false` if
+    /// nothing is stored, or if the value is damaged already.
+    pub fn damage(&self, nth: u64) -> bool {
+        let mut disk = self.0.lock();
+        let count = disk.durable.len().max(1);
+        let key = disk.durable.keys().nth((nth % count as u64) as usize).cloned();
+        key.is_some_and(|key| disk.damaged.insert(key))
+    }
+
+    /// Returns the bytes of all flushed values.
+    pub fn used(&self) -> u64 {
+        self.0.lock().used()
+    }
+}
+
+/// Functions for tests that use more than one kind of disk.
+#[cfg(any(test, feature = "simulation"))]
+impl FaultySnapshots {
+    /// Connects the disk to another power supply, which other disks may share.
+    pub fn on(self, power: Power) -> Self {
+        self.0.lock().power = power;
+        self
+    }
+
+    /// Returns the disk as a power loss at this moment may leave it: with any first part of the unflushed
+    /// writes. (A real disk has fewer outcomes: it contains a flush as a whole or not at all.)
+    pub fn crash(&self, chance: &mut Chance) -> Self {
+        let unflushed = self.0.lock().unflushed.clone();
+        let kept = chance.below(unflushed.len() as u64 + 1) as usize;
+        let crashed = self.crashed();
+        crashed.0.lock().durable.extend(unflushed.into_iter().take(kept));
+        crashed
+    }
+
+    /// Opens the store on this disk.
+    pub fn open_store(&self) -> Result<SnapshotStore> {
+        SnapshotStore::open_simulated(self)
+    }
+}
+
+impl StorePlace for FaultySnapshots {
+    fn volumes(&self) -> Result<Vec<u64>> {
+        Ok(self.0.lock().volumes.iter().copied().collect())
+    }
+
+    fn open(&self, volume: u64) -> Result<Box<dyn Database>> {
+        let mut disk = self.0.lock();
+        disk.opened += 1;
+        disk.volumes.insert(volume);
+        disk.unflushed.retain(|((of, _), _)| *of != volume);
+        Ok(Box::new(Open { disk: self.0.clone(), volume, failed: AtomicBool::new(false) }))
+    }
+
+    fn empty(&self, volume: u64) -> io::Result<()> {
+        let mut disk = self.0.lock();
+        if !disk.power.operate() {
+            return Err(io::Error::other("no power"));
+        }
+        disk.durable.retain(|(of, _), _| *of != volume);
+        disk.volumes.remove(&volume);
+        Ok(())
+    }
+
+    fn remove(&self, volume: u64) -> io::Result<()> {
+        self.0.lock().durable.retain(|(of, _), _| *of != volume);
+        Ok(())
+    }
+
+    fn set_aside(&self, volume: u64) -> Result<String> {
+        self.empty(volume)
+            .map_err(|error| crate::SnapshotError::failed("setting aside".to_owned(), error))?;
+        Ok("nowhere".to_owned())
+    }
+
+    fn free(&self) -> Option<u64> {
+        let disk = self.0.lock();
+        let capacity = disk.capacity.filter(|_| disk.tells_room)?;
+        Some(capacity.saturating_sub(disk.used()))
+    }
+
+    fn try_room(&self, bytes: u64) -> io::Result<()> {
+        let disk = self.0.lock();
+        match disk.capacity {
+            Some(capacity) if disk.used().saturating_add(bytes) > capacity => {
+                Err(io::ErrorKind::StorageFull.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn bytes(&self, volume: Option<u64>) -> io::Result<u64> {
+        let disk = self.0.lock();
+        let stored = disk.durable.iter().filter(|((of, _), _)| volume.is_none_or(|volume| *of == volume));
+        Ok(stored.map(|(_, value)| value.len() as u64).sum())
+    }
+
+    fn name(&self) -> String {
+        "memory".to_owned()
+    }
+}
+
+/// An open database.
+struct Open {
+    disk: Arc<Mutex<Memory>>,
+    volume: u64,
+    failed: AtomicBool,
+}
+
+impl Open {
+    fn fail<T>(&self, kind: io::ErrorKind) -> io::Result<T> {
+        self.failed.store(true, Ordering::Relaxed);
+        Err(io::Error::new(kind, "injected"))
+    }
+
+    /// Fails if an earlier call failed: after an error every call does.
+    fn check(&self) -> io::Result<()> {
+        if self.failed.load(Ordering::Relaxed) { self.fail(io::ErrorKind::InvalidData) } else { Ok(()) }
+    }
+}
+
+/// Counts down to a fault, and returns it when it is due.
+fn countdown<T: Copy>(fault: &mut Option<(u32, T)>) -> Option<T> {
+    let (left, what) = fault.take()?;
+    if left == 0 {
+        return Some(what);
+    }
+    *fault = Some((left - 1, what));
+    None
+}
+
+impl Database for Open {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.check()?;
+        let (disk, key) = (self.disk.lock(), (self.volume, key.to_vec()));
+        if disk.damaged.contains(&key) {
+            return self.fail(io::ErrorKind::InvalidData);
+        }
+        let waiting =
+            disk.unflushed.iter().rev().find(|(waiting, _)| *waiting == key).map(|(_, value)| value);
+        Ok(waiting.or_else(|| disk.durable.get(&key)).cloned())
+    }
+
+    fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs> {
+        let found = {
+            let disk = self.disk.lock();
+            assert!(!disk.unflushed.iter().any(|((of, _), _)| *of == self.volume), "not flushed");
+            let from = disk.durable.range((self.volume, prefix.to_vec())..);
+            let here = from.take_while(|((of, key), _)| *of == self.volume && key.starts_with(prefix));
+            here.map(|((_, key), _)| key.clone()).collect::<Vec<_>>()
+        };
+        found.into_iter().map(|key| Ok((key.clone().into(), self.get(&key)?.unwrap_or_default()))).collect()
+    }
+
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.check()?;
+        let mut disk = self.disk.lock();
+        let dark = !disk.power.operate();
+        let key = (self.volume, key.to_vec());
+        let rotten = disk.damaged.contains(&key).then_some(io::ErrorKind::InvalidData);
+        let fault = countdown(&mut disk.write_fault).or(dark.then_some(io::ErrorKind::Other)).or(rotten);
+        if let Some(kind) = fault {
+            return self.fail(kind);
+        }
+        disk.unflushed.push((key, Bytes::copy_from_slice(value)));
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.check()?;
+        let mut disk = self.disk.lock();
+        let waiting: Vec<_> = disk.unflushed.extract_if(.., |((of, _), _)| *of == self.volume).collect();
+        let bytes: u64 = waiting.iter().map(|(_, value)| value.len() as u64).sum();
+        let full = disk.capacity.is_some_and(|capacity| disk.used() + bytes > capacity && bytes > 0);
+        let dark = !disk.power.operate();
+        let fault = countdown(&mut disk.flush_fault)
+            .or(full.then_some(FlushFault::Before(io::ErrorKind::StorageFull)))
+            .or(dark.then_some(FlushFault::Before(io::ErrorKind::Other)));
+        match fault {
+            Some(FlushFault::Before(_)) => disk.unflushed.extend(waiting),
+            _ => disk.durable.extend(waiting),
+        }
+        match fault {
+            Some(FlushFault::Before(kind) | FlushFault::After(kind)) => self.fail(kind),
+            None => Ok(()),
+        }
+    }
+
+    fn close(mut self: Box<Self>) -> io::Result<()> {
+        self.flush()
+    }
+
+    fn abandon(self: Box<Self>, _dirty: bool) {}
+}

@@ -1,0 +1,187 @@
+//! The format of snapshots on disk and on the network, and their keys in the database.
+//!
+//! A key is its kind, followed by numbers in network byte order. The few small records come before the
+//! chunks, so a start reads no chunks.
+//!
+//! All data is sealed: it begins with a magic number, the format version, and a CRC32 over everything. The
+//! sealed part of a chunk's frame names its group, its snapshot and its index. So a chunk that is stored at
+//! the wrong key, or sent in the wrong order, is detected as surely as a flipped bit. So is a missing piece
+//! of a long frame, because the seal covers all pieces.
+
+use bytes::Bytes;
+
+use crate::meta::Covers;
+use crate::error::{CorruptReason, SnapshotError};
+use crate::{SnapshotId, SnapshotRecord};
+use quorate_base::GroupId;
+use quorate_base::codec::{Decoder, put_u32, put_u64};
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+
+type FrameResult<T> = Result<T, CorruptReason>;
+
+/// The prefix of the keys of records. A record says which snapshot of a group is current.
+pub(crate) const CHANGES: &[u8] = b"c";
+/// The prefix of the keys of chunks.
+const CHUNKS: &[u8] = b"e";
+
+const VERSION: u8 = 2;
+const CHUNK: [u8; 4] = *b"QSch";
+const RECORD: [u8; 4] = *b"QSre";
+
+/// The size of magic number, version and checksum in bytes.
+const SEAL_BYTES: usize = 4 + 1 + 4;
+
+fn checksum(magic: [u8; 4], version: u8, body: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&magic);
+    crc.update(&[version]);
+    crc.update(body);
+    crc.finalize()
+}
+
+fn seal(magic: [u8; 4], body: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(SEAL_BYTES + body.len());
+    out.extend_from_slice(&magic);
+    out.push(VERSION);
+    put_u32(&mut out, checksum(magic, VERSION, body));
+    out.extend_from_slice(body);
+    out
+}
+
+fn unseal(magic: [u8; 4], sealed: &Bytes) -> FrameResult<Decoder> {
+    let mut input = Decoder::new(sealed.clone());
+    if input.take(magic.len())? != magic[..] {
+        return Err(CorruptReason::Magic);
+    }
+    let version = input.u8()?;
+    if version != VERSION {
+        return Err(CorruptReason::Version(version));
+    }
+    if input.u32()? != checksum(magic, version, &sealed[SEAL_BYTES..]) {
+        return Err(CorruptReason::Checksum);
+    }
+    Ok(input)
+}
+
+fn put_id(out: &mut Vec<u8>, id: SnapshotId) {
+    put_u32(out, id.group);
+    put_u64(out, id.sequence);
+}
+
+fn read_id(input: &mut Decoder) -> FrameResult<SnapshotId> {
+    Ok(SnapshotId { group: input.u32()?, sequence: input.u64()? })
+}
+
+/// A chunk as it is stored and sent: verified, and still compressed.
+#[derive(Debug)]
+pub(crate) struct StoreFrame {
+    /// The snapshot that the frame was written for.
+    pub(crate) id: SnapshotId,
+    /// The index of the chunk in the snapshot.
+    pub(crate) index: u32,
+    bytes_before: u32,
+    compressed: Bytes,
+}
+
+impl StoreFrame {
+    /// Compresses `chunk`, which has at most `SNAPSHOT_CHUNK_BYTES_MAX` bytes.
+    pub(crate) fn compress(id: SnapshotId, index: u32, chunk: &[u8]) -> Self {
+        const { assert!(SNAPSHOT_CHUNK_BYTES_MAX <= u32::MAX as usize) };
+        let compressed = lz4_flex::block::compress(chunk).into();
+        Self { id, index, bytes_before: chunk.len() as u32, compressed }
+    }
+
+    /// Returns the same chunk as part of another snapshot.
+    pub(crate) fn readdress(self, id: SnapshotId, index: u32) -> Self {
+        Self { id, index, ..self }
+    }
+
+    /// Returns the sealed bytes.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::with_capacity(20 + self.compressed.len());
+        put_id(&mut body, self.id);
+        put_u32(&mut body, self.index);
+        put_u32(&mut body, self.bytes_before);
+        body.extend_from_slice(&self.compressed);
+        seal(CHUNK, &body)
+    }
+
+    /// Checks the seal. The caller compares `id` and `index` with the expected ones.
+    pub(crate) fn decode(sealed: &Bytes) -> FrameResult<Self> {
+        let mut input = unseal(CHUNK, sealed)?;
+        let id = read_id(&mut input)?;
+        let (index, bytes_before) = (input.u32()?, input.u32()?);
+        let compressed = input.take(input.remaining())?;
+        Ok(Self { id, index, bytes_before, compressed })
+    }
+
+    /// Replaces the content of `chunk` with the decompressed chunk.
+    pub(crate) fn decompress(&self, chunk: &mut Vec<u8>) -> FrameResult<()> {
+        let len = self.bytes_before as usize;
+        if len > SNAPSHOT_CHUNK_BYTES_MAX {
+            return Err(CorruptReason::Compression);
+        }
+        chunk.resize(len, 0);
+        match lz4_flex::block::decompress_into(&self.compressed, chunk) {
+            Ok(written) if written == len => Ok(()),
+            _ => Err(CorruptReason::Compression),
+        }
+    }
+}
+
+/// Returns the key of a piece of a chunk. Most chunks have only piece 0, whose key has no number.
+pub(crate) fn piece_key(id: SnapshotId, index: u32, piece: u32) -> Vec<u8> {
+    let piece: &[u8] = if piece == 0 { &[] } else { &piece.to_be_bytes() };
+    [CHUNKS, &id.group.to_be_bytes(), &id.sequence.to_be_bytes(), &index.to_be_bytes(), piece].concat()
+}
+
+/// A change of a group's current snapshot: to another one, or to none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StoreChange {
+    /// The number of the change. Of two changes of a group, the one with the greater number is the later.
+    pub(crate) order: u64,
+    pub(crate) group: GroupId,
+    pub(crate) record: Option<SnapshotRecord>,
+}
+
+impl StoreChange {
+    fn key(group: GroupId) -> Vec<u8> {
+        [CHANGES, &group.to_be_bytes()].concat()
+    }
+
+    /// Returns the key and the value of the change.
+    pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
+        let mut body = Vec::new();
+        put_u64(&mut body, self.order);
+        put_u32(&mut body, self.group);
+        if let Some(record) = &self.record {
+            put_u64(&mut body, record.id.sequence);
+            put_u32(&mut body, record.chunks);
+            put_u64(&mut body, record.bytes);
+            record.covers.put(&mut body);
+        }
+        (Self::key(self.group), seal(RECORD, &body))
+    }
+
+    /// Reads what [`Self::encode`] wrote.
+    pub(crate) fn decode(key: &[u8], sealed: &Bytes) -> Result<Self, SnapshotError> {
+        let change = Self::read(sealed);
+        let change = change.and_then(|change| match Self::key(change.group) == key {
+            true => Ok(change),
+            false => Err(CorruptReason::Misplaced),
+        });
+        change.map_err(|reason| SnapshotError::CorruptRecord { key: key.to_vec(), reason })
+    }
+
+    fn read(sealed: &Bytes) -> FrameResult<Self> {
+        let mut input = unseal(RECORD, sealed)?;
+        let (order, group) = (input.u64()?, input.u32()?);
+        if input.remaining() == 0 {
+            return Ok(Self { order, group, record: None });
+        }
+        let id = SnapshotId { group, sequence: input.u64()? };
+        let (chunks, bytes) = (input.u32()?, input.u64()?);
+        let record = SnapshotRecord { id, chunks, bytes, covers: Covers::read(&mut input)? };
+        Ok(Self { order, group, record: Some(record) })
+    }
+}

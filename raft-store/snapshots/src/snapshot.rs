@@ -1,0 +1,252 @@
+//! One snapshot. It is written chunk by chunk, from this node's map or from the frames of another node, and
+//! then read.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::meta::Covers;
+use crate::frame;
+use crate::frame::StoreFrame;
+use crate::volume::Volume;
+use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
+use quorate_base::GroupId;
+use quorate_base::key::Key;
+use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_KEPT_BYTES_MIN, SNAPSHOT_KEPT_PARTS, SNAPSHOT_PIECE_BYTES, SNAPSHOT_UNFLUSHED_BYTES_MAX};
+use quorate_state::snapshot::SnapshotValidator;
+
+/// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
+/// again.
+pub struct SnapshotWriter {
+    store: SnapshotStore,
+    id: SnapshotId,
+    chunks: u32,
+    bytes: u64,
+    /// The chunks that are not written yet. A small snapshot waits here as a whole, because it shares a
+    /// volume with others.
+    waiting: Vec<Vec<u8>>,
+    /// The volume of a large snapshot, which has its own.
+    volume: Option<Arc<Volume>>,
+    /// The id that the received snapshot has at the node that sends it.
+    source: Option<SnapshotId>,
+}
+
+impl fmt::Debug for SnapshotWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SnapshotWriter({}, {} chunks)", self.id, self.chunks)
+    }
+}
+
+impl SnapshotWriter {
+    pub(crate) fn new(store: SnapshotStore, id: SnapshotId) -> Self {
+        Self { store, id, chunks: 0, bytes: 0, waiting: Vec::new(), volume: None, source: None }
+    }
+
+    /// Returns the id that the snapshot will have.
+    pub fn id(&self) -> SnapshotId {
+        self.id
+    }
+
+    /// Returns the number of chunks written so far, which is the index of the next one.
+    pub fn chunks(&self) -> u32 {
+        self.chunks
+    }
+
+    /// Appends a chunk of at most `SNAPSHOT_CHUNK_BYTES_MAX` bytes. Blocks on the disk.
+    pub fn put(&mut self, chunk: &[u8]) -> Result<()> {
+        if chunk.len() > SNAPSHOT_CHUNK_BYTES_MAX {
+            return Err(SnapshotError::TooLarge(chunk.len()));
+        }
+        self.append(&StoreFrame::compress(self.id, self.chunks, chunk))
+    }
+
+    /// Verifies and appends a frame that [`StoredSnapshot::read_raw`] returned at another node. All frames
+    /// must belong to one snapshot of this group, and come in order. Blocks on the disk.
+    pub fn put_raw(&mut self, frame: &Bytes) -> Result<()> {
+        if frame.len() > SNAPSHOT_CHUNK_BYTES_MAX {
+            return Err(SnapshotError::TooLarge(frame.len()));
+        }
+        let (group, chunk) = (self.id.group, self.chunks);
+        let bad = |reason| SnapshotError::BadFrame { group, chunk, reason };
+        let frame = StoreFrame::decode(frame).map_err(bad)?;
+        let source = *self.source.get_or_insert(frame.id);
+        if frame.id != source || source.group != group || frame.index != chunk {
+            return Err(bad(CorruptReason::Misplaced));
+        }
+        self.append(&frame.readdress(self.id, chunk))
+    }
+
+    fn append(&mut self, frame: &StoreFrame) -> Result<()> {
+        let sealed = frame.encode();
+        self.chunks = self.chunks.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
+        self.bytes += sealed.len() as u64;
+        self.waiting.push(sealed);
+        if self.bytes <= SNAPSHOT_UNFLUSHED_BYTES_MAX as u64 {
+            return Ok(());
+        }
+        let volume = self.volume.get_or_insert_with(|| self.store.0.new_volume()).clone();
+        self.write(&volume)
+    }
+
+    /// Writes the chunks that wait.
+    fn write(&mut self, volume: &Volume) -> Result<()> {
+        let first = self.chunks - self.waiting.len() as u32;
+        for (index, sealed) in (first..).zip(self.waiting.drain(..)) {
+            let written = (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).try_for_each(|(piece, bytes)| {
+                volume.put(self.id, &frame::piece_key(self.id, index, piece), bytes)
+            });
+            written.map_err(|error| error.within(format_args!("chunk {index} of {}", self.id)))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the snapshot durable and complete. It covers `covers`. [`crate::SnapshotStore::commit`] makes it
+    /// current. Blocks on the disk.
+    pub fn finish(mut self, covers: impl Into<Covers>) -> Result<StoredSnapshot> {
+        let volume = self.volume.clone().unwrap_or_else(|| self.store.0.common_volume());
+        self.write(&volume)?;
+        let flushed = volume.flush(self.id);
+        flushed.map_err(|error| error.within(format_args!("finishing {}", self.id)))?;
+        let record =
+            SnapshotRecord { id: self.id, chunks: self.chunks, bytes: self.bytes, covers: covers.into() };
+        Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(volume)))
+    }
+}
+
+/// A complete, durable snapshot, current or not. Its chunks stay on disk while any clone of this handle
+/// exists.
+#[derive(Clone)]
+pub struct StoredSnapshot {
+    pub(crate) store: SnapshotStore,
+    pub(crate) record: Arc<SnapshotRecord>,
+    /// The volume with the chunks; `None` if there are no chunks.
+    pub(crate) volume: Option<Arc<Volume>>,
+}
+
+impl fmt::Debug for StoredSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StoredSnapshot").field(&self.record).finish()
+    }
+}
+
+impl StoredSnapshot {
+    pub(crate) fn new(
+        store: SnapshotStore,
+        record: Arc<SnapshotRecord>,
+        volume: Option<Arc<Volume>>,
+    ) -> Self {
+        Self { store, record, volume }
+    }
+
+    /// Returns the id of the snapshot.
+    pub fn id(&self) -> SnapshotId {
+        self.record.id
+    }
+
+    /// Returns the group of the snapshot.
+    pub fn group(&self) -> GroupId {
+        self.record.id.group
+    }
+
+    /// Returns what the snapshot covers.
+    pub fn covers(&self) -> &Covers {
+        &self.record.covers
+    }
+
+    /// Returns the number of chunks.
+    pub fn chunks(&self) -> u32 {
+        self.record.chunks
+    }
+
+    /// Returns the stored bytes of all chunks, compressed and with their frames.
+    pub fn bytes(&self) -> u64 {
+        self.record.bytes
+    }
+
+    /// Returns the chunk `index`, counted from 0, as it was written. Blocks on the disk.
+    pub fn read_chunk(&self, index: u32) -> Result<Vec<u8>> {
+        let mut chunk = Vec::new();
+        self.read_chunk_into(index, &mut chunk)?;
+        Ok(chunk)
+    }
+
+    /// Reads a chunk like [`Self::read_chunk`], and replaces the content of `chunk` with it. A caller that
+    /// reads many chunks saves much by reusing the memory.
+    pub fn read_chunk_into(&self, index: u32, chunk: &mut Vec<u8>) -> Result<()> {
+        let (_, frame) = self.read(index)?;
+        frame.decompress(chunk).map_err(|reason| self.corrupt(index, reason))
+    }
+
+    /// Returns the frame of chunk `index`, verified and still compressed, for [`SnapshotWriter::put_raw`] at
+    /// another node. Blocks on the disk.
+    pub fn read_raw(&self, index: u32) -> Result<Bytes> {
+        Ok(self.read(index)?.0)
+    }
+
+    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys. Blocks on the disk.
+    pub fn validate(&self, exempt: &[Key]) -> Result<()> {
+        let (mut validator, mut chunk) = (SnapshotValidator::new(exempt), Vec::new());
+        for index in 0..self.chunks() {
+            self.read_chunk_into(index, &mut chunk)?;
+            validator.push(&chunk)?;
+        }
+        Ok(validator.finish()?)
+    }
+
+    /// Records that the snapshot must be replaced; see [`SnapshotStore::is_damaged`].
+    pub fn mark_damaged(&self) {
+        self.store.0.state.lock().damaged.insert(self.id());
+    }
+
+    /// Declares that the caller reads no more for now. If no other handle uses the volume, this closes it,
+    /// which blocks on the disk.
+    pub fn rest(&self) {
+        let Some(volume) = self.volume.as_ref().filter(|volume| Arc::strong_count(volume) == 2) else {
+            return;
+        };
+        if let Err(error) = volume.rest() {
+            tracing::warn!(snapshot = %self.id(), %error, "its database did not close");
+        }
+    }
+
+    /// Reads and checks one chunk. Records the snapshot as damaged if the chunk is.
+    fn read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
+        let read = self.try_read(index);
+        read.inspect_err(|error| {
+            if error.is_damage() {
+                self.mark_damaged();
+            }
+        })
+    }
+
+    fn try_read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
+        let (id, missing) = (self.id(), || self.corrupt(index, CorruptReason::Missing));
+        let volume = self.volume.as_ref().ok_or_else(missing)?;
+        let sealed = self.read_pieces(volume, index);
+        let sealed = sealed.map_err(|error| error.within(format_args!("chunk {index} of {id}")))?;
+        let sealed = sealed.ok_or_else(missing)?;
+        let frame = StoreFrame::decode(&sealed).map_err(|reason| self.corrupt(index, reason))?;
+        if (frame.id, frame.index) != (id, index) {
+            return Err(self.corrupt(index, CorruptReason::Misplaced));
+        }
+        Ok((sealed, frame))
+    }
+
+    /// Returns the pieces of a chunk's frame, joined. Only a full piece can have another one behind it.
+    fn read_pieces(&self, volume: &Volume, index: u32) -> Result<Option<Bytes>> {
+        let kept_max = (self.record.bytes as usize / SNAPSHOT_KEPT_PARTS).max(SNAPSHOT_KEPT_BYTES_MIN);
+        let mut pieces: Vec<Bytes> = Vec::new();
+        while pieces.last().is_none_or(|last| last.len() == SNAPSHOT_PIECE_BYTES)
+            && let Some(piece) =
+                volume.get(&frame::piece_key(self.id(), index, pieces.len() as u32), kept_max)?
+        {
+            pieces.push(piece);
+        }
+        Ok(if pieces.len() > 1 { Some(pieces.concat().into()) } else { pieces.pop() })
+    }
+
+    fn corrupt(&self, chunk: u32, reason: CorruptReason) -> SnapshotError {
+        SnapshotError::CorruptChunk { id: self.id(), chunk, reason }
+    }
+}

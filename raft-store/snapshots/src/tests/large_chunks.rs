@@ -1,0 +1,58 @@
+//! A long chunk is stored in pieces, and is whole for everybody else.
+
+use super::*;
+use quorate_base::limits::SNAPSHOT_PIECE_BYTES;
+
+/// Returns a current snapshot of one chunk, whose frame is stored in pieces of this size. `kept` says which of them are there.
+fn stored_as(chunk: &[u8], piece_bytes: usize, kept: impl Fn(u32) -> bool) -> StoredSnapshot {
+    let faulty = FaultySnapshots::default();
+    let snapshot = write_current(&Home::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
+    let (volume, sealed) = (snapshot.volume.as_ref().unwrap().number(), snapshot.read_raw(0).unwrap());
+    let durable = &mut faulty.0.lock().durable;
+    durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
+    for (piece, bytes) in (0..).zip(sealed.chunks(piece_bytes)).filter(|(piece, _)| kept(*piece)) {
+        durable.insert((volume, frame::piece_key(snapshot.id(), 0, piece)), sealed.slice_ref(bytes));
+    }
+    snapshot
+}
+
+/// Returns a chunk whose frame has exactly so many bytes.
+fn chunk_of_frame(frame_bytes: usize) -> Vec<u8> {
+    let (id, all) = (SnapshotId { group: 1, sequence: 1 }, noise(frame_bytes));
+    let sealed_bytes = |len: usize| frame::StoreFrame::compress(id, 0, &all[..len]).encode().len();
+    let near = 2 * frame_bytes - sealed_bytes(frame_bytes);
+    all[..(near..frame_bytes).find(|len| sealed_bytes(*len) == frame_bytes).unwrap()].to_vec()
+}
+
+#[test]
+fn a_chunk_is_read_from_its_pieces_and_from_one_value_as_it_was_stored_before() {
+    for frame_bytes in [SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECE_BYTES + 1, 3 * SNAPSHOT_PIECE_BYTES] {
+        let chunk = chunk_of_frame(frame_bytes);
+        for piece_bytes in [SNAPSHOT_PIECE_BYTES, usize::MAX] {
+            assert_eq!(chunks(&stored_as(&chunk, piece_bytes, |_| true)), [&chunk[..]]);
+        }
+    }
+}
+
+#[test]
+fn a_missing_piece_is_damage() {
+    let chunk = chunk_of_frame(3 * SNAPSHOT_PIECE_BYTES);
+    for missing in 0..3 {
+        let snapshot = stored_as(&chunk, SNAPSHOT_PIECE_BYTES, |piece| piece != missing);
+        assert!(snapshot.read_chunk(0).unwrap_err().is_damage());
+        assert!(snapshot.read_raw(0).is_err() && snapshot.store.is_damaged(1));
+    }
+}
+
+#[test]
+fn the_database_gets_no_more_than_a_piece_at_once() {
+    let long = noise(2 * SNAPSHOT_UNFLUSHED_BYTES_MAX);
+    for home in Home::both() {
+        let store = home.open();
+        write_current(&store, 1, 10, &[b"before", &long, b"after"]);
+        assert_eq!(chunks(&current(&home.crashed().open(), 1)), [&b"before"[..], &long, b"after"]);
+        if let Home::Memory(faulty) = &home {
+            assert_eq!(faulty.0.lock().durable.values().map(Bytes::len).max(), Some(SNAPSHOT_PIECE_BYTES));
+        }
+    }
+}

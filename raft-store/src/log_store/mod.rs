@@ -1,0 +1,264 @@
+//! openraft's log storage for one group, on the node's shared log.
+//!
+//! This module only converts types. [`quorate_wal`] keeps the contract: entries are readable on return, and
+//! reported in order after the sync, unless they defer it.
+//! Entries that are no longer in memory are read from disk on a thread that
+//! may block. Reads that may be long are cut into parts of [`READ_BYTES_MAX`].
+
+mod chunked_read;
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::vote::RaftLeaderId as _;
+use tokio::sync::watch;
+
+use self::chunked_read::parts;
+use crate::messages::{membership, put_membership, put_vote, vote};
+use crate::repair::CommandAddress;
+use crate::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_state::command::PackedEntry;
+use quorate_wal::{EntryId, LogEntry, SharedLog};
+
+/// The most bytes of entries in one part of a long read, unless its first entry alone has more.
+const READ_BYTES_MAX: u64 = 256 << 10;
+
+const BLANK: u8 = 0;
+const NORMAL: u8 = 1;
+const MEMBERSHIP: u8 = 2;
+
+/// The log of one group. Clones are readers of the same log.
+#[derive(Debug, Clone)]
+pub struct GroupLog {
+    log: SharedLog,
+    group: GroupId,
+    /// The index of the last entry appended since the start.
+    submitted: watch::Sender<u64>,
+    /// The commands that an operator has marked as skipped.
+    skipped: Arc<[CommandAddress]>,
+}
+
+impl GroupLog {
+    /// Returns the log of `group`. It is empty if the group is new.
+    pub fn new(log: &SharedLog, group: GroupId) -> Self {
+        Self { log: log.clone(), group, submitted: watch::Sender::default(), skipped: Arc::default() }
+    }
+
+    /// Returns a log that replaces these commands with no-ops whenever their entries are read. So the state machine and the
+    /// followers both receive the repaired entries, and the files are never rewritten.
+    pub fn skipping(self, commands: &[CommandAddress]) -> Self {
+        let skipped = commands.iter().copied().filter(|address| address.group == self.group).collect();
+        Self { skipped, ..self }
+    }
+
+    /// Returns a channel with the index of the last entry appended since this log was opened, or 0 if there
+    /// is none. The entry can be read already, but may not be on disk yet.
+    pub fn submitted(&self) -> watch::Receiver<u64> {
+        self.submitted.subscribe()
+    }
+
+    async fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.log.fetch(self.group, start, end, bytes_max).await?;
+        let mut entries: Vec<RaftEntry> = entries.into_iter().map(from_stored).collect::<Result<_, _>>()?;
+        for address in self.skipped.iter() {
+            entries.iter_mut().try_for_each(|entry| address.skip_in(entry))?;
+        }
+        Ok(entries)
+    }
+
+    /// Returns the entries `start..end` in parts of at most `bytes_max` bytes, unless one entry alone has
+    /// more. The next part is read while the caller uses the current one. Fails if the entries do not begin
+    /// at `start`.
+    pub(crate) fn parts(
+        &self,
+        start: u64,
+        end: u64,
+        bytes_max: u64,
+    ) -> impl Stream<Item = io::Result<Vec<RaftEntry>>> + use<> {
+        parts(self.clone(), start..end, bytes_max, false)
+    }
+
+    /// Returns the first part of `start..end`. It begins at `start`, because a caller that applies entries
+    /// must not skip any. It has at most `bytes_max` bytes, unless its first entry alone has more. Fails if
+    /// the entry at `start` was purged. Returns no entries if the log ends before `start`.
+    async fn part(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.read(start, end, bytes_max).await?;
+        let found = entries.first().map(|entry| entry.log_id.index);
+        let begins = match found {
+            Some(found) => found == start,
+            None => start >= end || self.log.bounds(self.group)?.0.is_none_or(|purged| purged.index < start),
+        };
+        if begins {
+            return Ok(entries);
+        }
+        let what = format!("group {}: entry {start} was purged, the log begins at {found:?}", self.group);
+        Err(io::Error::new(io::ErrorKind::NotFound, what))
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for GroupLog {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        let (purged, last) = self.log.bounds(self.group)?;
+        Ok(LogState { last_purged_log_id: purged.map(log_id), last_log_id: last.map(log_id) })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        put_vote(&mut bytes, vote);
+        self.log.save_vote(self.group, bytes.into()).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        committed.into_iter().for_each(|id| self.log.commit(self.group, entry_id(&id)));
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.log.committed(self.group)?.map(log_id))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut deferred = true;
+        let entries = entries.into_iter().inspect(|entry| {
+            deferred &= matches!(&entry.payload, Payload::Normal(packed) if packed.defers_sync());
+        });
+        let entries: Vec<LogEntry> = entries.map(to_stored).collect();
+        let last = entries.last().map(|entry| entry.id.index);
+        let done = Box::new(|result| callback.io_completed(result));
+        match deferred && last.is_some() {
+            true => self.log.append_deferred(self.group, entries, done).await?,
+            false => self.log.append(self.group, entries, done).await?,
+        }
+        if let Some(last) = last {
+            self.submitted.send_replace(last);
+        }
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let from = last_log_id.map_or(0, |id| id.index + 1);
+        self.log.truncate(self.group, from).await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        self.log.purge(self.group, entry_id(&log_id)).await
+    }
+}
+
+impl RaftLogReader<TypeConfig> for GroupLog {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = bounds(&range);
+        self.read(start, end, u64::MAX).await
+    }
+
+    /// Returns entries for replication, or nothing if the entry at `start` was purged. A leader keeps the
+    /// entries it sends. But a replica that is no longer the leader may purge them while a replication stream
+    /// still reads, because the stream does not know of the change yet. openraft would treat an error here as
+    /// a disk error, and end the group. If it gets nothing, it checks whether this replica is still the
+    /// leader.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.read(start, end, READ_BYTES_MAX).await?;
+        let begins = entries.first().is_some_and(|entry| entry.log_id.index == start);
+        Ok(if begins { entries } else { Vec::new() })
+    }
+
+    /// Returns the entries in parts, so that a long log does not have to fit into memory when it is applied
+    /// after a restart. A range with a start begins there or fails. A range without one begins where the log
+    /// does.
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = bounds(&range);
+        let parts =
+            parts(self.clone(), start..end, READ_BYTES_MAX, matches!(range.start_bound(), Bound::Unbounded));
+        // openraft requires the stream to be `Unpin`.
+        Box::pin(parts.map_ok(|part| stream::iter(part).map(Ok)).try_flatten())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let stored = self.log.vote(self.group)?;
+        Ok(stored.map(|bytes| vote(&mut Decoder::new(bytes))).transpose()?)
+    }
+}
+
+/// Returns the first index of a range, and the index after its last one.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(&start) => start,
+        Bound::Excluded(&before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&last) => last.saturating_add(1),
+        Bound::Excluded(&end) => end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
+/// Converts openraft's log id to that of the write-ahead log.
+pub fn entry_id(id: &LogId) -> EntryId {
+    EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+}
+
+fn log_id(id: EntryId) -> LogId {
+    LogId { leader_id: LeaderId::new(id.term, id.node), index: id.index }
+}
+
+/// Converts an entry to the type of the log. The payload of a normal entry is shared, not copied.
+pub(crate) fn to_stored(entry: RaftEntry) -> LogEntry {
+    let (kind, payload) = match entry.payload {
+        Payload::Blank => (BLANK, Bytes::new()),
+        Payload::Normal(packed) => (NORMAL, packed.as_bytes().clone()),
+        Payload::Membership(config) => {
+            #[cfg(feature = "mutants")]
+            let config = crate::mutants::stored(config);
+            let mut bytes = Vec::new();
+            put_membership(&mut bytes, &config);
+            (MEMBERSHIP, bytes.into())
+        }
+    };
+    LogEntry { id: entry_id(&entry.log_id), kind, payload }
+}
+
+/// Converts an entry of the log back.
+///
+/// # Errors
+/// If its payload does not decode.
+pub fn from_stored(entry: LogEntry) -> Result<RaftEntry, DecodeError> {
+    let payload = match entry.kind {
+        BLANK => Payload::Blank,
+        NORMAL => Payload::Normal(PackedEntry::from_bytes(entry.payload)?),
+        MEMBERSHIP => Payload::Membership(membership(&mut Decoder::new(entry.payload))?),
+        kind => return Err(DecodeError::Unknown { what: "entry kind", value: kind.into() }),
+    };
+    Ok(RaftEntry { log_id: log_id(entry.id), payload })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,18 @@
+//! Seeded bugs between openraft and the store.
+
+use quorate_base::mutant;
+use std::collections::BTreeMap;
+
+use crate::types::Membership;
+
+/// Returns the configuration that is written to the log. With the bug, a removal of nodes writes the final
+/// configuration at once, without the joint one.
+pub(crate) fn stored(config: Membership) -> Membership {
+    match &config.get_joint_config()[..] {
+        [old, new] if mutant!(RemoveWithoutJoint) && new.is_subset(old) => {
+            let nodes: BTreeMap<_, _> = config.nodes().map(|(&id, node)| (id, node.clone())).collect();
+            Membership::new(vec![new.clone()], nodes).unwrap_or_else(|_| config.clone())
+        }
+        _ => config,
+    }
+}

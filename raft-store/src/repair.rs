@@ -1,0 +1,247 @@
+//! Identifies a command or a key that stops every replica, so that an operator can remove it. Error messages print these
+//! addresses, and `quorate repair` parses them.
+
+use std::fmt;
+use std::io;
+use std::str::FromStr;
+
+use crate::log_store::from_stored;
+use crate::state_machine::META_GROUP;
+use crate::types::{LogId, Payload, RaftEntry};
+use quorate_base::GroupId;
+use quorate_base::codec::DecodeError;
+use quorate_state::command::{Command, Packer, Txn};
+use quorate_base::key::Key;
+use quorate_snapshots::SnapshotStore;
+use quorate_wal::SharedLog;
+
+/// One command in a group's log. The text form is `GROUP:TERM:INDEX:POSITION`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CommandAddress {
+    /// The group.
+    pub group: GroupId,
+    /// The term of the log entry.
+    pub term: u64,
+    /// The index of the log entry.
+    pub index: u64,
+    /// The position of the command in the entry, from 0.
+    pub position: usize,
+}
+
+/// One key of a group. The text form is `GROUP:NAMESPACE:KEY`, with the namespace's number and the key percent-encoded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyAddress {
+    /// The group.
+    pub group: GroupId,
+    /// The key.
+    pub key: Key,
+}
+
+/// The text is not an address. Contains the expected form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("expected {0}, as printed in the node's error message")]
+pub struct AddressError(&'static str);
+
+/// The reason why a command must not be skipped on this replica.
+#[derive(Debug, thiserror::Error)]
+pub enum SkipError {
+    /// The replica has already applied the command.
+    #[error(
+        "this replica has applied the command: its snapshot ends at entry {0}. Skipping the command on other replicas would make them diverge"
+    )]
+    Applied(u64),
+    /// The address does not identify a command.
+    #[error(
+        "the entry has no command at this position; membership changes and empty entries cannot be skipped"
+    )]
+    NoCommand,
+    /// Other groups or the cluster metadata depend on the command.
+    #[error(
+        "this {0} command is a step of a cross-group transaction or a slot migration, or changes the cluster metadata; it cannot be skipped"
+    )]
+    Protected(&'static str),
+    /// The log cannot be read.
+    #[error(transparent)]
+    Log(#[from] io::Error),
+}
+
+/// Returns whether the cluster stays consistent without a command: only a client's request to this group is lost.
+pub(crate) fn is_skippable(group: GroupId, command: &Command) -> bool {
+    let is_bulk = matches!(
+        command,
+        Command::Import(_) | Command::Flush(_) | Command::Invalidate(_) | Command::Evict(_)
+    );
+    // The cluster metadata, which includes the members, is stored as ordinary keys in the meta group.
+    group != META_GROUP && !command.is_txn_step() && (is_bulk || command.key().is_some())
+}
+
+impl CommandAddress {
+    pub(crate) fn new(group: GroupId, entry: LogId, position: usize) -> Self {
+        Self { group, term: entry.leader_id.term, index: entry.index, position }
+    }
+
+    /// Returns the command if a closed replica may skip it, or `None` if its log does not have the entry.
+    ///
+    /// # Errors
+    /// If the command must not be skipped.
+    pub async fn check(
+        &self,
+        log: &SharedLog,
+        snapshots: &SnapshotStore,
+    ) -> Result<Option<Command>, SkipError> {
+        let covered = snapshots.current(self.group).and_then(|snapshot| snapshot.covers().last);
+        if let Some(last) = covered.filter(|last| last.index >= self.index) {
+            return Err(SkipError::Applied(last.index));
+        }
+        let stored = log.fetch(self.group, self.index, self.index.saturating_add(1), u64::MAX).await?;
+        let entry = stored.into_iter().next().map(from_stored).transpose().map_err(io::Error::from)?;
+        let Some(entry) = entry.filter(|entry| self.is_in(entry)) else { return Ok(None) };
+        let Payload::Normal(packed) = entry.payload else { return Err(SkipError::NoCommand) };
+        let command =
+            packed.commands().nth(self.position).ok_or(SkipError::NoCommand)?.map_err(io::Error::from)?;
+        // A repaired leader may already have replicated the replacement.
+        if command == no_op() || is_skippable(self.group, &command) {
+            Ok(Some(command))
+        } else {
+            Err(SkipError::Protected(Command::NAMES[command.place()]))
+        }
+    }
+
+    fn is_in(&self, entry: &RaftEntry) -> bool {
+        (entry.log_id.leader_id.term, entry.log_id.index) == (self.term, self.index)
+    }
+
+    /// Replaces the command with a no-op, if `entry` contains it. The other commands keep their positions, so a second
+    /// replacement changes nothing.
+    pub(crate) fn skip_in(&self, entry: &mut RaftEntry) -> Result<(), DecodeError> {
+        let is_target = self.is_in(entry);
+        let (true, Payload::Normal(packed)) = (is_target, &mut entry.payload) else { return Ok(()) };
+        let mut packer = Packer::new();
+        for (position, command) in packed.commands().enumerate() {
+            let command = command?;
+            let is_skipped = position == self.position && is_skippable(self.group, &command);
+            packer.push(&if is_skipped { no_op() } else { command });
+        }
+        *packed = packer.finish(packed.time_ms(), packed.wall_ms());
+        Ok(())
+    }
+}
+
+fn no_op() -> Command {
+    Command::Txn(Txn { watched: Vec::new(), commands: Vec::new() })
+}
+
+impl fmt::Display for CommandAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:{}:{}", self.group, self.term, self.index, self.position)
+    }
+}
+
+impl FromStr for CommandAddress {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let parse = || {
+            let [group, term, index, position] = text.split(':').collect::<Vec<_>>()[..] else { return None };
+            let (group, term) = (group.parse().ok()?, term.parse().ok()?);
+            Some(Self { group, term, index: index.parse().ok()?, position: position.parse().ok()? })
+        };
+        parse().ok_or(AddressError("GROUP:TERM:INDEX:POSITION"))
+    }
+}
+
+impl fmt::Display for KeyAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:", self.group, self.key.namespace())?;
+        for &byte in self.key.user_key() {
+            // The result needs no quotes in a shell.
+            if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) {
+                write!(f, "{}", char::from(byte))?;
+            } else {
+                write!(f, "%{byte:02X}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for KeyAddress {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let parse = || {
+            let [group, namespace, key] = text.splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
+            let mut pieces = key.split('%');
+            let mut bytes = pieces.next()?.as_bytes().to_vec();
+            for piece in pieces {
+                let (hex, literal) = piece.split_at_checked(2)?;
+                bytes.push(u8::from_str_radix(hex, 16).ok()?);
+                bytes.extend_from_slice(literal.as_bytes());
+            }
+            Some(Self { group: group.parse().ok()?, key: Key::new(namespace.parse().ok()?, &bytes).ok()? })
+        };
+        parse().ok_or(AddressError("GROUP:NAMESPACE:KEY"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId as _;
+
+    use super::*;
+    use quorate_state::command::{AssignSlots, Condition, Decide, Delete, Finish, Prepare, SkipVersions, TxnId};
+    use quorate_state::map::SlotSet;
+    use crate::LeaderId;
+
+    fn delete(name: &[u8]) -> Command {
+        Command::Delete(Delete { key: Key::new(0, name).unwrap(), condition: Condition::None })
+    }
+
+    /// Returns the commands of entry 2:7 after the one at `address` was skipped twice.
+    fn skipped(address: &str, commands: &[Command]) -> Vec<Command> {
+        let log_id = LogId { leader_id: LeaderId::new(2, 1), index: 7 };
+        let mut packer = quorate_state::command::Packer::new();
+        for command in commands {
+            packer.push(command);
+        }
+        let mut entry = RaftEntry { log_id, payload: Payload::Normal(packer.finish(10, 20)) };
+        for _ in 0..2 {
+            address.parse::<CommandAddress>().unwrap().skip_in(&mut entry).unwrap();
+        }
+        let Payload::Normal(packed) = entry.payload else { panic!("{entry:?}") };
+        assert_eq!((packed.time_ms(), packed.wall_ms()), (10, 20));
+        packed.commands().map(Result::unwrap).collect()
+    }
+
+    #[test]
+    fn only_the_addressed_command_is_skipped() {
+        let commands = [delete(b"a"), delete(b"b"), delete(b"c")];
+        assert_eq!(skipped("1:2:7:1", &commands), [delete(b"a"), no_op(), delete(b"c")]);
+        for other in ["1:3:7:1", "1:2:8:1", "1:2:7:3"] {
+            assert_eq!(skipped(other, &commands), commands);
+        }
+    }
+
+    #[test]
+    fn transaction_steps_and_metadata_changes_are_never_skipped() {
+        let (id, txn) = (TxnId(1), Txn { watched: Vec::new(), commands: vec![delete(b"a")] });
+        for command in [
+            Command::Prepare(Prepare { id, decider: 2, in_order: false, txn: txn.clone() }),
+            Command::Decide(Decide { id, begun_ms: 0, participants: vec![2], in_order: false, txn }),
+            Command::Finish(Finish { id, commits: true }),
+            Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }),
+            Command::SkipVersions(SkipVersions),
+        ] {
+            assert_eq!(skipped("1:2:7:0", std::slice::from_ref(&command)), [command]);
+        }
+        assert_eq!(skipped("0:2:7:0", &[delete(b"cluster")]), [delete(b"cluster")]);
+    }
+
+    #[test]
+    fn a_binary_key_address_round_trips() {
+        let address = KeyAddress { group: 3, key: Key::new(7, b"{a}:b %\xff").unwrap() };
+        assert_eq!(address.to_string(), "3:7:%7Ba%7D:b%20%25%FF");
+        assert_eq!(address.to_string().parse(), Ok(address));
+        assert!(["3:7", "3:7:", "3:7:%f", "x:7:k"].iter().all(|text| text.parse::<KeyAddress>().is_err()));
+    }
+}

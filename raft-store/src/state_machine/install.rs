@@ -1,0 +1,115 @@
+//! Reads a stored snapshot, and makes it the group's current one.
+
+use std::io;
+use std::time::Duration;
+
+use openraft::type_config::TypeConfigExt as _;
+
+use super::{CommitGate, SharedMap, TypeConfig, blocking};
+use quorate_base::GroupId;
+use quorate_base::blocking::cores;
+use quorate_base::key::Key;
+use quorate_base::limits::SNAPSHOT_INSTALL_TRIES_MAX;
+use quorate_state::map::{Frozen, TtlMap};
+use quorate_state::snapshot;
+use quorate_state::snapshot::{ChunkWriter, SnapshotValidator};
+use quorate_snapshots::{Covers, SnapshotError, SnapshotStore, StoredSnapshot};
+
+/// The most threads that read a snapshot while no client is served. There is one for each core, up to this
+/// number.
+const READERS_MAX: usize = 16;
+/// The delay between two attempts to make a snapshot current on a full disk.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+
+/// Makes `snapshot` the current one of `group`, whose map has the same content. On a full disk it tries again, up
+/// to [`SNAPSHOT_INSTALL_TRIES_MAX`] times: the group cannot continue without the snapshot, and an error would end
+/// it. If the stored snapshot was lost meanwhile, it is written again from the map.
+pub(super) async fn commit(
+    group: GroupId,
+    store: &SnapshotStore,
+    gate: &CommitGate,
+    snapshot: StoredSnapshot,
+    map: &SharedMap,
+) -> io::Result<()> {
+    let mut lost = false;
+    for tried in 1.. {
+        let (store, gate, snapshot) = (store.clone(), gate.clone(), snapshot.clone());
+        let frozen = lost.then(|| map.read().freeze());
+        let commit = move || {
+            let own = match frozen {
+                Some(frozen) => write(group, &store, frozen, snapshot.covers().clone())?,
+                None => own(group, &store, snapshot)?,
+            };
+            gate.pass(group, || store.commit(&own))
+        };
+        match blocking(move || Ok(commit())).await? {
+            Ok(true) => break,
+            Ok(false) => return Err(io::Error::other("the group has a snapshot that covers more")),
+            Err(error) if (error.may_pass() || error.is_damage()) && tried < SNAPSHOT_INSTALL_TRIES_MAX => {
+                tracing::warn!(group, %error, "the received snapshot is not stored yet; trying again");
+                lost |= error.is_damage() || matches!(error, SnapshotError::Lost(_));
+                TypeConfig::sleep(TRY_AGAIN).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of threads for a load while no client is served.
+pub(super) fn readers() -> u32 {
+    cores().min(READERS_MAX) as u32
+}
+
+/// Returns `snapshot` itself if it belongs to this store and this group. Otherwise returns a copy that does.
+fn own(
+    group: GroupId,
+    store: &SnapshotStore,
+    snapshot: StoredSnapshot,
+) -> Result<StoredSnapshot, SnapshotError> {
+    if store.owns(&snapshot) && snapshot.group() == group {
+        Ok(snapshot)
+    } else {
+        copy(group, store, &snapshot)
+    }
+}
+
+/// Writes a snapshot of a frozen map, and fails if the snapshot would not load. Blocks on the disk.
+pub(super) fn write(
+    group: GroupId,
+    store: &SnapshotStore,
+    frozen: Frozen,
+    covers: impl Into<Covers>,
+) -> Result<StoredSnapshot, SnapshotError> {
+    #[cfg(feature = "mutants")]
+    let frozen = frozen.mutated();
+    let mut writer = store.begin(group)?;
+    let mut validator = SnapshotValidator::new(&[]);
+    for chunk in ChunkWriter::new(frozen) {
+        validator.push(&chunk)?;
+        writer.put(&chunk)?;
+    }
+    validator.finish()?;
+    writer.finish(covers)
+}
+
+/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid. Blocks on the disk.
+pub(super) fn load(snapshot: &StoredSnapshot, readers: u32, exempt: &[Key]) -> io::Result<TtlMap> {
+    snapshot::read(readers, snapshot.chunks(), exempt, |number, chunk| {
+        Ok(snapshot.read_chunk_into(number, chunk)?)
+    })
+    .map_err(|error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", snapshot.id())))
+}
+
+/// Copies a snapshot of another store or of another group.
+fn copy(
+    group: GroupId,
+    store: &SnapshotStore,
+    snapshot: &StoredSnapshot,
+) -> Result<StoredSnapshot, SnapshotError> {
+    let mut writer = store.begin(group)?;
+    for index in 0..snapshot.chunks() {
+        writer.put(&snapshot.read_chunk(index)?)?;
+    }
+    writer.finish(snapshot.covers().clone())
+}

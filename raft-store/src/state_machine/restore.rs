@@ -1,0 +1,152 @@
+//! Restores the state at a start from what is on disk. openraft continues from there.
+
+use std::io;
+use std::pin::pin;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
+
+use super::{GroupStateMachine, Loads, blocking, catch_apply_panic, initial_map, install};
+use quorate_base::GroupId;
+use quorate_base::blocking::free;
+use quorate_state::command::Command;
+use quorate_base::key::Key;
+use quorate_base::limits::REPLAYED_BYTES;
+use quorate_state::map::{Decoded, TtlMap};
+use crate::GroupLog;
+use crate::repair::CommandAddress;
+use crate::types::*;
+use quorate_snapshots::SnapshotStore;
+
+/// The number of parts of a log that are decoded ahead while another one is applied.
+const DECODED_AHEAD: usize = 1;
+
+/// The decoded entries of one part of a log.
+struct RestoredPart {
+    entries: Vec<Decoded>,
+    /// The log ID of each of these entries.
+    ids: Vec<LogId>,
+    /// The last change of the membership among the entries.
+    members: Option<StoredMembership>,
+    last: Option<LogId>,
+}
+
+impl GroupStateMachine {
+    /// Loads the group's current snapshot, whose map may be among `loads`. Then applies the entries after it
+    /// that `log` knows to be committed. Must be called before openraft gets both. Otherwise openraft would
+    /// read these entries twice, once only for memberships, and apply them one by one.
+    ///
+    /// # Errors
+    /// If the log or the snapshot cannot be read.
+    pub async fn restore(&mut self, log: &mut GroupLog, loads: &Loads) -> io::Result<()> {
+        self.restore_exempting(log, loads, &[]).await
+    }
+
+    /// Does the same as [`Self::restore`], but accepts invalid values for the `exempt` keys.
+    ///
+    /// # Errors
+    /// If the log or the snapshot cannot be read.
+    pub async fn restore_exempting(
+        &mut self,
+        log: &mut GroupLog,
+        loads: &Loads,
+        exempt: &[Key],
+    ) -> io::Result<()> {
+        let loaded = loads.take(self.group).await;
+        if let Some(Snapshot { meta, snapshot }) = self.get_current_snapshot().await?
+            && meta.last_log_id > self.last_applied()
+        {
+            match loaded.filter(|(id, _)| *id == snapshot.id()) {
+                Some((_, map)) => drop(self.replace(map, &meta)),
+                None => {
+                    self.load(snapshot.clone(), exempt.to_vec()).await?;
+                    if !exempt.is_empty() {
+                        // Peers cannot load this snapshot, so it is replaced as soon as the keys are removed.
+                        snapshot.mark_damaged();
+                    }
+                }
+            }
+        }
+        let next = self.last_applied().map_or(0, |last| last.index + 1);
+        let end = log.read_committed().await?.map_or(0, |last| last.index + 1);
+        let parts = log.parts(next, end, REPLAYED_BYTES);
+        let decoded = parts.map(|entries| async { blocking(|| RestoredPart::decode(entries?)).await });
+        let mut decoded = pin!(decoded.buffered(1 + DECODED_AHEAD));
+        while let Some(part) = decoded.try_next().await? {
+            self.replay(part).await?;
+        }
+        Ok(())
+    }
+
+    async fn replay(&mut self, RestoredPart { entries, ids, members, last }: RestoredPart) -> io::Result<()> {
+        let (map, group) = (self.map.clone(), self.group);
+        let replayed = blocking(move || {
+            let mut map = map.write();
+            catch_apply_panic(group, |tracker| {
+                map.replay_observed(&entries, |entry, command| tracker.note(ids[entry], command));
+            })?;
+            Ok((entries, map.take_dropped()))
+        });
+        free(replayed.await?);
+        members.into_iter().for_each(|members| self.membership = members);
+        last.into_iter().for_each(|last| self.publish(last, &self.map.read()));
+        Ok(())
+    }
+}
+
+/// Builds the state of a closed replica from its snapshot and its entire log, including entries that may be uncommitted. Calls
+/// `before` before each command. Writes nothing, and blocks the calling thread.
+///
+/// # Errors
+/// If the log or the snapshot cannot be read, or if a command panics.
+pub async fn replay_offline(
+    group: GroupId,
+    log: &mut GroupLog,
+    snapshots: &SnapshotStore,
+    exempt: &[Key],
+    mut before: impl FnMut(CommandAddress, &Command),
+) -> io::Result<TtlMap> {
+    let (mut map, mut next) = (initial_map(group), 0);
+    if let Some(snapshot) = snapshots.current(group) {
+        map = install::load(&snapshot, install::readers(), exempt)?;
+        next = snapshot.covers().last.map_or(0, |last| last.index + 1);
+    }
+    let end = log.get_log_state().await?.last_log_id.map_or(0, |last| last.index + 1);
+    let mut parts = pin!(log.parts(next, end, REPLAYED_BYTES));
+    while let Some(entries) = parts.try_next().await? {
+        for RaftEntry { log_id, payload } in entries {
+            let Payload::Normal(packed) = payload else { continue };
+            catch_apply_panic(group, |tracker| {
+                map.apply_observed(&packed, |command| {
+                    if let Some((position, command)) = command {
+                        before(CommandAddress::new(group, log_id, position), command);
+                    }
+                    tracker.note(log_id, command);
+                })
+            })??;
+            drop(map.take_dropped());
+        }
+    }
+    Ok(map)
+}
+
+impl RestoredPart {
+    fn decode(entries: Vec<RaftEntry>) -> io::Result<Self> {
+        let mut part =
+            Self { entries: Vec::with_capacity(entries.len()), ids: Vec::new(), members: None, last: None };
+        for RaftEntry { log_id, payload } in entries {
+            match payload {
+                Payload::Normal(packed) => {
+                    part.entries.push(Decoded::read(packed)?);
+                    part.ids.push(log_id);
+                }
+                Payload::Blank => {}
+                Payload::Membership(members) => {
+                    part.members = Some(StoredMembership::new(Some(log_id), members));
+                }
+            }
+            part.last = Some(log_id);
+        }
+        Ok(part)
+    }
+}

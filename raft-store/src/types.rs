@@ -1,0 +1,52 @@
+//! openraft's type configuration: the types that Quorate uses for node, term, entry and reply.
+
+
+use openraft::impls::leader_id_adv;
+
+use crate::Runtime;
+use quorate_base::NodeId;
+use quorate_state::command::{PackedEntry, Replies};
+
+/// The types of a Quorate group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TypeConfig;
+
+impl openraft::RaftTypeConfig for TypeConfig {
+    type D = PackedEntry;
+    type R = Replies;
+    type NodeId = NodeId;
+    type Node = openraft::EmptyNode;
+    type Term = u64;
+    type LeaderId = LeaderId;
+    type Vote = Vote;
+    type Payload = Payload;
+    type Entry = RaftEntry;
+    type AsyncRuntime = Runtime;
+    type Responder<T>
+        = openraft::impls::OneshotResponder<Self, T>
+    where
+        T: Send + 'static;
+    type Batch<T>
+        = openraft::impls::InlineBatch<T>
+    where
+        T: Send + 'static;
+    type ErrorSource = openraft::AnyError;
+}
+
+/// The term and the node of a leader. They are ordered, so that two candidates of one term do not block each
+/// other.
+pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
+/// A vote. A committed vote stands for a leader.
+pub type Vote = openraft::impls::Vote<LeaderId>;
+/// The position of an entry in a group's log.
+pub type LogId = openraft::LogId<LeaderId>;
+/// The payload of an entry.
+pub type Payload = openraft::EntryPayload<PackedEntry, NodeId, openraft::EmptyNode>;
+/// An entry of a group's log.
+pub type RaftEntry = openraft::impls::Entry<LeaderId, Payload>;
+/// The voters and learners of a group.
+pub type Membership = openraft::Membership<NodeId, openraft::EmptyNode>;
+/// A membership with the log id that set it.
+pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, openraft::EmptyNode>;
+/// The description of what a snapshot covers.
+pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

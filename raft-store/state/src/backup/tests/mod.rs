@@ -1,0 +1,164 @@
+mod round_trip;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::*;
+use crate::command::arbitrary::{cases, commands, packed};
+use crate::command::{Command, Finish, Import, TxnId};
+use quorate_base::key::{ANSWERS, Key};
+use crate::map::{CopiedKey, Lookup, Position, TtlMap};
+use quorate_base::slot::{SLOTS, Slot};
+
+/// Returns all records of a map, beside a backup that knows the versions up to `known`.
+fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {
+    let (mut all, mut from) = (Vec::new(), Some(Position::default()));
+    while let Some(start) = from {
+        let page = BackupPage::of(map, start, SLOTS - 1, known, |_| false);
+        all.extend(records(&page.records).unwrap());
+        from = page.next;
+    }
+    all
+}
+
+fn keys_of(records: Vec<BackupRecord>) -> Vec<CopiedKey> {
+    let key = |record| match record {
+        BackupRecord::Key(key) => Some(key.copied),
+        BackupRecord::Unchanged(..) => None,
+    };
+    records.into_iter().filter_map(key).collect()
+}
+
+/// Returns a map that has taken over these keys, a second later by both clocks, and knew other versions before.
+fn restored(keys: Vec<CopiedKey>, wall_ms: u64) -> TtlMap {
+    let mut map = TtlMap::owning_all();
+    map.apply(&packed(77, wall_ms, &[Command::Import(Import { replaces: false, keys })])).unwrap();
+    map
+}
+
+/// Returns the commands that end all transactions. Backups wait for that: a held key is there even after its deadline.
+fn decided() -> Vec<Command> {
+    (0..3).map(|id| Command::Finish(Finish { id: TxnId(id), commits: id == 0 })).collect()
+}
+
+fn frames() -> Vec<BackupFrame> {
+    let page =
+        |len: usize| BackupFrame::Page(lz4_flex::block::compress_prepend_size(&vec![b'x'; len]).into());
+    vec![
+        BackupFrame::Head(b"{}".as_slice().into()),
+        page(500),
+        page(0),
+        BackupFrame::End(b"{}".as_slice().into()),
+    ]
+}
+
+fn written() -> Vec<u8> {
+    let mut writer = BackupWriter::default();
+    frames().iter().flat_map(|frame| writer.frame(frame)).collect()
+}
+
+/// Reads a whole backup in pieces of this size. Returns the number of its frames.
+fn read(backup: &[u8], piece: usize) -> Result<usize, BackupError> {
+    let (mut reader, mut count) = (BackupReader::default(), 0);
+    for piece in backup.chunks(piece) {
+        reader.push(piece);
+        while reader.next_frame()?.is_some() {
+            count += 1;
+        }
+    }
+    reader.finish().map(|()| count)
+}
+
+#[test]
+fn a_backup_is_read_in_pieces_of_any_size() {
+    let backup = written();
+    for piece in [1, 7, 64, backup.len()] {
+        assert_eq!(read(&backup, piece), Ok(4), "{piece}");
+    }
+}
+
+#[test]
+fn every_changed_missing_or_added_byte_is_found() {
+    let backup = written();
+    for at in 0..backup.len() {
+        let mut damaged = backup.clone();
+        damaged[at] ^= 0x10;
+        assert!(read(&damaged, 50).is_err(), "byte {at} was changed");
+        assert!(read(&backup[..at], 50).is_err(), "{at} bytes are left");
+    }
+    assert!(read(&[&backup[..], b"x"].concat(), 50).is_err());
+}
+
+#[test]
+fn a_frame_that_is_missing_or_comes_twice_is_found() {
+    let mut writer = BackupWriter::default();
+    let parts: Vec<Bytes> = frames().iter().map(|frame| writer.frame(frame)).collect();
+    for order in [vec![0, 1, 3], vec![0, 1, 1, 2, 3], vec![0, 2, 1, 3], vec![0, 1, 2]] {
+        let backup: Vec<u8> = order.iter().flat_map(|at: &usize| parts[*at].clone()).collect();
+        assert!(read(&backup, 50).is_err(), "{order:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(64))]
+
+    #[test]
+    fn a_restored_map_has_the_same_keys_with_larger_versions(
+        entries in prop::collection::vec(commands(), 1..8),
+    ) {
+        let mut map = TtlMap::owning_all();
+        for (at, commands) in entries.iter().chain([&decided()]).enumerate() {
+            map.apply(&packed(at as u64 * 20, 1_000_000 + at as u64 * 20, commands)).unwrap();
+        }
+        let keys = keys_of(all(&map, |_| 0));
+        let now_ms = map.wall_ms();
+        let restored = restored(keys.clone(), now_ms);
+        prop_assert_eq!(restored.validate(), Ok(()));
+        let is_clients = |key: &Key| key.namespace() < ANSWERS;
+        let there = crate::command::arbitrary::keys().into_iter().filter(is_clients);
+        for key in there {
+            let (Lookup::Hit(old), new) = (map.get(&key), restored.get(&key)) else { continue };
+            let Lookup::Hit(new) = new else { return Err(TestCaseError::fail(format!("{key:?} is missing"))) };
+            // The latest deadline of all is the same at any time.
+            let left = |deadline: Option<u64>, now_ms: u64| deadline.map(|deadline| (deadline - now_ms).min(1 << 47));
+            prop_assert_eq!((&new.value, &new.content, new.len), (&old.value, &old.content, old.len));
+            prop_assert_eq!(left(new.deadline, restored.time_ms()), left(old.deadline, map.time_ms()));
+            prop_assert!(new.version > old.version);
+        }
+        prop_assert!(keys.len() as u64 >= restored.items());
+    }
+
+    #[test]
+    fn a_later_backup_and_the_whole_one_give_the_map_together(
+        before in prop::collection::vec(commands(), 1..6),
+        after in prop::collection::vec(commands(), 0..4),
+    ) {
+        let (mut map, mut time_ms) = (TtlMap::owning_all(), 0);
+        let mut apply = |map: &mut TtlMap, entries: &[Vec<Command>]| {
+            for commands in entries {
+                time_ms += 20;
+                map.apply(&packed(time_ms, 1_000_000 + time_ms, commands)).unwrap();
+            }
+        };
+        apply(&mut map, &before);
+        apply(&mut map, &[decided()]);
+        let (whole, known) = (keys_of(all(&map, |_| 0)), map.version());
+        apply(&mut map, &after);
+        apply(&mut map, &[decided()]);
+        let (mut unchanged, mut keys) = (Unchanged::default(), Vec::new());
+        for record in all(&map, |_| known) {
+            match record {
+                BackupRecord::Key(key) => keys.push(key.copied),
+                BackupRecord::Unchanged(slot, versions) => unchanged.add(slot, versions),
+            }
+        }
+        let version = |copied: &CopiedKey| copied.entry.as_ref().unwrap().version;
+        keys.extend(whole.into_iter().filter(|copied| unchanged.take(copied.key.slot(), version(copied))));
+        prop_assert!(unchanged.is_empty());
+        let order = |copied: &CopiedKey| (Position::of(&copied.key), copied.key.clone());
+        keys.sort_by_key(order);
+        let mut expected = keys_of(all(&map, |_| 0));
+        expected.sort_by_key(order);
+        prop_assert_eq!(keys, expected);
+    }
+}

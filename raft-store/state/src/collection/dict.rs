@@ -1,0 +1,231 @@
+//! Names with values, each name once: what hashes are, and sets, whose values are empty.
+//!
+//! Few and short names stay in the order in which they came, and are looked through one by one. More are in order of their
+//! hashes, so that one is found quickly, and a client can walk through them while they change.
+
+use quorate_base::codec::put_varint;
+use crate::map::{KeyRef, hash_of};
+
+use super::paged_list::{Items, split_item};
+use super::validation::are_distinct;
+
+/// With more names, or a longer name or value, a dictionary is in order of hashes. Redis has the same bounds.
+const SMALL_COUNT_MAX: usize = 128;
+const SMALL_BYTES_MAX: usize = 64;
+
+/// Names with values. Cloning shares them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Dict {
+    /// Each item is a name, its length in front, and its value.
+    pub(super) items: Items,
+    pub(super) is_hashed: bool,
+}
+
+/// A name and its value.
+pub type NameAndValue<'a> = (&'a [u8], &'a [u8]);
+
+impl Dict {
+    /// Returns the number of names.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns whether there are no names.
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Returns whether the names are in order of their hashes.
+    pub fn is_hashed(&self) -> bool {
+        self.is_hashed
+    }
+
+    /// Returns the value of a name.
+    pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        self.find(name).ok().map(|(_, item)| taken_apart(item).1)
+    }
+
+    /// Returns whether a name is there.
+    pub fn has(&self, name: &[u8]) -> bool {
+        self.find(name).is_ok()
+    }
+
+    /// Gives a name a value. Returns whether the name is new.
+    pub fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let mut is_new = false;
+        self.update(name, |current| {
+            is_new = current.is_none();
+            Some(value)
+        });
+        is_new
+    }
+
+    /// Gives a name the value that `new` makes of its current one, if it makes one. Returns whether it did.
+    pub(super) fn update<V: AsRef<[u8]>>(
+        &mut self,
+        name: &[u8],
+        new: impl FnOnce(Option<&[u8]>) -> Option<V>,
+    ) -> bool {
+        let found = self.find(name);
+        let Some(value) = new(found.ok().map(|(_, item)| taken_apart(item).1)) else { return false };
+        let is_large =
+            self.len() >= SMALL_COUNT_MAX || name.len().max(value.as_ref().len()) > SMALL_BYTES_MAX;
+        match found {
+            Ok((at, _)) => self.items.replace(at, &joined(name, value.as_ref())),
+            Err(at) => self.items.insert(at, &joined(name, value.as_ref())),
+        }
+        if is_large && !self.is_hashed {
+            self.hash_all();
+        }
+        true
+    }
+
+    /// Adds a name unless it is there. Returns whether it did.
+    pub(super) fn add(&mut self, name: &[u8], value: &[u8]) -> bool {
+        self.update(name, |current| current.is_none().then_some(value))
+    }
+
+    /// Removes a name. Returns whether it was there.
+    pub fn remove(&mut self, name: &[u8]) -> bool {
+        let found = self.find(name).map(|(at, _)| at);
+        found.into_iter().for_each(|at| self.items.remove(at..at + 1));
+        found.is_ok()
+    }
+
+    /// Returns the name at an index, and its value.
+    pub fn at(&self, index: usize) -> Option<NameAndValue<'_>> {
+        self.items.get(index).map(taken_apart)
+    }
+
+    /// Returns the names and values.
+    pub fn iter(&self) -> impl Iterator<Item = NameAndValue<'_>> {
+        self.items.iter().map(taken_apart)
+    }
+
+    /// Returns the names and values from a cursor on, about `count` of them, and the next cursor, which is 0 at the end.
+    /// A name that is there all the time is in exactly one page.
+    pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<NameAndValue<'_>>) {
+        if !self.is_hashed {
+            return (0, self.iter().collect());
+        }
+        let is_before = |item: &[u8]| u64::from(hash(taken_apart(item).0)) < cursor;
+        let start = self.items.partition_point(is_before);
+        let (mut page, mut last) = (Vec::new(), None);
+        for (name, value) in self.items.from(start).map(taken_apart) {
+            let hash = hash(name);
+            if page.len() >= count && last != Some(hash) {
+                return (hash.into(), page);
+            }
+            page.push((name, value));
+            last = Some(hash);
+        }
+        (0, page)
+    }
+
+    /// Returns the index and the item of a name, or the index where it would be.
+    fn find(&self, name: &[u8]) -> Result<(usize, &[u8]), usize> {
+        if !self.is_hashed {
+            return self
+                .items
+                .iter()
+                .enumerate()
+                .find(|(_, item)| taken_apart(item).0 == name)
+                .ok_or(self.len());
+        }
+        let wanted = (hash(name), name);
+        self.items.search((wanted.0, |item| hash(taken_apart(item).0)), |item| {
+            let (other, _) = taken_apart(item);
+            (hash(other), other).cmp(&wanted)
+        })
+    }
+
+    fn hash_all(&mut self) {
+        let mut items: Vec<&[u8]> = self.items.iter().collect();
+        items.sort_by_cached_key(|item| {
+            let (name, _) = taken_apart(item);
+            (hash(name), name)
+        });
+        (self.items, self.is_hashed) = (items.into_iter().collect(), true);
+    }
+
+    /// Returns whether all items are well-formed and in order, and no name appears twice.
+    pub(super) fn is_valid(&self) -> bool {
+        if !self.items.iter().all(|item| split_item(item).is_some()) {
+            return false;
+        }
+        let names = self.iter().map(|(name, _)| name);
+        if self.is_hashed {
+            names.map(|name| (hash(name), name)).is_sorted_by(|one, next| one < next)
+        } else {
+            self.len() <= SMALL_COUNT_MAX && are_distinct(names)
+        }
+    }
+}
+
+fn hash(name: &[u8]) -> u32 {
+    hash_of(KeyRef::of_name(name))
+}
+
+fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut item = Vec::with_capacity(name.len() + value.len() + 2);
+    put_varint(&mut item, name.len() as u64);
+    item.extend_from_slice(name);
+    item.extend_from_slice(value);
+    item
+}
+
+fn taken_apart(item: &[u8]) -> NameAndValue<'_> {
+    split_item(item).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_dictionary_holds_what_a_plain_map_does(
+            changes in proptest::collection::vec((any::<u8>(), proptest::option::of(0..70_usize)), 1..400)
+        ) {
+            let (mut dict, mut model) = (Dict::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+            for (name, len) in changes {
+                let name = vec![name; 1 + usize::from(name % 3)];
+                match len {
+                    Some(len) => {
+                        let value = vec![7; len];
+                        prop_assert_eq!(dict.put(&name, &value), model.insert(name, value).is_none());
+                    }
+                    None => prop_assert_eq!(dict.remove(&name), model.remove(&name).is_some()),
+                }
+                prop_assert!(dict.is_valid());
+            }
+            let all: BTreeMap<_, _> = dict.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+            prop_assert_eq!(all.len(), dict.len());
+            prop_assert_eq!(&all, &model);
+            let (mut seen, mut cursor) = (Vec::new(), 0);
+            loop {
+                let (next, page) = dict.scan(cursor, 10);
+                seen.extend(page.into_iter().map(|(name, _)| name.to_vec()));
+                cursor = next;
+                if cursor == 0 { break }
+            }
+            seen.sort_unstable();
+            prop_assert!(seen.iter().eq(model.keys()));
+        }
+    }
+
+    #[test]
+    fn a_few_short_names_stay_in_the_order_in_which_they_came() {
+        let mut dict = Dict::default();
+        for name in ["zero", "one", "two", "one"] {
+            dict.put(name.as_bytes(), b"");
+        }
+        assert!(dict.iter().map(|(name, _)| name).eq([&b"zero"[..], b"one", b"two"]));
+        dict.put(&[b'x'; SMALL_BYTES_MAX + 1], b"");
+        assert!(dict.is_hashed() && dict.is_valid() && dict.len() == 4);
+    }
+}

@@ -1,0 +1,175 @@
+//! What a command on a collection answers.
+
+use bytes::Bytes;
+
+use crate::budget::ReplyBudget;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
+use crate::command::{Rejection, put_rejection, rejection};
+
+/// An answer, or one part of it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CollectionReply {
+    /// The command did what it should.
+    Done,
+    /// There is no such value.
+    Null,
+    /// There is no such list.
+    NoList,
+    /// A number of parts, or another integer.
+    Int(i64),
+    /// A part.
+    Bytes(Bytes),
+    /// A score.
+    Double(f64),
+    /// Parts in order.
+    List(Vec<Self>),
+    /// Parts without order.
+    Set(Vec<Self>),
+    /// Fields and their values.
+    Map(Vec<(Self, Self)>),
+    /// Pairs in order.
+    Pairs(Vec<(Self, Self)>),
+    /// The command could not be carried out.
+    Rejected(Rejection),
+}
+
+impl CollectionReply {
+    /// Charges stored bytes to the budget, and then copies them into a reply.
+    pub(super) fn copy(bytes: &[u8], budget: &mut ReplyBudget) -> Result<Self, Rejection> {
+        budget.charge(bytes.len())?;
+        Ok(Self::Bytes(Bytes::copy_from_slice(bytes)))
+    }
+
+    /// Copies each element as [`Self::copy`] does, and stops at the first one that exceeds the budget.
+    pub(super) fn copy_all<'a>(
+        elements: impl IntoIterator<Item = &'a [u8]>,
+        budget: &mut ReplyBudget,
+    ) -> Result<Vec<Self>, Rejection> {
+        elements.into_iter().map(|element| Self::copy(element, budget)).collect()
+    }
+
+    /// Returns a number of parts.
+    pub fn count(count: usize) -> Self {
+        Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    /// Returns 1 or 0.
+    pub fn flag(is: bool) -> Self {
+        Self::Int(is.into())
+    }
+
+    /// Returns the answer as bytes, for [`Self::decode`].
+    pub(crate) fn encode(&self) -> Bytes {
+        // Most answers are a number, which fills this exactly.
+        let mut out = Vec::with_capacity(1 + size_of::<u64>());
+        self.put(&mut out);
+        out.into()
+    }
+
+    /// Reads an answer, whose parts share the input's buffer.
+    ///
+    /// # Errors
+    /// If the bytes are no answer.
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut input = Decoder::new(bytes);
+        let reply = Self::read(&mut input)?;
+        input.finish().map(|()| reply)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Done => out.push(0),
+            Self::Null => out.push(1),
+            Self::NoList => out.push(2),
+            Self::Int(number) => {
+                out.push(3);
+                put_u64(out, number.cast_unsigned());
+            }
+            Self::Bytes(bytes) => {
+                out.push(4);
+                put_bytes(out, bytes);
+            }
+            Self::Double(number) => {
+                out.push(5);
+                put_u64(out, number.to_bits());
+            }
+            Self::List(parts) => put_all(out, 6, parts),
+            Self::Set(parts) => put_all(out, 7, parts),
+            Self::Map(pairs) => put_pairs(out, 8, pairs),
+            Self::Pairs(pairs) => put_pairs(out, 9, pairs),
+            Self::Rejected(rejection) => {
+                out.push(10);
+                put_rejection(out, rejection);
+            }
+        }
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(match input.u8()? {
+            0 => Self::Done,
+            1 => Self::Null,
+            2 => Self::NoList,
+            3 => Self::Int(input.u64()?.cast_signed()),
+            4 => Self::Bytes(input.bytes()?),
+            5 => Self::Double(f64::from_bits(input.u64()?)),
+            6 => Self::List(all(input, Self::read)?),
+            7 => Self::Set(all(input, Self::read)?),
+            8 => Self::Map(all(input, pair)?),
+            9 => Self::Pairs(all(input, pair)?),
+            10 => Self::Rejected(rejection(input)?),
+            value => {
+                return Err(DecodeError::Unknown { what: "answer of a collection", value: value.into() });
+            }
+        })
+    }
+}
+
+fn put_all(out: &mut Vec<u8>, tag: u8, parts: &[CollectionReply]) {
+    out.push(tag);
+    put_varint(out, parts.len() as u64);
+    parts.iter().for_each(|part| part.put(out));
+}
+
+fn put_pairs(out: &mut Vec<u8>, tag: u8, pairs: &[(CollectionReply, CollectionReply)]) {
+    out.push(tag);
+    put_varint(out, pairs.len() as u64);
+    for (one, other) in pairs {
+        one.put(out);
+        other.put(out);
+    }
+}
+
+fn all<T>(
+    input: &mut Decoder,
+    read: impl Fn(&mut Decoder) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..input.count()?).map(|_| read(input)).collect()
+}
+
+fn pair(input: &mut Decoder) -> Result<(CollectionReply, CollectionReply), DecodeError> {
+    Ok((CollectionReply::read(input)?, CollectionReply::read(input)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_answer_travels() {
+        let (one, two) = (CollectionReply::Int(-1), CollectionReply::Double(0.5));
+        let parts =
+            || vec![CollectionReply::Null, CollectionReply::NoList, CollectionReply::Bytes("x".into())];
+        for reply in [
+            CollectionReply::Done,
+            CollectionReply::List(parts()),
+            CollectionReply::Set(parts()),
+            CollectionReply::Map(vec![(one.clone(), two.clone())]),
+            CollectionReply::Pairs(vec![(two, one)]),
+            CollectionReply::Rejected(Rejection::Refused("why".into())),
+        ] {
+            assert_eq!(CollectionReply::decode(reply.encode()), Ok(reply));
+        }
+        assert!(CollectionReply::decode(Bytes::from_static(&[0, 0])).is_err());
+        assert!(CollectionReply::decode(Bytes::from_static(&[99])).is_err());
+    }
+}

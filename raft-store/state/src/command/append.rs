@@ -1,0 +1,98 @@
+//! `append`: add bytes to the end of a value, creating it when absent.
+
+use bytes::Bytes;
+
+use super::edit::plain_value;
+use super::{
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
+    put_key,
+};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
+
+/// Append bytes to a value. The deadline and the content stay, but text that is no longer UTF-8 becomes
+/// octets. A new key gets the deadline of [`Expiry::Default`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Append {
+    /// The key.
+    pub key: Key,
+    /// The bytes to append.
+    pub suffix: Bytes,
+    /// The content of the value if this command creates it. `Json` is rejected as `WrongContent`.
+    pub content: Content,
+    /// The longest value that the command may leave, in bytes. `VALUE_BYTES_CEILING` always holds as well.
+    /// The bound travels with the command because replicas may be configured differently.
+    pub len_max: u64,
+    /// The condition for the command.
+    pub condition: Condition,
+}
+
+impl Append {
+    /// Returns the content of the longer value. Text stays text exactly if the appended bytes are text too.
+    fn new_content(&self, current: Option<FoundRecord<'_>>) -> Result<Content, Rejection> {
+        let content = current.map_or_else(|| self.content.clone(), |found| found.record.plain_content());
+        match content.of_plain() {
+            Content::Json => Err(Rejection::WrongContent),
+            Content::Text if std::str::from_utf8(&self.suffix).is_err() => {
+                Ok(content.retyped(|_| Content::Octets))
+            }
+            _ => Ok(content),
+        }
+    }
+}
+
+impl CommandKind for Append {
+    const TAG: u8 = 6;
+    const NAME: &str = "append";
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.suffix.len()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = At::of(&self.key);
+        let current = map.admit_plain(at, self.condition)?;
+        let content = self.new_content(current)?;
+        let before = plain_value(current.as_ref())?;
+        let len_max = self.len_max.min(VALUE_BYTES_CEILING as u64);
+        if (before.len() + self.suffix.len()) as u64 > len_max {
+            return Err(Rejection::TooLarge);
+        }
+        let decompressed = before.len().saturating_sub(current.map_or(0, |found| found.value().len()));
+        let change = Change {
+            content: &content,
+            value: RecordValue::Own([&before[..], &self.suffix].concat().into()),
+            deadline: map.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
+            created: current.is_none(),
+            created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
+            modified_ms: map.time_ms(),
+            is_lock: false,
+        };
+        map.budget().charge_growth(decompressed)?;
+        map.write(at, change).map(Reply::Written)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, &self.key);
+        put_content(out, &self.content);
+        self.condition.put(out);
+        put_varint(out, self.len_max);
+        put_bytes(out, &self.suffix);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (key, content, condition) = (key(input)?, content(input)?, Condition::read(input)?);
+        let len_max = input.varint()?;
+        Ok(Self { key, suffix: input.bytes()?, content, len_max, condition })
+    }
+}

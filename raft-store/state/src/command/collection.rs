@@ -1,0 +1,84 @@
+//! `on_collection`: carry out a command of hashes, lists, sets or sorted sets. A collection that has lost its last part is
+//! gone, and its key with it.
+
+use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
+use quorate_base::codec::{DecodeError, Decoder};
+use crate::collection::CollectionCall;
+use quorate_base::key::Key;
+use crate::map::{At, Change, RecordValue, TtlMap};
+
+/// Carry out a command on the collection of a key ([`Reply::Answered`]). An absent key counts as an empty collection. Deadlines
+/// stay. If the command changes nothing, neither does the key's version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OnCollection {
+    /// The key.
+    pub key: Key,
+    /// The command, with its arguments.
+    pub call: CollectionCall,
+}
+
+impl CommandKind for OnCollection {
+    const TAG: u8 = 27;
+    const NAME: &str = "on-collection";
+
+    fn growth(&self) -> Growth {
+        self.call.command.growth()
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, if self.call.command.edits() { Access::Both } else { Access::Reads })), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.call.bytes()
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = At::of(&self.key);
+        let found = map.admit(at, Condition::None)?;
+        let stamp = found.map(|found| found.record.stamp);
+        let mut after = match &found {
+            Some(found) => found.collection().ok_or(Rejection::WrongType)?.into_owned(),
+            None => self.call.command.kind().empty(),
+        };
+        let is_large = found.is_some_and(|found| found.record.is_large());
+        let mut budget = map.budget().clone();
+        let outcome = match is_large.then(|| map.large_collection(at)).flatten() {
+            // A change of a clone would copy hundreds of addresses.
+            Some(stored) => {
+                drop(after);
+                let outcome = self.call.apply(stored, &mut budget);
+                after = stored.clone();
+                outcome
+            }
+            None => self.call.apply(&mut after, &mut budget),
+        };
+        *map.budget() = budget;
+        let (answer, is_changed) = outcome?;
+        if after.is_empty() {
+            stamp.iter().for_each(|_| map.delete(at));
+        } else if is_changed {
+            let now_ms = map.time_ms();
+            let change = Change {
+                content: &Content::Collection(after),
+                value: RecordValue::NONE,
+                deadline: map.deadline(at, Expiry::Keep, stamp),
+                created: stamp.is_none(),
+                created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),
+                modified_ms: now_ms,
+                is_lock: false,
+            };
+            map.write(at, change)?;
+        }
+        Ok(Reply::Answered(answer.encode()))
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, &self.key);
+        self.call.put(out);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self { key: key(input)?, call: CollectionCall::read(input)? })
+    }
+}

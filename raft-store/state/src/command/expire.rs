@@ -1,0 +1,97 @@
+//! `expire`: give an existing key a new deadline, if a rule about the old one allows it, as Redis's PEXPIRE
+//! does. Its value, its creation time and its modification time stay. Its version grows.
+
+use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
+use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::key::Key;
+use crate::map::{At, TtlMap};
+
+/// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
+/// expires at once. The command may be rejected with [`Rejection::Missing`] or [`Rejection::Unmet`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expire {
+    /// The key.
+    pub key: Key,
+    /// The time to live from now on, in milliseconds of group time; 0 deletes the key.
+    pub ttl_ms: u64,
+    /// The rule under which the old deadline is replaced.
+    pub only: ExpireOnly,
+}
+
+impl CommandKind for Expire {
+    const TAG: u8 = 10;
+    const NAME: &str = "expire";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = At::of(&self.key);
+        let current = map.admit(at, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
+        let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
+        if !self.only.allows(current.deadline, deadline) {
+            return Err(Rejection::Unmet);
+        }
+        if self.ttl_ms == 0 {
+            map.delete(at);
+            return Ok(Reply::Deleted { deleted: true, version: map.version() });
+        }
+        map.set_deadline(at, current, deadline).map(Reply::Written)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, &self.key);
+        put_varint(out, self.ttl_ms);
+        out.push(self.only as u8);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self { key: key(input)?, ttl_ms: input.varint()?, only: ExpireOnly::read(input)? })
+    }
+}
+
+/// The rule under which a new deadline replaces the old one. A key without a deadline counts as one that
+/// expires later than all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ExpireOnly {
+    /// There is no rule: the deadline is always replaced.
+    #[default]
+    Always,
+    /// The key has no deadline (`NX`).
+    WithoutDeadline,
+    /// The key has a deadline (`XX`).
+    WithDeadline,
+    /// The new deadline is later (`GT`).
+    Later,
+    /// The new deadline is sooner (`LT`).
+    Sooner,
+    /// The key has a deadline, and the new one is sooner (`XX` with `LT`).
+    SoonerThanOne,
+}
+
+impl ExpireOnly {
+    fn allows(self, current: Option<u64>, new: Option<u64>) -> bool {
+        let never = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
+        match self {
+            Self::Always => true,
+            Self::WithoutDeadline => current.is_none(),
+            Self::WithDeadline => current.is_some(),
+            Self::Later => never(new) > never(current),
+            Self::Sooner => never(new) < never(current),
+            Self::SoonerThanOne => current.is_some() && never(new) < never(current),
+        }
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(match input.u8()? {
+            0 => Self::Always,
+            1 => Self::WithoutDeadline,
+            2 => Self::WithDeadline,
+            3 => Self::Later,
+            4 => Self::Sooner,
+            5 => Self::SoonerThanOne,
+            value => return Err(DecodeError::Unknown { what: "rule for a deadline", value: value.into() }),
+        })
+    }
+}

@@ -1,0 +1,253 @@
+//! The trait that every command implements in its own file. The macro below generates the rest from the table
+//! in `mod.rs`.
+
+use super::{Command, Condition, Decide, Once, Prepare, Rejection, Reply};
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::key::Key;
+use quorate_base::limits::TXN_COMMANDS_MAX;
+use crate::map::{At, TtlMap};
+
+/// What a command does with a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The command reveals the value, and changes nothing.
+    Reads,
+    /// The command changes the key. It reveals at most whether the key existed and how long its value is.
+    Writes,
+    /// The command changes the key, and reveals its old or new value.
+    Both,
+}
+
+/// How a command may increase the memory use of a map. The order is that of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Growth {
+    /// The command stores nothing new, except for a deadline.
+    None,
+    /// The command stores no new values, but may add pending entries to a stream or make a key longer. Clients need such
+    /// commands to free memory, so a full node accepts them until a small reserve is used up.
+    Metadata,
+    /// The command may store new data. A full node rejects it.
+    Data,
+}
+
+/// A kind of command.
+pub(super) trait CommandKind: Sized {
+    /// The byte in front of an encoded command of this kind. Logs keep it forever, so a number is never used
+    /// again.
+    const TAG: u8;
+    /// The name of the command in metrics.
+    const NAME: &str;
+    /// Whether the command is only about keys. Only such commands may be part of a transaction or a branch.
+    const KEYED: bool = true;
+
+    /// Returns the command's own keys, and how it uses each of them.
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [None, None]
+    }
+
+    /// Returns how the command may increase memory use.
+    fn growth(&self) -> Growth {
+        Growth::None
+    }
+
+    /// Returns about how many bytes travel with the command, besides its keys.
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    /// Applies the command at the map's group time. A rejected command changes nothing at all.
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection>;
+
+    /// Applies the command like [`Self::apply`]. `at` is the place of the first key, if the caller knows it
+    /// already.
+    fn apply_at(&self, _at: Option<At<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.apply(map)
+    }
+
+    /// Appends the command's fields.
+    fn put(&self, out: &mut Vec<u8>);
+
+    /// Reads what [`Self::put`] wrote.
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError>;
+}
+
+/// Generates the enum [`Command`] from a table of kinds, with the methods that work for every kind.
+macro_rules! commands {
+    ($($(#[$doc:meta])* $kind:ident,)*) => {
+        /// One change to a group's map.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum Command {
+            $($(#[$doc])* $kind($kind),)*
+        }
+
+        /// The position of each kind in the table.
+        #[derive(Clone, Copy)]
+        enum Place {
+            $($kind,)*
+        }
+
+        impl Command {
+            /// The name of each kind of command in metrics, indexed by [`Command::place`].
+            pub const NAMES: [&'static str; [$(Place::$kind),*].len()] = [$(<$kind as CommandKind>::NAME),*];
+
+            /// Returns the index of the command's kind in [`Command::NAMES`].
+            pub fn place(&self) -> usize {
+                match self {
+                    $(Self::$kind(_) => Place::$kind as usize,)*
+                }
+            }
+
+            /// Returns the command's own keys, and how it uses each of them. The keys of commands that it
+            /// contains are left out.
+            pub fn own_keys(&self) -> impl Iterator<Item = (&Key, Access)> {
+                let keys = match self {
+                    $(Self::$kind(c) => CommandKind::keys(c),)*
+                };
+                keys.into_iter().flatten()
+            }
+
+            fn own_growth(&self) -> Growth {
+                match self {
+                    $(Self::$kind(c) => CommandKind::growth(c),)*
+                }
+            }
+
+            fn own_bytes(&self) -> usize {
+                match self {
+                    $(Self::$kind(c) => c.bytes(),)*
+                }
+            }
+
+            /// Applies the command at the map's group time. A rejected command changes nothing at all. `at`
+            /// is the place of [`Command::key`], if the caller knows it already. This spares the most
+            /// frequent command a second search.
+            pub(crate) fn apply(&self, at: Option<At<'_>>, map: &mut TtlMap) -> Reply {
+                let before = map.version();
+                let outcome = match self {
+                    $(Self::$kind(c) => c.apply_at(at, map),)*
+                };
+                map.note_command(self, before);
+                outcome.unwrap_or_else(Reply::Rejected)
+            }
+
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Self::$kind(c) => {
+                        out.push(<$kind as CommandKind>::TAG);
+                        c.put(out);
+                    })*
+                }
+            }
+
+            fn read_any(input: &mut Decoder, keyed: bool) -> Result<Self, DecodeError> {
+                match input.u8()? {
+                    Flush::OLD_TAG if !keyed => Flush::read_old(input).map(Self::Flush),
+                    $(tag if tag == <$kind as CommandKind>::TAG && (<$kind as CommandKind>::KEYED || !keyed) => {
+                        <$kind as CommandKind>::read(input).map(Self::$kind)
+                    })*
+                    other => Err(DecodeError::Unknown { what: "command", value: other.into() }),
+                }
+            }
+        }
+    };
+}
+pub(super) use commands;
+
+impl Command {
+    pub(super) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Self::read_any(input, false)
+    }
+
+    /// Reads a command that may be part of a transaction or a branch.
+    pub(super) fn read_keyed(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Self::read_any(input, true)
+    }
+
+    /// Returns the conditions that the command checks before it does anything, each with its key.
+    pub fn compared(&self) -> &[(Key, Condition)] {
+        match self {
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
+                &txn.watched
+            }
+            Self::Branch(branch) | Self::Once(Once { branch, .. }) => &branch.compared,
+            _ => &[],
+        }
+    }
+
+    /// Returns the commands that this one contains, from all its branches.
+    pub fn held(&self) -> impl Iterator<Item = &Self> {
+        let (some, others): (&[Self], &[Self]) = match self {
+            Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
+                (&txn.commands, &[])
+            }
+            Self::Branch(branch) | Self::Once(Once { branch, .. }) => (&branch.then, &branch.otherwise),
+            _ => (&[], &[]),
+        };
+        some.iter().chain(others)
+    }
+
+    /// Returns the first key of the command, or `None` for a command about the group itself.
+    pub fn key(&self) -> Option<&Key> {
+        self.keys().next()
+    }
+
+    /// Returns every key of the command. The group must own them all. A key may appear more than once. A
+    /// command about the group itself has none.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.uses().map(|(key, _)| key)
+    }
+
+    /// Returns every key like [`Self::keys`], and how the command uses it. A compared key counts as read.
+    pub fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
+        let compared = self.compared().iter().map(|(key, _)| (key, Access::Reads));
+        self.own_keys().chain(compared).chain(self.held().flat_map(Self::own_keys))
+    }
+
+    /// Returns whether the command is a step of a transaction over several groups.
+    pub fn is_txn_step(&self) -> bool {
+        let prepares = matches!(self, Self::Prepare(_) | Self::GiveSlots(_));
+        prepares || matches!(self, Self::Decide(_) | Self::TakeSlots(_)) || self.ends_txn()
+    }
+
+    /// Returns whether the command is a step that frees keys, or what a group remembers for that.
+    pub fn ends_txn(&self) -> bool {
+        matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_))
+    }
+
+    /// Returns whether the command only sets keys, and succeeds whatever they hold. That is so as long as the group owns
+    /// their slots and no transaction holds them.
+    pub fn always_sets(&self) -> bool {
+        match self {
+            Self::Set(set) => set.always_succeeds(),
+            Self::Txn(txn) => {
+                let is_plain = |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
+                txn.watched.is_empty()
+                    && txn.commands.len() <= TXN_COMMANDS_MAX
+                    && txn.commands.iter().all(is_plain)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns how the command, including nested ones, may increase memory use.
+    pub fn growth(&self) -> Growth {
+        self.held().map(Self::growth).fold(self.own_growth(), Growth::max)
+    }
+
+    /// Returns about how many bytes travel with the command, besides its keys.
+    pub fn bytes(&self) -> usize {
+        self.own_bytes() + self.held().map(Self::bytes).sum::<usize>()
+    }
+
+    /// Returns the number of commands that this one counts as when expired keys are removed. It may create
+    /// that many keys.
+    pub(crate) fn weight(&self) -> usize {
+        match self {
+            Self::Branch(branch) => branch.longest().max(1),
+            Self::Once(once) => once.branch.longest() + 1,
+            Self::CopySlots(copy) => copy.keys.len().max(1),
+            Self::Import(import) => import.keys.len().max(1),
+            other => other.held().count().max(1),
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! The replies to commands, and how they travel between nodes.
+
+use std::fmt;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::Content;
+use crate::budget::ReplyTooLarge;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_base::limits::REPLY_BYTES_MAX;
+use crate::map::{Entry, entry, put_entry};
+
+/// The result of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// The key was written.
+    Written(Written),
+    /// The key is absent: it was deleted, or was absent before.
+    Deleted {
+        /// Whether there was anything to delete.
+        deleted: bool,
+        /// The group's version when this was applied.
+        version: u64,
+    },
+    /// The group's own state was changed. Also the answer to a write that is acknowledged before it is applied.
+    Done,
+    /// Nothing changed, for this reason.
+    Rejected(Rejection),
+    /// The reply to each command of a transaction, in order. None of them is a list itself.
+    Many(Vec<Self>),
+    /// The reply to each command of the branch that was taken, in order. None of them is a list itself.
+    Branched {
+        /// Whether all conditions held.
+        succeeded: bool,
+        /// The replies.
+        replies: Vec<Self>,
+    },
+    /// The entry of the key, or `None` if the key is absent or expired. Nothing changed.
+    Found(Option<Box<Entry>>),
+    /// The old value of the bit.
+    Bit(bool),
+    /// The length of the current value in bytes, or 0 if the key is absent. Nothing changed.
+    Length(u64),
+    /// Whether the transaction was carried out. This is final.
+    Decided(bool),
+    /// What a command on a collection answered, for `CollectionReply::decode`.
+    Answered(Bytes),
+    /// The group owns other slots now. Contains the epoch of that change.
+    Reassigned(u64),
+    /// Entries from elsewhere were stored. Those that had expired are not counted.
+    Imported {
+        /// The keys that were written or removed.
+        written: u64,
+        /// The keys that were there already and stayed.
+        kept: u64,
+    },
+}
+
+/// The state of a key after a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Written {
+    /// The new version of the key.
+    pub version: u64,
+    /// Whether the key was absent before.
+    pub created: bool,
+    /// The group time when the key expires (ms), or `None` if it never expires.
+    pub deadline: Option<u64>,
+    /// The new value, for commands that compute one (`Incr`, `IncrFloat`). `Append` returns only the new
+    /// length, in `len`.
+    pub value: Option<Bytes>,
+    /// The length of the new value in bytes.
+    pub len: u64,
+}
+
+/// The reason why a command changed nothing. This is final: the command will not take effect later.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Rejection {
+    /// The key is absent, but the command needs it.
+    #[error("no such key")]
+    Missing,
+    /// The condition did not hold.
+    #[error("the key's version is not the expected one")]
+    VersionMismatch {
+        /// The current version of the key, or `None` if it is absent.
+        current: Option<u64>,
+    },
+    /// The value is not a 64-bit signed integer.
+    #[error("the value is not an integer")]
+    NotANumber,
+    /// The sum does not fit into a 64-bit signed integer, or is larger than the largest decimal number.
+    #[error("the result is out of range")]
+    Overflow,
+    /// The value's content does not allow the command (appending to a JSON number, say), or its media type is
+    /// invalid.
+    #[error("the value's type does not allow this")]
+    WrongContent,
+    /// The value would be longer than allowed, or a transaction or branch is larger than allowed.
+    #[error("the value would be too large")]
+    TooLarge,
+    /// The group does not own the slot: the router's table is outdated.
+    #[error("the group does not own this slot")]
+    NotOwner,
+    /// The key is not as the command requires: the rule for its deadline does not hold, or it must be absent
+    /// and is not.
+    #[error("the key is not as the command asks")]
+    Unmet,
+    /// The value, or the number to add to it, is not a decimal number.
+    #[error("the value is not a decimal number")]
+    NotAFloat,
+    /// The key holds a value of another type.
+    #[error("Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The command's arguments are wrong, or the collection does not allow it.
+    #[error("{0}")]
+    Refused(Cow<'static, str>),
+    /// The collection does not allow the command now. The text begins with Redis's code, such as `NOGROUP`.
+    #[error("{0}")]
+    Unfit(Cow<'static, str>),
+    /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
+    /// proposed the command retries it.
+    #[error("a transaction holds the key")]
+    Held,
+    /// The transaction over several groups was given up before it was decided.
+    #[error("the transaction was given up")]
+    Aborted,
+    /// The group remembers as many things of this kind as it may. Some are forgotten soon.
+    #[error("too much of this is remembered; try again later")]
+    TooMany,
+    /// Another request was sent with the same key before.
+    #[error("another request had this key")]
+    Reused,
+    /// The reply, or data that the command generates such as zero padding, exceeds [`REPLY_BYTES_MAX`].
+    #[error(
+        "reply or generated data exceeds the limit of {REPLY_BYTES_MAX} bytes per command or transaction; \
+         request fewer elements or use smaller transactions"
+    )]
+    OverBudget,
+}
+
+impl From<ReplyTooLarge> for Rejection {
+    fn from(_: ReplyTooLarge) -> Self {
+        Self::OverBudget
+    }
+}
+
+impl Reply {
+    /// Returns the bytes of stored data in the reply, after decompression.
+    pub fn data_bytes(&self) -> usize {
+        match self {
+            Self::Found(Some(entry)) => entry.plain_bytes(),
+            Self::Answered(encoded) => encoded.len(),
+            Self::Many(replies) | Self::Branched { replies, .. } => {
+                replies.iter().map(Self::data_bytes).sum()
+            }
+            _ => 0,
+        }
+    }
+
+    /// Returns the reply as it is by the time of another group, which is ahead by `by_ms`.
+    pub fn shifted(self, by_ms: i64) -> Self {
+        let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add_signed(by_ms);
+        match self {
+            Self::Written(mut written) => {
+                written.deadline.iter_mut().for_each(shift);
+                Self::Written(written)
+            }
+            Self::Found(Some(mut entry)) => {
+                entry.deadline.iter_mut().for_each(shift);
+                [&mut entry.created_ms, &mut entry.modified_ms].into_iter().for_each(shift);
+                Self::Found(Some(entry))
+            }
+            Self::Many(replies) => {
+                Self::Many(replies.into_iter().map(|reply| reply.shifted(by_ms)).collect())
+            }
+            Self::Branched { succeeded, replies } => {
+                let replies = replies.into_iter().map(|reply| reply.shifted(by_ms)).collect();
+                Self::Branched { succeeded, replies }
+            }
+            other => other,
+        }
+    }
+}
+
+/// The byte in front of a transaction's replies.
+const MANY: u8 = 4;
+/// The byte in front of a branch's replies.
+const BRANCHED: u8 = 8;
+/// The byte in front of a decision.
+const DECIDED: u8 = 9;
+/// The byte in front of a collection's answer.
+const ANSWERED: u8 = 10;
+/// The byte in front of the epoch of other slots.
+const REASSIGNED: u8 = 11;
+
+/// The byte in front of what became of imported entries.
+const IMPORTED: u8 = 12;
+
+/// The replies to one packed entry, with the group time at which it was applied.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Replies {
+    /// The group time after the entry was applied, ms.
+    pub time_ms: u64,
+    /// One reply for each command, in order.
+    pub replies: Vec<Reply>,
+}
+
+impl fmt::Display for Replies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} replies at {} ms", self.replies.len(), self.time_ms)
+    }
+}
+
+impl Replies {
+    /// Returns the replies with all values as clients wrote them.
+    ///
+    /// # Errors
+    /// If a compressed value is damaged.
+    pub fn plain(mut self) -> Result<Self, DecodeError> {
+        self.replies.iter_mut().try_for_each(make_plain)?;
+        Ok(self)
+    }
+}
+
+fn make_plain(reply: &mut Reply) -> Result<(), DecodeError> {
+    match reply {
+        Reply::Found(Some(entry)) if matches!(entry.content, Content::Compressed(_)) => {
+            **entry = entry.as_ref().clone().plain()?;
+            Ok(())
+        }
+        Reply::Many(replies) | Reply::Branched { replies, .. } => replies.iter_mut().try_for_each(make_plain),
+        _ => Ok(()),
+    }
+}
+
+/// Appends the replies to a packed entry.
+pub fn put_replies(out: &mut Vec<u8>, replies: &Replies) {
+    put_u64(out, replies.time_ms);
+    put_varint(out, replies.replies.len() as u64);
+    replies.replies.iter().for_each(|reply| put_reply(out, reply));
+}
+
+/// Reads the replies to a packed entry.
+pub fn replies(input: &mut Decoder) -> Result<Replies, DecodeError> {
+    let time_ms = input.u64()?;
+    let replies = (0..input.count()?).map(|_| reply(input)).collect::<Result<_, _>>()?;
+    Ok(Replies { time_ms, replies })
+}
+
+/// Appends one reply.
+pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
+    match reply {
+        Reply::Written(written) => {
+            out.push(0);
+            put_written(out, written);
+        }
+        Reply::Deleted { deleted, version } => {
+            out.push(1);
+            out.push(u8::from(*deleted));
+            put_u64(out, *version);
+        }
+        Reply::Done => out.push(2),
+        Reply::Rejected(rejection) => {
+            out.push(3);
+            put_rejection(out, rejection);
+        }
+        Reply::Many(replies) => {
+            out.push(MANY);
+            put_all(out, replies);
+        }
+        Reply::Branched { succeeded, replies } => {
+            out.extend_from_slice(&[BRANCHED, u8::from(*succeeded)]);
+            put_all(out, replies);
+        }
+        Reply::Found(found) => {
+            out.push(5);
+            put_option(out, found.as_deref(), put_entry);
+        }
+        Reply::Bit(bit) => out.extend_from_slice(&[6, u8::from(*bit)]),
+        Reply::Length(len) => {
+            out.push(7);
+            put_varint(out, *len);
+        }
+        Reply::Decided(commits) => out.extend_from_slice(&[DECIDED, u8::from(*commits)]),
+        Reply::Answered(answer) => {
+            out.push(ANSWERED);
+            put_bytes(out, answer);
+        }
+        Reply::Reassigned(epoch) => {
+            out.push(REASSIGNED);
+            put_varint(out, *epoch);
+        }
+        Reply::Imported { written, kept } => {
+            out.push(IMPORTED);
+            put_varint(out, *written);
+            put_varint(out, *kept);
+        }
+    }
+}
+
+/// Reads one reply; a value in it shares the input's buffer.
+pub fn reply(input: &mut Decoder) -> Result<Reply, DecodeError> {
+    match input.u8()? {
+        MANY => all(input).map(Reply::Many),
+        BRANCHED => Ok(Reply::Branched { succeeded: input.bool()?, replies: all(input)? }),
+        tag => single(tag, input),
+    }
+}
+
+fn put_all(out: &mut Vec<u8>, replies: &[Reply]) {
+    put_varint(out, replies.len() as u64);
+    replies.iter().for_each(|reply| put_reply(out, reply));
+}
+
+fn all(input: &mut Decoder) -> Result<Vec<Reply>, DecodeError> {
+    let one = |input: &mut Decoder| input.u8().and_then(|tag| single(tag, input));
+    (0..input.count()?).map(|_| one(input)).collect()
+}
+
+/// Reads a reply that contains no other replies.
+fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
+    Ok(match tag {
+        0 => Reply::Written(written(input)?),
+        1 => Reply::Deleted { deleted: input.bool()?, version: input.u64()? },
+        2 => Reply::Done,
+        3 => Reply::Rejected(rejection(input)?),
+        5 => Reply::Found(input.option(entry)?.map(Box::new)),
+        6 => Reply::Bit(input.bool()?),
+        7 => Reply::Length(input.varint()?),
+        DECIDED => Reply::Decided(input.bool()?),
+        ANSWERED => Reply::Answered(input.bytes()?),
+        REASSIGNED => Reply::Reassigned(input.varint()?),
+        IMPORTED => Reply::Imported { written: input.varint()?, kept: input.varint()? },
+        value => return Err(DecodeError::Unknown { what: "reply", value: value.into() }),
+    })
+}
+
+fn put_written(out: &mut Vec<u8>, written: &Written) {
+    put_u64(out, written.version);
+    out.push(u8::from(written.created));
+    put_option(out, written.deadline, put_u64);
+    put_option(out, written.value.as_deref(), put_bytes);
+    put_varint(out, written.len);
+}
+
+fn written(input: &mut Decoder) -> Result<Written, DecodeError> {
+    Ok(Written {
+        version: input.u64()?,
+        created: input.bool()?,
+        deadline: input.option(Decoder::u64)?,
+        value: input.option(Decoder::bytes)?,
+        len: input.varint()?,
+    })
+}
+
+/// Appends a rejection.
+pub fn put_rejection(out: &mut Vec<u8>, rejection: &Rejection) {
+    match rejection {
+        Rejection::Missing => out.push(0),
+        Rejection::VersionMismatch { current } => {
+            out.push(1);
+            put_option(out, *current, put_u64);
+        }
+        Rejection::NotANumber => out.push(2),
+        Rejection::Overflow => out.push(3),
+        Rejection::WrongContent => out.push(4),
+        Rejection::TooLarge => out.push(5),
+        Rejection::NotOwner => out.push(6),
+        Rejection::Unmet => out.push(7),
+        Rejection::NotAFloat => out.push(8),
+        Rejection::Held => out.push(9),
+        Rejection::Aborted => out.push(10),
+        Rejection::WrongType => out.push(11),
+        Rejection::Refused(why) => {
+            out.push(12);
+            put_bytes(out, why.as_bytes());
+        }
+        Rejection::Unfit(why) => {
+            out.push(13);
+            put_bytes(out, why.as_bytes());
+        }
+        Rejection::TooMany => out.push(14),
+        Rejection::Reused => out.push(15),
+        Rejection::OverBudget => out.push(16),
+    }
+}
+
+/// Reads a rejection.
+pub fn rejection(input: &mut Decoder) -> Result<Rejection, DecodeError> {
+    Ok(match input.u8()? {
+        0 => Rejection::Missing,
+        1 => Rejection::VersionMismatch { current: input.option(Decoder::u64)? },
+        2 => Rejection::NotANumber,
+        3 => Rejection::Overflow,
+        4 => Rejection::WrongContent,
+        5 => Rejection::TooLarge,
+        6 => Rejection::NotOwner,
+        7 => Rejection::Unmet,
+        8 => Rejection::NotAFloat,
+        9 => Rejection::Held,
+        10 => Rejection::Aborted,
+        11 => Rejection::WrongType,
+        12 => Rejection::Refused(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
+        13 => Rejection::Unfit(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
+        14 => Rejection::TooMany,
+        15 => Rejection::Reused,
+        16 => Rejection::OverBudget,
+        value => return Err(DecodeError::Unknown { what: "rejection", value: value.into() }),
+    })
+}

@@ -1,0 +1,96 @@
+//! `set`: write a value, optionally under a condition.
+
+use bytes::Bytes;
+
+use super::{
+    Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
+    put_key,
+};
+use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_base::key::Key;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use crate::map::{At, Change, RecordValue, Stamp, TtlMap};
+
+/// Write a value. An existing key keeps its creation time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Set {
+    /// The key.
+    pub key: Key,
+    /// Its new value.
+    pub value: Bytes,
+    /// The content type of the value.
+    pub content: Content,
+    /// The deadline that the key gets.
+    pub expiry: Expiry,
+    /// The condition for the command.
+    pub condition: Condition,
+}
+
+impl Set {
+    /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the stamp of
+    /// the visible entry, if there is one.
+    pub(crate) fn change(&self, current: Option<Stamp>, deadline: Option<u64>, now_ms: u64) -> Change<'_> {
+        Change {
+            content: &self.content,
+            value: RecordValue::Foreign(&self.value),
+            deadline,
+            created: current.is_none(),
+            created_ms: current.map_or(now_ms, |stamp| stamp.created_ms),
+            modified_ms: now_ms,
+            is_lock: self.condition == Condition::Absent,
+        }
+    }
+
+    /// Returns whether the command succeeds whatever the map holds, provided that the group owns the slot.
+    pub(crate) fn always_succeeds(&self) -> bool {
+        self.condition == Condition::None
+            && self.value.len() <= VALUE_BYTES_CEILING
+            && self.content.check().is_ok()
+            && !matches!(self.content, Content::Compressed(_) | Content::Collection(_))
+    }
+}
+
+impl CommandKind for Set {
+    const TAG: u8 = 1;
+    const NAME: &str = "set";
+
+    fn growth(&self) -> Growth {
+        Growth::Data
+    }
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn bytes(&self) -> usize {
+        self.content.plain_len(&self.value).unwrap_or_default().max(self.value.len())
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        self.apply_at(None, map)
+    }
+
+    fn apply_at(&self, at: Option<At<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = at.unwrap_or_else(|| At::of(&self.key));
+        let current = map.admit(at, self.condition)?.map(|found| found.record.stamp);
+        map.check_tags(at, &self.content, self.condition)?;
+        let is_plain = matches!(self.condition, Condition::None | Condition::TagsSince(_));
+        let expiry = if is_plain { self.expiry } else { self.expiry.exactly() };
+        let deadline = map.deadline(at, expiry, current);
+        map.write(at, self.change(current, deadline, map.time_ms())).map(Reply::Written)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, &self.key);
+        put_content(out, &self.content);
+        self.expiry.put(out);
+        self.condition.put(out);
+        put_bytes(out, &self.value);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (key, content) = (key(input)?, content(input)?);
+        let (expiry, condition) = (Expiry::read(input)?, Condition::read(input)?);
+        Ok(Self { key, value: input.bytes()?, content, expiry, condition })
+    }
+}

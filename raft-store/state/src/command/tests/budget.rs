@@ -1,0 +1,133 @@
+//! The byte budgets of a command, a transaction and a log entry.
+
+use super::*;
+use crate::budget::ReplyBudget;
+use crate::collection::{CollectionCall, CollectionCommand};
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
+use crate::map::{LifetimeTable, Trial};
+
+const MIB: usize = 1 << 20;
+const OVER_BUDGET: Reply = Reply::Rejected(Rejection::OverBudget);
+/// The seed or the time that the node appends to the arguments of some commands.
+const SUFFIX: &str = "\0\0\0\0\0\0\0\0";
+
+fn call(name: &str, arguments: &[&str]) -> CollectionCall {
+    let arguments = arguments.iter().map(|argument| Bytes::copy_from_slice(argument.as_bytes())).collect();
+    CollectionCall { command: CollectionCommand::find(name.as_bytes()).unwrap(), arguments }
+}
+
+fn on_k(name: &str, arguments: &[&str]) -> Command {
+    Command::OnCollection(OnCollection { key: k(), call: call(name, arguments) })
+}
+
+fn numbered(number: usize) -> Key {
+    Key::new(0, number.to_string().as_bytes()).unwrap()
+}
+
+fn transaction(bench: &mut Bench, commands: Vec<Command>) -> Vec<Reply> {
+    let Reply::Many(replies) = bench.run(Command::Txn(Txn { watched: vec![], commands })) else { panic!() };
+    replies
+}
+
+#[test]
+fn oversized_read_in_a_transaction_fails_and_the_write_is_applied() {
+    let mut bench = Bench::new();
+    bench.run(on_k("sadd", &[&"x".repeat(10_000)]));
+    let part = crate::map::ValuePart::Answer(call("srandmember", &["-1000000", SUFFIX]));
+    let replies = transaction(&mut bench, vec![on_k("sadd", &["y"]), Command::Get(Get { key: k(), part })]);
+    assert!(matches!(replies[0], Reply::Answered(_)));
+    assert!(replies[1].data_bytes() < 100);
+}
+
+#[test]
+fn pop_that_exceeds_the_budget_removes_nothing() {
+    let element = "x".repeat(100);
+    let cases: [(&str, &[&str], &str, &[&str]); 5] = [
+        ("rpush", &[&element], "lpop", &[]),
+        ("rpush", &[&element], "rpop", &["2"]),
+        ("sadd", &[&element], "spop", &[SUFFIX]),
+        ("zadd", &["1", &element], "zpopmin", &[]),
+        ("zadd", &["1", &element], "zpopmax", &["2"]),
+    ];
+    for (add, added, pop, arguments) in cases {
+        let mut collection = call(add, added).command.kind().empty();
+        call(add, added).apply(&mut collection, &mut ReplyBudget::default()).unwrap();
+        let popped = call(pop, arguments).apply(&mut collection, &mut ReplyBudget::new(99));
+        assert_eq!((popped, collection.len()), (Err(Rejection::OverBudget), 1), "{pop}");
+    }
+}
+
+#[test]
+fn data_that_a_transaction_generates_is_limited() {
+    let len_max = u64::MAX;
+    let generators: [&dyn Fn(Key) -> Command; 3] = [
+        &|key| Command::SetRange(SetRange { key, offset: MIB as u64, value: "x".into(), len_max }),
+        &|key| Command::SetBit(SetBit { key, offset: 8 * MIB as u64, bit: true, len_max }),
+        &|to| Command::Copy(Copy { from: k(), to, replace: true }),
+    ];
+    for generate in generators {
+        let mut bench = Bench::new();
+        bench.run(set(&"x".repeat(MIB)));
+        let replies = transaction(&mut bench, (0..100).map(numbered).map(generate).collect());
+        assert_eq!(replies.iter().filter(|reply| **reply != OVER_BUDGET).count(), REPLY_BYTES_MAX / MIB - 1);
+        assert!(bench.0.bytes() < (REPLY_BYTES_MAX + MIB) as u64);
+    }
+}
+
+#[test]
+fn claim_that_would_store_a_long_consumer_name_many_times_is_rejected() {
+    let mut bench = Bench::new();
+    let ids: Vec<String> = (1..=200).map(|seq| format!("1-{seq}")).collect();
+    transaction(&mut bench, ids.iter().map(|id| on_k("xadd", &[id, "f", "v", SUFFIX])).collect());
+    bench.run(on_k("xgroup", &["create", "g", "0", SUFFIX]));
+    let consumer = "c".repeat(MIB);
+    let mut arguments = vec!["g", &consumer, "0"];
+    arguments.extend(ids.iter().map(String::as_str));
+    arguments.extend(["force", "justid", SUFFIX]);
+    assert_eq!(bench.refused(on_k("xclaim", &arguments)), Rejection::OverBudget);
+    let read = on_k("xreadgroup", &["g", &consumer, ">", "0", "0", SUFFIX]);
+    assert_eq!(bench.refused(read), Rejection::OverBudget);
+}
+
+#[test]
+fn commands_after_a_full_entry_budget_are_left_for_a_retry() {
+    let mut bench = Bench::new();
+    bench.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 2)));
+    let get = || Command::Get(Get::whole(k()));
+    let commands = [get(), get(), get(), delete(Condition::None), Command::SkipVersions(SkipVersions)];
+    let replies = bench.0.apply(&arbitrary::packed(2_000, 0, &commands)).unwrap().replies;
+    assert!(matches!(replies[..2], [Reply::Found(Some(_)), Reply::Found(Some(_))]));
+    assert_eq!(replies[2..4], [Reply::Rejected(Rejection::Held), Reply::Rejected(Rejection::Held)]);
+    assert_eq!(replies[4], Reply::Done, "internal commands are never retried, so they must be applied");
+    assert_eq!(bench.entry().value.len(), ENTRY_BUDGET_BYTES / 2);
+}
+
+#[test]
+fn commit_of_a_script_never_exceeds_the_budget() {
+    let mut trial = Trial::new(1_000, &LifetimeTable::new());
+    for key in (0..70).map(numbered) {
+        trial.add(&key, None, 1_000);
+        trial.run(&Command::SetRange(SetRange {
+            key,
+            offset: MIB as u64,
+            value: "x".into(),
+            len_max: u64::MAX,
+        }));
+    }
+    let replies = transaction(&mut Bench::new(), trial.commands());
+    assert_eq!(replies.iter().filter(|reply| matches!(reply, Reply::Written(_))).count(), 70);
+}
+
+#[test]
+fn prepared_collections_count_towards_the_snapshot_header_limit() {
+    let mut bench = Bench::new();
+    let element = "x".repeat(25 * MIB);
+    let mut prepare = |number: usize| {
+        let push =
+            Command::OnCollection(OnCollection { key: numbered(number), call: call("rpush", &[&element]) });
+        let txn = Txn { watched: vec![], commands: vec![push] };
+        bench.run(Command::Prepare(Prepare { id: TxnId(number as u128), decider: 2, in_order: true, txn }))
+    };
+    assert!(matches!(prepare(1), Reply::Many(_)));
+    assert_eq!(prepare(2), Reply::Rejected(Rejection::Held));
+}

@@ -1,0 +1,44 @@
+//! `touch`: give an existing key a new deadline. Its value, its creation time and its modification time stay.
+//! Its version grows, so that an ETag never stands for two different deadlines.
+
+use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
+use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::key::Key;
+use crate::map::{At, TtlMap};
+
+/// Give an existing key a new deadline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Touch {
+    /// The key.
+    pub key: Key,
+    /// The time to live from now on, in milliseconds of group time.
+    pub ttl_ms: u64,
+    /// The condition for the command.
+    pub condition: Condition,
+}
+
+impl CommandKind for Touch {
+    const TAG: u8 = 3;
+    const NAME: &str = "touch";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.key, Access::Writes)), None]
+    }
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = At::of(&self.key);
+        let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
+        let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
+        map.set_deadline(at, current, deadline).map(Reply::Written)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_key(out, &self.key);
+        put_varint(out, self.ttl_ms);
+        self.condition.put(out);
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self { key: key(input)?, ttl_ms: input.varint()?, condition: Condition::read(input)? })
+    }
+}

@@ -1,0 +1,67 @@
+//! `txn`: commands applied together with nothing between them, under an optimistic lock, as Redis's WATCH,
+//! MULTI and EXEC do.
+//!
+//! The lock is all or nothing, but the commands are not: a rejected command neither stops the others nor
+//! undoes them. The commands share one [`crate::budget::ReplyBudget`].
+
+use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
+use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_base::key::Key;
+use quorate_base::limits::TXN_COMMANDS_MAX;
+use crate::map::{At, TtlMap};
+
+/// Commands of one group, applied together. The reply is [`Reply::Many`], with one reply for each command, in
+/// order.
+///
+/// Nothing is changed in these cases:
+/// - The group does not own the slot of some key ([`Rejection::NotOwner`]).
+/// - A watched key does not meet its condition ([`Rejection::VersionMismatch`] with the version of the first
+///   such key).
+/// - There are more than `TXN_COMMANDS_MAX` commands or watched keys ([`Rejection::TooLarge`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Txn {
+    /// The watched keys, and the condition for each of them.
+    pub watched: Vec<(Key, Condition)>,
+    /// The commands to apply. They must be about keys only, so a transaction cannot contain another one.
+    pub commands: Vec<Command>,
+}
+
+impl Txn {
+    /// Returns every key, the watched ones first. A key that is named twice appears twice.
+    pub(crate) fn every_key(&self) -> impl Iterator<Item = &Key> {
+        let commands = self.commands.iter().flat_map(Command::own_keys).map(|(key, _)| key);
+        self.watched.iter().map(|(key, _)| key).chain(commands)
+    }
+}
+
+impl CommandKind for Txn {
+    const TAG: u8 = 18;
+    const NAME: &str = "txn";
+    const KEYED: bool = false;
+
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if self.commands.len().max(self.watched.len()) > TXN_COMMANDS_MAX {
+            return Err(Rejection::TooLarge);
+        }
+        self.every_key().try_for_each(|key| map.admit(At::of(key), Condition::None).map(drop))?;
+        self.watched.iter().try_for_each(|(key, condition)| map.admit(At::of(key), *condition).map(drop))?;
+        Ok(Reply::Many(map.apply_nested(&self.commands)))
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.watched.len() as u64);
+        for (key, condition) in &self.watched {
+            put_key(out, key);
+            condition.put(out);
+        }
+        put_varint(out, self.commands.len() as u64);
+        self.commands.iter().for_each(|command| command.put(out));
+    }
+
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let watched = |input: &mut Decoder| Ok((key(input)?, Condition::read(input)?));
+        let watched = (0..input.count()?).map(|_| watched(input)).collect::<Result<_, _>>()?;
+        let commands = (0..input.count()?).map(|_| Command::read_keyed(input)).collect::<Result<_, _>>()?;
+        Ok(Self { watched, commands })
+    }
+}

@@ -1,0 +1,179 @@
+//! The request and the result of a read, and how both travel between nodes.
+
+use bytes::Bytes;
+
+use super::Ends;
+use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use crate::collection::CollectionCall;
+use crate::command::{Content, content, decompress, put_content};
+use quorate_base::limits::VALUE_BYTES_CEILING;
+
+/// The part of a value that a read returns. It returns everything else about the entry anyway.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum ValuePart {
+    /// The whole value.
+    #[default]
+    Whole,
+    /// Nothing of the value.
+    Head,
+    /// The bytes between two positions, both included.
+    Between(Ends),
+    /// What this command answers on the collection that the key holds, for `CollectionReply::decode`.
+    Answer(CollectionCall),
+}
+
+impl ValuePart {
+    /// Returns this part of a value.
+    pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
+        match self {
+            Self::Whole => value,
+            Self::Head | Self::Answer(_) => &[],
+            Self::Between(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
+        }
+    }
+}
+
+/// Appends the part of a value that is requested.
+pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
+    match part {
+        ValuePart::Whole => out.push(0),
+        ValuePart::Head => out.push(1),
+        ValuePart::Between(Ends { start, end }) => {
+            out.push(2);
+            put_u64(out, *start as u64);
+            put_u64(out, *end as u64);
+        }
+        ValuePart::Answer(call) => {
+            out.push(3);
+            call.put(out);
+        }
+    }
+}
+
+/// Reads what [`put_part`] wrote.
+pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
+    Ok(match input.u8()? {
+        0 => ValuePart::Whole,
+        1 => ValuePart::Head,
+        2 => ValuePart::Between(Ends { start: input.u64()? as i64, end: input.u64()? as i64 }),
+        3 => ValuePart::Answer(CollectionCall::read(input)?),
+        other => return Err(DecodeError::Unknown { what: "part of a value", value: other.into() }),
+    })
+}
+
+/// One visible entry, as a read returns it. Cloning shares the value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The value, or the requested part of it. A whole value may be compressed, as `content` says.
+    pub value: Bytes,
+    /// The length of the whole plain value in bytes.
+    pub len: u64,
+    /// The content type of the value.
+    pub content: Content,
+    /// The group's version when the entry last changed.
+    pub version: u64,
+    /// The group time when the entry expires (ms), or `None` if it never expires.
+    pub deadline: Option<u64>,
+    /// Group time when the key was created, ms.
+    pub created_ms: u64,
+    /// The group time when the value last changed, ms. A new deadline alone does not change it.
+    pub modified_ms: u64,
+}
+
+impl Entry {
+    /// Decodes and checks the whole value. Call it for every entry that comes from outside the cluster: [`entry`] checks only
+    /// the framing.
+    ///
+    /// # Errors
+    /// If no command could have produced the value.
+    pub fn validate(&self) -> Result<(), DecodeError> {
+        self.content.check().map_err(|_| DecodeError::Invalid("content type or tags"))?;
+        match &self.content {
+            _ if self.value.len() > VALUE_BYTES_CEILING => Err(DecodeError::TooLarge(VALUE_BYTES_CEILING)),
+            Content::Collection(collection) if self.value.is_empty() => collection.check(),
+            Content::Collection(_) => Err(DecodeError::Trailing(self.value.len())),
+            Content::Compressed(_) => decompress(&self.value).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the entry with its value as the client wrote it.
+    ///
+    /// # Errors
+    /// If a compressed value is damaged.
+    pub fn plain(mut self) -> Result<Self, DecodeError> {
+        if let Content::Compressed(plain) = self.content {
+            (self.value, self.content) = (decompress(&self.value)?.into(), *plain);
+        }
+        Ok(self)
+    }
+
+    /// Returns the bytes that the value, or the part of it that is here, takes once it is plain.
+    pub fn plain_bytes(&self) -> usize {
+        match self.content {
+            Content::Compressed(_) => self.len as usize,
+            _ => self.stored_bytes(),
+        }
+    }
+
+    /// Returns the encoded size of the value in bytes, without decompressing it.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        match self.content {
+            Content::Collection(ref collection) => self.value.len() + collection.put_len(),
+            _ => self.value.len(),
+        }
+    }
+}
+
+/// The result of a look-up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Lookup {
+    /// The key is present.
+    Hit(Entry),
+    /// The key is absent or expired.
+    Miss,
+    /// The group does not own the slot.
+    NotOwner,
+}
+
+/// Appends an entry.
+pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
+    put_u64(out, entry.version);
+    put_option(out, entry.deadline, put_u64);
+    put_u64(out, entry.created_ms);
+    put_u64(out, entry.modified_ms);
+    put_content(out, &entry.content);
+    put_varint(out, entry.len);
+    put_bytes(out, &entry.value);
+}
+
+/// Reads an entry; its value shares the input's buffer.
+pub fn entry(input: &mut Decoder) -> Result<Entry, DecodeError> {
+    let version = input.u64()?;
+    let deadline = input.option(Decoder::u64)?;
+    let (created_ms, modified_ms) = (input.u64()?, input.u64()?);
+    let (content, len) = (content(input)?, input.varint()?);
+    Ok(Entry { value: input.bytes()?, len, content, version, deadline, created_ms, modified_ms })
+}
+
+/// Appends the result of a look-up.
+pub fn put_lookup(out: &mut Vec<u8>, lookup: &Lookup) {
+    match lookup {
+        Lookup::Hit(entry) => {
+            out.push(0);
+            put_entry(out, entry);
+        }
+        Lookup::Miss => out.push(1),
+        Lookup::NotOwner => out.push(2),
+    }
+}
+
+/// Reads the result of a look-up.
+pub fn lookup(input: &mut Decoder) -> Result<Lookup, DecodeError> {
+    Ok(match input.u8()? {
+        0 => Lookup::Hit(entry(input)?),
+        1 => Lookup::Miss,
+        2 => Lookup::NotOwner,
+        value => return Err(DecodeError::Unknown { what: "look-up", value: value.into() }),
+    })
+}

@@ -1,0 +1,133 @@
+//! Removal of a whole namespace at once, or of all of them.
+//!
+//! If a slot holds nothing else, its table is taken out, and freed outside the map's lock
+//! ([`TtlMap::take_dropped`]). So a flush of millions of keys takes one step for each slot. Only in slots
+//! that several namespaces share are entries removed one by one.
+
+use super::{At, KeyRef, SlotSet, Tally, TtlMap, WhatChanged};
+use quorate_base::key::NamespaceId;
+use quorate_base::slot::Slot;
+
+impl TtlMap {
+    /// Removes every entry of a namespace, or of all, from these slots, including expired ones. The version grows if there were any, so
+    /// that no watched key and no ETag of an older state matches again.
+    pub(crate) fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
+        self.flush_held(namespace, slots);
+        let tallies = self.state.slots.tables().map(|(slot, table)| (slot, table.tally()));
+        let keys = |tally: &Tally| namespace.map_or(tally.all(), |namespace| tally.of(namespace)).keys;
+        let (whole, shared): (Vec<_>, Vec<_>) = tallies
+            .filter(|(slot, tally)| slots.contains(*slot) && keys(tally) > 0)
+            .map(|(slot, tally)| (slot, keys(tally) == tally.all().keys && !self.holds_in(slot)))
+            .partition(|(_, whole)| *whole);
+        if whole.is_empty() && shared.is_empty() {
+            return;
+        }
+        let newest = self.version();
+        self.next_version();
+        let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
+        self.drop_slots(&whole.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
+        shared.into_iter().for_each(|slot| self.flush_shared(slot, namespace));
+        self.note_many(WhatChanged::Flushed(namespace, slots.clone()), self.version());
+    }
+
+    /// Removes the entries of one namespace from a slot, except those that transactions hold.
+    fn flush_shared(&mut self, slot: Slot, namespace: Option<NamespaceId>) {
+        let entries = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter());
+        let keys = entries.map(|found| found.record.key);
+        let gone = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
+        let free = gone.filter(|key| self.held(At::from(*key)).is_none());
+        for key in free.map(KeyRef::to_key).collect::<Vec<_>>() {
+            self.remove(At::of(&key));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::command::arbitrary::packed;
+    use crate::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
+    use quorate_base::key::Key;
+    use crate::map::Lookup;
+    use crate::snapshot::ChunkWriter;
+
+    const KEYS: u64 = 600;
+
+    /// Returns the key with this number. Every third key is in a namespace of its own. Of the entries that
+    /// `set` writes, every second one expires and some have large values.
+    fn key(number: u64) -> Key {
+        let namespace = if number.is_multiple_of(3) { 7 } else { 0 };
+        Key::new(namespace, format!("{{{}}}{number}", number / 10 % 40).as_bytes()).unwrap()
+    }
+
+    fn set(number: u64) -> Command {
+        let expiry = if number.is_multiple_of(2) { Expiry::AfterMs(1 + number) } else { Expiry::Never };
+        let (value, content) = (Bytes::from(vec![b'v'; number as usize % 20]), Content::Octets);
+        Command::Set(Set { key: key(number), value, content, expiry, condition: Condition::None })
+    }
+
+    fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<Reply> {
+        let replies = map.apply(&packed(time_ms, 0, commands)).unwrap().replies;
+        assert_eq!(map.validate(), Ok(()));
+        replies
+    }
+
+    fn filled(numbers: impl Iterator<Item = u64>) -> TtlMap {
+        let mut map = TtlMap::owning_all();
+        apply(&mut map, 1_000, &numbers.map(set).collect::<Vec<_>>());
+        map
+    }
+
+    fn flush(namespace: u16) -> [Command; 1] {
+        [Command::Flush(Flush::all_of(Some(namespace)))]
+    }
+
+    #[test]
+    fn one_namespace_goes_and_the_others_stay() {
+        for namespace in [0, 7] {
+            let mut map = filled(0..KEYS);
+            let version = map.version();
+            let stays = |number: &u64| key(*number).namespace() != namespace;
+            assert_eq!(apply(&mut map, 1_000, &flush(namespace)), [Reply::Done]);
+            assert_eq!(map.version(), version + 1);
+            assert_eq!(map.stats().items, (0..KEYS).filter(stays).count() as u64);
+            let first_left = (0..KEYS).filter(stays).find(|number| number.is_multiple_of(2));
+            assert_eq!(map.next_deadline(), first_left.map(|number| 1_001 + number));
+            for number in 0..KEYS {
+                assert_eq!(matches!(map.get(&key(number)), Lookup::Hit(_)), stays(&number), "{number}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_only_namespace_goes_in_whole_slots() {
+        let mut map = filled((0..KEYS).filter(|number| !number.is_multiple_of(3)));
+        let frozen = map.freeze();
+        let before: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
+        let slots = map.state.slots.tables().count();
+        apply(&mut map, 1_000, &flush(0));
+        assert_eq!((map.stats().items, map.stats().bytes, map.next_deadline()), (0, 0, None));
+        assert_eq!(map.dropped.len(), slots, "nothing is freed under the map's lock");
+        assert!(map.take_dropped().is_some());
+        assert!(ChunkWriter::new(frozen).eq(before), "a snapshot that was begun is what it was");
+        apply(&mut map, 1_000, &[set(1)]);
+        assert!(matches!(map.get(&key(1)), Lookup::Hit(entry) if entry.version == map.version()));
+    }
+
+    #[test]
+    fn all_namespaces_go_together() {
+        let mut map = filled(0..KEYS);
+        assert_eq!(apply(&mut map, 1_000, &[Command::Flush(Flush::all_of(None))]), [Reply::Done]);
+        assert_eq!((map.stats().items, map.next_deadline()), (0, None));
+    }
+
+    #[test]
+    fn a_flush_of_nothing_changes_nothing() {
+        let mut map = filled(0..KEYS);
+        let digest = map.digest();
+        assert_eq!(apply(&mut map, 1_000, &flush(9)), [Reply::Done]);
+        assert_eq!(map.digest(), digest);
+    }
+}

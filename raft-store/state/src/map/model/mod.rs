@@ -1,0 +1,435 @@
+//! A simple map that is written without regard for speed, to compare the real one with. It is one sorted map,
+//! and every rule is written once more from its description.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::cost::*;
+use super::record::INLINE_VALUE_BYTES_MAX;
+use super::{Entry, LifetimeTable, Lookup, MapStats, Position, SlotSet, ValuePart, hash_of};
+use crate::command::*;
+use quorate_base::key::Key;
+
+mod collections;
+mod import;
+mod invalidation;
+mod redis;
+mod migration;
+mod txn;
+
+use collections::{is_collection, is_of};
+use migration::check_copied;
+use txn::ModelTxn;
+
+#[derive(Debug, Clone)]
+pub(super) struct Model {
+    pub(super) time_ms: u64,
+    pub(super) wall_ms: u64,
+    pub(super) version: u64,
+    epoch: u64,
+    owned: SlotSet,
+    expired_total: u64,
+    evicted_total: u64,
+    lifetimes: LifetimeTable,
+    entries: BTreeMap<Key, Entry>,
+    /// The largest version removed from each slot.
+    pub(super) removed: BTreeMap<u16, u64>,
+    prepared: BTreeMap<TxnId, ModelTxn>,
+    /// When each transaction was given up; `None` if it was carried out.
+    decided: BTreeMap<TxnId, Option<u64>>,
+    /// The slots that are being copied here.
+    coming: Option<(TxnId, SlotSet)>,
+    /// What was invalidated in which slots, and the version then.
+    invalidated: Vec<(SlotSet, Invalidation, u64)>,
+}
+
+impl Model {
+    pub(super) fn owning_all() -> Self {
+        let owned = SlotSet::all();
+        let (lifetimes, entries, removed, prepared, decided) = Default::default();
+        let (time_ms, wall_ms, version, epoch, expired_total, evicted_total) = Default::default();
+        Self {
+            time_ms,
+            wall_ms,
+            version,
+            epoch,
+            owned,
+            expired_total,
+            evicted_total,
+            lifetimes,
+            entries,
+            removed,
+            prepared,
+            decided,
+            coming: None,
+            invalidated: Vec::new(),
+        }
+    }
+
+    pub(super) fn apply(&mut self, time_ms: u64, wall_ms: u64, commands: &[Command]) -> Replies {
+        if time_ms >= self.time_ms {
+            (self.time_ms, self.wall_ms) = (time_ms, wall_ms);
+        }
+        let replies = commands.iter().map(|c| self.command(c).unwrap_or_else(Reply::Rejected)).collect();
+        let weight = |command: &Command| match command {
+            Command::Txn(txn)
+            | Command::Prepare(Prepare { txn, .. })
+            | Command::Decide(Decide { txn, .. }) => txn.commands.len().max(1),
+            Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
+            Command::Once(c) => 1 + c.branch.then.len().max(c.branch.otherwise.len()),
+            Command::CopySlots(c) => c.keys.len().max(1),
+            Command::Import(c) => c.keys.len().max(1),
+            _ => 1,
+        };
+        self.remove_expired(commands.iter().map(weight).sum());
+        Replies { time_ms: self.time_ms, replies }
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Lookup {
+        match self.visible(key) {
+            _ if !self.owned.contains(key.slot()) => Lookup::NotOwner,
+            Some(entry) => Lookup::Hit(entry.clone()),
+            None => Lookup::Miss,
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        let free = self.entries.iter().filter(|(key, _)| !self.is_held(key));
+        free.filter_map(|(_, entry)| entry.deadline).min()
+    }
+
+    pub(super) fn stats(&self) -> MapStats {
+        let items = self.entries.len() as u64;
+        let slots: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
+        let bytes = self.entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
+            + slots.len() as u64 * SLOT_OVERHEAD_BYTES;
+        let expired = self.entries.iter().filter(|(key, entry)| self.is_due(entry) && !self.is_held(key));
+        let expired_pending = expired.count() as u64;
+        MapStats {
+            items,
+            bytes,
+            expired_pending,
+            expired_pending_bytes: (bytes * expired_pending).checked_div(items).unwrap_or(0),
+            expired_total: self.expired_total,
+            evicted_total: self.evicted_total,
+        }
+    }
+
+    fn is_due(&self, entry: &Entry) -> bool {
+        entry.deadline.is_some_and(|deadline| deadline <= self.time_ms)
+    }
+
+    fn visible(&self, key: &Key) -> Option<&Entry> {
+        let is_there = |entry: &&Entry| !self.is_due(entry) || self.is_kept(key);
+        self.entries.get(key).filter(is_there).filter(|entry| !self.is_invalidated(key, entry))
+    }
+
+    fn remove_expired(&mut self, commands: usize) {
+        let mut due: Vec<(u64, u16, u32, Key)> = (self.entries.iter())
+            .filter(|(key, entry)| self.is_due(entry) && !self.is_held(key))
+            .map(|(key, entry)| (entry.deadline.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
+            .collect();
+        due.sort();
+        let max = 64 + 2 * commands + (due.len() / 32).min(2048);
+        for (.., key) in due.into_iter().take(max) {
+            self.remove(&key);
+            self.expired_total += 1;
+        }
+    }
+
+    fn remove(&mut self, key: &Key) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.note_removed(key.slot(), entry.version);
+        }
+    }
+
+    fn note_removed(&mut self, slot: u16, version: u64) {
+        let largest = self.removed.entry(slot).or_default();
+        *largest = version.max(*largest);
+    }
+
+    fn command(&mut self, command: &Command) -> Result<Reply, Rejection> {
+        if self.blocks(command) {
+            return Err(Rejection::Held);
+        }
+        if let Command::Decide(c) = command {
+            self.may_decide(c.id, c.begun_ms)?;
+        }
+        if let Command::Once(c) = command {
+            return self.once(c);
+        }
+        if command.keys().any(|key| !self.owned.contains(key.slot())) {
+            return Err(Rejection::NotOwner);
+        }
+        match command {
+            Command::Set(c) => self.set(c),
+            Command::Delete(c) => self.delete(c),
+            Command::Touch(c) => self.deadline(&c.key, c.condition, Some(self.after(c.ttl_ms))),
+            Command::Persist(c) => self.deadline(&c.key, c.condition, None),
+            Command::Incr(c) => self.incr(c),
+            Command::Append(c) => self.append(c),
+            Command::AssignSlots(c) => {
+                if c.epoch > self.epoch {
+                    let lost: Vec<u16> = self.owned.iter().filter(|slot| !c.slots.contains(*slot)).collect();
+                    if lost.iter().any(|slot| self.holds_in(*slot)) || self.moves_slots() {
+                        return Err(Rejection::Held);
+                    }
+                    self.version += u64::from(!lost.is_empty());
+                    lost.into_iter().for_each(|slot| self.note_removed(slot, self.version));
+                    (self.epoch, self.owned) = (c.epoch, c.slots.clone());
+                    self.entries.retain(|key, _| c.slots.contains(key.slot()));
+                }
+                Ok(Reply::Done)
+            }
+            Command::Txn(c) => self.txn(c),
+            Command::Branch(c) => self.branch(c),
+            Command::Get(c) => self.get_reply(c),
+            Command::Expire(c) => self.expire(c),
+            Command::SetRange(c) => self.set_range(c),
+            Command::SetBit(c) => self.set_bit(c),
+            Command::IncrFloat(c) => self.incr_float(c),
+            Command::Rename(c) => self.rename(c),
+            Command::Copy(c) => self.copy(c),
+            Command::Flush(c) if c.slots.iter().any(|slot| !self.owned.contains(slot)) => {
+                Err(Rejection::NotOwner)
+            }
+            Command::Flush(c) if c.slots.is_empty() => self.flush(c.namespace, &self.owned.clone()),
+            Command::Flush(c) => self.flush(c.namespace, &c.slots),
+            Command::Prepare(c) => self.prepare(c),
+            Command::Finish(c) => self.finish(c),
+            Command::Decide(c) => self.decide(c),
+            Command::Resolve(c) => self.resolve(c),
+            Command::Forget(c) => self.forget(c),
+            Command::Evict(c) => self.evict(c),
+            Command::SetLifetimes(c) => {
+                self.lifetimes = c.lifetimes.clone();
+                Ok(Reply::Done)
+            }
+            Command::OnCollection(c) => self.on_collection(c),
+            Command::MovePart(c) => self.move_part(c),
+            Command::CopySlots(c) => self.copy_slots(c),
+            Command::GiveSlots(c) => self.give_slots(c),
+            Command::TakeSlots(c) => self.take_slots(c),
+            Command::Invalidate(c) => self.invalidate(c),
+            Command::KeepInvalidated(c) => self.keep_invalidated(c),
+            Command::ForgetInvalidated(c) => self.forget_invalidated(c),
+            Command::Once(c) => self.once(c),
+            Command::Import(c) => self.import(c),
+            Command::SkipVersions(_) => {
+                self.version = SkipVersions::after(self.version);
+                Ok(Reply::Done)
+            }
+        }
+    }
+
+    fn get_reply(&self, c: &Get) -> Result<Reply, Rejection> {
+        let mut found = self.current(&c.key, Condition::None)?;
+        if let (Some(entry), ValuePart::Head) = (&mut found, &c.part) {
+            entry.value = Bytes::new();
+            entry.content = match &entry.content {
+                Content::Compressed(plain) => (**plain).clone(),
+                Content::Collection(held) => Content::Collection(held.kind().empty()),
+                plain => plain.clone(),
+            };
+        }
+        Ok(Reply::Found(found.map(Box::new)))
+    }
+
+    fn evict(&mut self, c: &Evict) -> Result<Reply, Rejection> {
+        for Victim { position, version } in &c.victims {
+            let is_meant =
+                |key: &Key, entry: &Entry| entry.version == *version && Position::of(key) == *position;
+            let found = self.entries.iter().find(|(key, entry)| is_meant(key, entry)).map(|(key, _)| key);
+            let here = found.filter(|key| self.owned.contains(key.slot()) && !self.is_held(key)).cloned();
+            if let Some(key) = here {
+                self.evicted_total += u64::from(!self.is_invalidated(&key, &self.entries[&key]));
+                self.remove(&key);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn current(&self, key: &Key, condition: Condition) -> Result<Option<Entry>, Rejection> {
+        let entry = self.visible(key).cloned();
+        let current = entry.as_ref().map(|entry| entry.version);
+        match (condition, current) {
+            (Condition::Plain, _) if entry.as_ref().is_some_and(is_collection) => Err(Rejection::WrongType),
+            (Condition::RoomIn(kind, _), Some(_))
+                if !entry.as_ref().is_some_and(|entry| is_of(entry, kind)) =>
+            {
+                Err(Rejection::WrongType)
+            }
+            (Condition::None | Condition::Plain | Condition::RoomIn(..) | Condition::TagsSince(_), _)
+            | (Condition::Absent, None)
+            | (Condition::Present, Some(_)) => Ok(entry),
+            (Condition::Version(wanted), Some(version)) if wanted == version => Ok(entry),
+            (Condition::AbsentSince(since), None) if self.gone(key) <= since => Ok(entry),
+            _ => Err(Rejection::VersionMismatch { current }),
+        }
+    }
+
+    /// Returns the largest version that was removed from a key's slot, or the version of the key's own
+    /// expired entry if that is larger.
+    fn gone(&self, key: &Key) -> u64 {
+        let removed = self.removed.get(&key.slot()).copied().unwrap_or(0);
+        self.entries.get(key).map_or(0, |expired| expired.version).max(removed)
+    }
+
+    /// Stores `entry` with the next version, and returns the reply to a write.
+    fn store(&mut self, key: &Key, mut entry: Entry, value: Option<Bytes>) -> Result<Reply, Rejection> {
+        match entry.content.of_plain() {
+            Content::Media(m) if m.is_empty() || m.len() > 127 || m.iter().any(|b| *b > 127) => {
+                return Err(Rejection::WrongContent);
+            }
+            _ => {}
+        }
+        self.version += 1;
+        (entry.version, entry.len) = (self.version, plain(entry.clone()).plain_bytes() as u64);
+        if let Some(max_ms) = self.lifetimes.get(&key.namespace()).and_then(|own| own.max_ms) {
+            let latest = self.after(max_ms);
+            entry.deadline = Some(entry.deadline.map_or(latest, |deadline| deadline.min(latest)));
+        }
+        let created = self.visible(key).is_none();
+        let written =
+            Written { version: self.version, created, deadline: entry.deadline, value, len: entry.len };
+        if self.entries.insert(key.clone(), entry).is_some() && created {
+            self.expired_total += 1;
+        }
+        Ok(Reply::Written(written))
+    }
+
+    fn set(&mut self, c: &Set) -> Result<Reply, Rejection> {
+        self.check_tags(c)?;
+        let old = self.current(&c.key, c.condition)?;
+        let deadline = match (c.expiry, &old) {
+            (Expiry::Never, _) => None,
+            (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
+            (Expiry::AboutMs(ms), _) if matches!(c.condition, Condition::None | Condition::TagsSince(_)) => {
+                Some(self.about(&c.key, ms))
+            }
+            (Expiry::AboutMs(ms), _) => Some(self.after(ms)),
+            (Expiry::Keep, Some(old)) => old.deadline,
+            (Expiry::Default, _) | (Expiry::Keep, None) => self.usual(&c.key),
+        };
+        let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
+        let (value, content, modified_ms) = (c.value.clone(), c.content.clone(), self.time_ms);
+        self.store(
+            &c.key,
+            Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms },
+            None,
+        )
+    }
+
+    fn after(&self, ms: u64) -> u64 {
+        self.time_ms.saturating_add(ms).min((1 << 48) - 1)
+    }
+
+    /// Returns the deadline of a key that is to live about so long, if it is written next.
+    fn about(&self, key: &Key, ms: u64) -> u64 {
+        match self.lifetimes.get(&key.namespace()) {
+            Some(own) => {
+                self.after(own.shortened(own.max_ms.map_or(ms, |max| ms.min(max)), self.version + 1))
+            }
+            None => self.after(ms),
+        }
+    }
+
+    /// Returns the deadline of a key about which nothing is said, if it is written next.
+    fn usual(&self, key: &Key) -> Option<u64> {
+        let own = self.lifetimes.get(&key.namespace())?;
+        own.default_ms.or(own.max_ms).map(|ms| self.about(key, ms))
+    }
+
+    fn delete(&mut self, c: &Delete) -> Result<Reply, Rejection> {
+        let deleted = self.current(&c.key, c.condition)?.is_some();
+        if deleted {
+            self.remove(&c.key);
+            self.version += 1;
+        }
+        Ok(Reply::Deleted { deleted, version: self.version })
+    }
+
+    fn deadline(&mut self, key: &Key, on: Condition, deadline: Option<u64>) -> Result<Reply, Rejection> {
+        let old = self.current(key, on)?.ok_or(Rejection::Missing)?;
+        self.store(key, Entry { deadline, ..old }, None)
+    }
+
+    fn incr(&mut self, c: &Incr) -> Result<Reply, Rejection> {
+        let fresh = |init: i64| Entry {
+            value: Bytes::from(init.to_string()),
+            len: 0,
+            content: Content::Json,
+            version: 0,
+            deadline: self.usual(&c.key),
+            created_ms: self.time_ms,
+            modified_ms: 0,
+        };
+        let old = self.current_plain(&c.key, c.condition)?.map(plain);
+        let old = old.or(c.init.map(fresh)).ok_or(Rejection::Missing)?;
+        let text = String::from_utf8(old.value.to_vec()).map_err(|_| Rejection::NotANumber)?;
+        let number: i64 = text.parse().map_err(|_| Rejection::NotANumber)?;
+        if number.to_string() != text {
+            return Err(Rejection::NotANumber);
+        }
+        let value = Bytes::from(number.checked_add(c.by).ok_or(Rejection::Overflow)?.to_string());
+        self.store(&c.key, Entry { value: value.clone(), modified_ms: self.time_ms, ..old }, Some(value))
+    }
+
+    fn append(&mut self, c: &Append) -> Result<Reply, Rejection> {
+        let old = self.current_plain(&c.key, c.condition)?.map(plain).unwrap_or(Entry {
+            value: Bytes::new(),
+            len: 0,
+            content: c.content.clone(),
+            version: 0,
+            deadline: self.usual(&c.key),
+            created_ms: self.time_ms,
+            modified_ms: 0,
+        });
+        let content = match old.content.of_plain() {
+            Content::Json => return Err(Rejection::WrongContent),
+            Content::Text if String::from_utf8(c.suffix.to_vec()).is_err() => {
+                old.content.retyped(|_| Content::Octets)
+            }
+            _ => old.content,
+        };
+        let value = Bytes::from([&old.value[..], &c.suffix[..]].concat());
+        if value.len() as u64 > c.len_max {
+            return Err(Rejection::TooLarge);
+        }
+        self.store(&c.key, Entry { value, content, modified_ms: self.time_ms, ..old }, None)
+    }
+}
+
+/// Returns an entry with its value as the client wrote it.
+fn plain(entry: Entry) -> Entry {
+    entry.plain().expect("tests damage no value")
+}
+
+/// Returns the bytes of an entry: its record, value and overhead, as `record.rs` and `cost.rs` describe them.
+fn bytes_of(key: &Key, entry: &Entry) -> u64 {
+    let varint = |number: u64| (64 - (number | 1).leading_zeros()).div_ceil(7) as usize;
+    let value_len = if is_collection(entry) { entry.plain_bytes() } else { entry.value.len() };
+    let key_len = key.user_key().len();
+    let namespace_len = if key.namespace() == 0 { 0 } else { 2 };
+    let media_len = if let Content::Media(media) = entry.content.of_plain() { 1 + media.len() } else { 0 };
+    let tags_len = entry.content.tags().map_or(0, |tags| tags.iter().map(|tag| 1 + tag.len()).sum());
+    let tags_len = if tags_len == 0 { 0 } else { 2 + varint(tags_len as u64) + tags_len };
+    let modified_len = match entry.modified_ms - entry.created_ms {
+        0 => 0,
+        later => varint(later),
+    };
+    let deadline_len = entry.deadline.map_or(0, |deadline| varint(deadline.wrapping_sub(entry.modified_ms)));
+    let numbers_len = varint(entry.version) + varint(entry.created_ms) + modified_len + deadline_len;
+    let record_len = 1
+        + namespace_len
+        + varint(key_len as u64)
+        + key_len
+        + numbers_len
+        + media_len
+        + tags_len
+        + varint(value_len as u64)
+        + value_len;
+    let large = if value_len > INLINE_VALUE_BYTES_MAX { LARGE_VALUE_OVERHEAD_BYTES } else { 0 };
+    record_len as u64 + ENTRY_OVERHEAD_BYTES + entry.deadline.map_or(0, |_| DEADLINE_OVERHEAD_BYTES) + large
+}

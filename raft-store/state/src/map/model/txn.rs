@@ -1,0 +1,135 @@
+//! Transactions over several groups in the model.
+
+use super::*;
+use quorate_base::limits::{TXN_ABORTED_KEPT_MS, TXN_DECIDED_WITHIN_MS};
+
+/// A prepared transaction: its keys, and the new entries of those that change.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ModelTxn {
+    /// Whether each key was present.
+    keys: BTreeMap<Key, bool>,
+    writes: BTreeMap<Key, Option<Entry>>,
+    flushed: BTreeSet<Key>,
+    /// The slots that another group takes.
+    pub(super) slots: Option<SlotSet>,
+}
+
+impl ModelTxn {
+    pub(super) fn of_slots(slots: SlotSet) -> Self {
+        Self { slots: Some(slots), ..Self::default() }
+    }
+}
+
+impl Model {
+    /// Returns each held key with its present entry, and with the one that it may get.
+    pub(super) fn held(&self) -> Vec<(Key, Option<Entry>)> {
+        let of = |txn: &ModelTxn| {
+            let present = txn.keys.keys().map(|key| (key.clone(), self.entries.get(key).cloned()));
+            present.chain(txn.writes.clone()).collect::<Vec<_>>()
+        };
+        self.prepared.values().flat_map(of).collect()
+    }
+
+    pub(super) fn is_held(&self, key: &Key) -> bool {
+        self.prepared.values().any(|txn| txn.keys.contains_key(key))
+    }
+
+    /// Returns whether a transaction keeps this key from expiring.
+    pub(super) fn is_kept(&self, key: &Key) -> bool {
+        self.prepared.values().any(|txn| txn.keys.get(key) == Some(&true))
+    }
+
+    fn is_hidden(&self, key: &Key) -> bool {
+        let hides = |txn: &ModelTxn| txn.writes.contains_key(key) || txn.flushed.contains(key);
+        self.prepared.values().any(|txn| txn.keys.contains_key(key) && hides(txn))
+    }
+
+    pub(super) fn blocks(&self, command: &Command) -> bool {
+        let mut uses = command.uses();
+        uses.any(|(key, access)| self.is_hidden(key) || access != Access::Reads && self.is_held(key))
+    }
+
+    pub(super) fn prepare(&mut self, c: &Prepare) -> Result<Reply, Rejection> {
+        let mut trial = self.clone();
+        let reply = trial.txn(&c.txn)?;
+        if self.prepared.contains_key(&c.id) {
+            return Err(Rejection::Aborted);
+        }
+        let txn = Command::Txn(c.txn.clone());
+        let keys: BTreeMap<Key, bool> =
+            txn.keys().map(|key| (key.clone(), self.visible(key).is_some())).collect();
+        let version = |model: &Self, key| model.entries.get(key).map(|entry| entry.version);
+        let changed = keys.keys().filter(|key| version(self, key) != version(&trial, key));
+        let writes = changed.map(|key| (key.clone(), trial.entries.get(key).cloned())).collect();
+        self.version = trial.version;
+        self.prepared.insert(c.id, ModelTxn { keys, writes, ..ModelTxn::default() });
+        Ok(reply)
+    }
+
+    pub(super) fn finish(&mut self, c: &Finish) -> Result<Reply, Rejection> {
+        if !c.commits {
+            self.drop_copy(|id| id == c.id);
+        }
+        let Some(txn) = self.prepared.remove(&c.id) else { return Ok(Reply::Done) };
+        self.end_giving(txn.slots, c.commits);
+        if c.commits && !txn.writes.is_empty() {
+            self.version += 1;
+            for (key, entry) in txn.writes {
+                self.note_removed(key.slot(), self.version);
+                let is_created = self.visible(&key).is_none();
+                match entry {
+                    Some(entry) => {
+                        let replaced = self.entries.insert(key, entry).is_some();
+                        self.expired_total += u64::from(replaced && is_created);
+                    }
+                    None => self.remove(&key),
+                }
+            }
+        }
+        let flushed = txn.flushed.iter();
+        let free: Vec<&Key> = flushed.filter(|key| !self.is_held(key)).collect();
+        free.into_iter().for_each(|key| self.remove(key));
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn may_decide(&self, id: TxnId, begun_ms: u64) -> Result<(), Rejection> {
+        let is_late = self.time_ms > begun_ms.saturating_add(TXN_DECIDED_WITHIN_MS);
+        if is_late || self.decided.contains_key(&id) { Err(Rejection::Aborted) } else { Ok(()) }
+    }
+
+    pub(super) fn decide(&mut self, c: &Decide) -> Result<Reply, Rejection> {
+        let reply = self.txn(&c.txn)?;
+        self.decided.insert(c.id, None);
+        Ok(reply)
+    }
+
+    pub(super) fn resolve(&mut self, c: &Resolve) -> Result<Reply, Rejection> {
+        if let Some(decision) = self.decided.get(&c.id) {
+            return Ok(Reply::Decided(decision.is_none()));
+        }
+        let now_ms = self.time_ms;
+        self.decided.retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORTED_KEPT_MS));
+        self.decided.insert(c.id, Some(now_ms));
+        Ok(Reply::Decided(false))
+    }
+
+    pub(super) fn forget(&mut self, c: &Forget) -> Result<Reply, Rejection> {
+        c.ids.iter().for_each(|id| {
+            self.decided.remove(id);
+        });
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn flush_held(&mut self, namespace: Option<u16>, slots: &SlotSet) {
+        for txn in self.prepared.values_mut() {
+            let flushed = txn.keys.keys().filter(|key| slots.contains(key.slot()));
+            let of = |key: &&Key| namespace.is_none_or(|namespace| key.namespace() == namespace);
+            txn.flushed.extend(flushed.filter(of).cloned());
+        }
+    }
+
+    /// Returns whether a transaction holds a key of this slot.
+    pub(super) fn holds_in(&self, slot: u16) -> bool {
+        self.prepared.values().any(|txn| txn.keys.keys().any(|key| key.slot() == slot))
+    }
+}

@@ -1,0 +1,47 @@
+//! Seeded bugs of snapshots: frozen maps that differ from the map that was frozen.
+
+use quorate_base::mutant;
+use super::frozen::Frozen;
+use super::record::{Record, RecordValue, Stamp, put_head};
+use super::{KeyRef, SlotsBuilder, hash_of};
+
+impl Frozen {
+    /// Returns the map that a snapshot holds instead of this one when one of these bugs is active.
+    pub fn mutated(mut self) -> Self {
+        mutant!(SnapshotMissesLast => self.forget_newest());
+        mutant!(SnapshotForgetsDeadlines => self.forget_deadlines());
+        self
+    }
+
+    /// Removes the entry that the last write left, if it left one.
+    fn forget_newest(&mut self) {
+        let newest = self.slots.tables().find_map(|(slot, table)| {
+            let found = table.iter().find(|found| found.record.stamp.version == self.head.version)?;
+            Some((slot, found.record.key.namespace, found.record.key.user_key.to_vec()))
+        });
+        if let Some((slot, namespace, user_key)) = newest {
+            let key = KeyRef { namespace, user_key: &user_key };
+            self.slots.remove(slot, hash_of(key), key);
+        }
+    }
+
+    fn forget_deadlines(&mut self) {
+        let mut kept = SlotsBuilder::default();
+        for (slot, table) in self.slots.tables() {
+            for found in table.iter() {
+                let record = found.record;
+                let stamp = Stamp { deadline: None, is_lock: false, ..record.stamp };
+                let mut head = Vec::new();
+                put_head(&mut head, &stamp, record.key, &found.content(), record.value_len);
+                let mut value = Vec::new();
+                found.put_value(&mut value);
+                let value = match found.collection() {
+                    Some(collection) => RecordValue::Parts(collection.into_owned()),
+                    None => RecordValue::Foreign(&value),
+                };
+                kept.push(slot, hash_of(record.key), &Record::checked(&head), value);
+            }
+        }
+        self.slots = kept.finish();
+    }
+}

@@ -1,0 +1,422 @@
+//! A stored entry as bytes. A page of the map and a chunk of a snapshot use the same form.
+//!
+//! ```text
+//! flags           u8      bits 0-1 content, 2 there is a deadline, 3 modified after it was created,
+//!                         4 a namespace other than 0, 5 probably a lock, 6 compressed, 7 a collection
+//! namespace       u16     if bit 4 is set
+//! key length      varint
+//! key                     the user's bytes
+//! version         varint
+//! created         varint  ms of group time
+//! modified        varint  ms since created, if bit 3 is set; never 0
+//! deadline        varint  ms since modified (modulo 2⁶⁴), if bit 2 is set
+//! media type      length u8 and bytes, only for content 3. If the value has tags, the length is 0, and then follow
+//!                 its real content u8, with a media type if that is 3, and the tags: length varint and bytes
+//! value length    varint
+//! value           as many bytes; in a page only if they are at most INLINE_VALUE_BYTES_MAX
+//! ```
+//!
+//! Each entry has exactly one encoding: varints have the shortest form, and nothing is written that a flag
+//! can say. [`Record::read`] refuses everything else. So the records in a page were checked when they came
+//! in.
+
+use bytes::Bytes;
+
+use super::{Entry, KeyRef};
+use quorate_base::codec::{DecodeError, put_varint};
+use crate::collection::Collection;
+use crate::command::{Content, DEADLINE_MS_MAX, Tags, are_tags, tags_in};
+use quorate_base::key::NamespaceId;
+use quorate_base::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING};
+
+/// The longest value that is stored in a page. A longer one has an allocation of its own, which reads share.
+pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+/// Most bytes of a record in a page: flags, lengths, key, four numbers, media type, value.
+pub(super) const PAGED_RECORD_BYTES_MAX: usize = 1
+    + 2
+    + 2
+    + KEY_BYTES_MAX
+    + 4 * 10
+    + 3
+    + CONTENT_TYPE_BYTES_MAX
+    + 2
+    + TAGS_BYTES_MAX
+    + 4
+    + INLINE_VALUE_BYTES_MAX;
+
+const CONTENT_BITS: u8 = 0b0011;
+const HAS_DEADLINE: u8 = 0b0100;
+const WAS_MODIFIED: u8 = 0b1000;
+const HAS_NAMESPACE: u8 = 0b1_0000;
+const IS_LOCK: u8 = 0b10_0000;
+const IS_COMPRESSED: u8 = 0b100_0000;
+const IS_COLLECTION: u8 = 0b1000_0000;
+const MEDIA: u8 = 3;
+
+/// The version and the times of an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(crate) version: u64,
+    pub(crate) deadline: Option<u64>,
+    pub(crate) created_ms: u64,
+    pub(crate) modified_ms: u64,
+    /// Whether the entry is probably somebody's lock: it was written only because the key was absent, and it
+    /// has a deadline.
+    pub(crate) is_lock: bool,
+}
+
+impl Stamp {
+    /// Returns whether the entry is expired at group time `now_ms`.
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now_ms)
+    }
+}
+
+/// A decoded record. Its parts point into the bytes that it was read from.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Record<'a> {
+    pub(crate) key: KeyRef<'a>,
+    pub(crate) stamp: Stamp,
+    /// The length of the value as it is stored.
+    pub(crate) value_len: usize,
+    pub(crate) is_compressed: bool,
+    pub(crate) is_collection: bool,
+    described: Described<'a>,
+    /// Everything before the value.
+    pub(crate) head: &'a [u8],
+    /// The bytes after the head. They begin with the value, if the value is stored here at all.
+    pub(crate) after: &'a [u8],
+}
+
+/// The content type and the tags of a value, as a record holds them.
+#[derive(Debug, Clone, Copy)]
+struct Described<'a> {
+    content: u8,
+    media: &'a [u8],
+    tags: &'a [u8],
+}
+
+/// Writes a record up to its value, which has `value_len` bytes. The caller has checked `content`.
+pub(crate) fn put_head(
+    out: &mut Vec<u8>,
+    stamp: &Stamp,
+    key: KeyRef<'_>,
+    content: &Content,
+    value_len: usize,
+) {
+    let modified = stamp.modified_ms.wrapping_sub(stamp.created_ms);
+    let flags = [
+        (stamp.deadline.is_some(), HAS_DEADLINE),
+        (modified > 0, WAS_MODIFIED),
+        (key.namespace != 0, HAS_NAMESPACE),
+        (stamp.is_lock, IS_LOCK),
+        (matches!(content, Content::Compressed(_)), IS_COMPRESSED),
+        (matches!(content, Content::Collection(_)), IS_COLLECTION),
+    ];
+    let flags = flags.iter().map(|(is_set, flag)| u8::from(*is_set) * flag);
+    let first = if content.tags().is_some() { MEDIA } else { content.tag() };
+    out.push(flags.fold(first, |all, flag| all | flag));
+    if key.namespace != 0 {
+        out.extend_from_slice(&key.namespace.to_le_bytes());
+    }
+    put_varint(out, key.user_key.len() as u64);
+    out.extend_from_slice(key.user_key);
+    put_varint(out, stamp.version);
+    put_varint(out, stamp.created_ms);
+    if modified > 0 {
+        put_varint(out, modified);
+    }
+    if let Some(deadline) = stamp.deadline {
+        put_varint(out, deadline.wrapping_sub(stamp.modified_ms));
+    }
+    if content.tags().is_some() {
+        out.extend([0, content.tag()]);
+    }
+    if let Some(media) = content.media() {
+        out.push(media.len() as u8);
+        out.extend_from_slice(media);
+    }
+    if let Some(tags) = content.tags() {
+        put_varint(out, tags.as_bytes().len() as u64);
+        out.extend_from_slice(tags.as_bytes());
+    }
+    put_varint(out, value_len as u64);
+}
+
+impl<'a> Record<'a> {
+    /// Reads and checks the record at the start of `bytes`, up to its value.
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut input = Input(bytes);
+        let flags = input.byte()?;
+        let is_collection = flags & IS_COLLECTION != 0;
+        if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) != 0 {
+            return Err(DecodeError::Unknown { what: "record flags", value: flags.into() });
+        }
+        let key = input.key(flags)?;
+        let stamp = input.stamp(flags)?;
+        let content = flags & CONTENT_BITS;
+        let plain = Described { content, media: &[], tags: &[] };
+        let described = if content == MEDIA { input.described()? } else { plain };
+        let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
+        if value_len > VALUE_BYTES_CEILING {
+            return Err(DecodeError::Invalid("value length"));
+        }
+        let (head, after) = bytes.split_at(bytes.len() - input.0.len());
+        let is_compressed = flags & IS_COMPRESSED != 0;
+        Ok(Self { key, stamp, value_len, is_compressed, is_collection, described, head, after })
+    }
+
+    /// Reads a record of a page, which was checked before.
+    pub(crate) fn checked(bytes: &'a [u8]) -> Self {
+        Self::read(bytes).expect("a record is checked before it comes into a page")
+    }
+
+    /// Returns whether the value is stored outside the page.
+    pub(crate) fn is_large(&self) -> bool {
+        self.value_len > INLINE_VALUE_BYTES_MAX
+    }
+
+    /// Returns the content type of a value that is no collection.
+    pub(crate) fn content(&self) -> Content {
+        let plain = self.plain_content();
+        if self.is_compressed { Content::Compressed(Box::new(plain)) } else { plain }
+    }
+
+    /// Returns the content type of the plain value, with its tags.
+    pub(crate) fn plain_content(&self) -> Content {
+        let Described { content, media, tags } = self.described;
+        let plain = match content {
+            0 => Content::Octets,
+            1 => Content::Json,
+            2 => Content::Text,
+            _ => Content::Media(Bytes::copy_from_slice(media)),
+        };
+        plain.tagged(Tags::from_bytes(tags))
+    }
+
+    /// Returns the tags of the value.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
+        tags_in(self.described.tags)
+    }
+
+    /// Returns the entry. `value` is its value or a part of it, and `len` is the length of the whole value.
+    pub(crate) fn to_entry(self, value: Bytes, len: u64, content: Content) -> Entry {
+        let Stamp { version, deadline, created_ms, modified_ms, .. } = self.stamp;
+        Entry { value, len, content, version, deadline, created_ms, modified_ms }
+    }
+}
+
+/// Returns the key of a record of a page, without reading the rest.
+pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
+    Input(&bytes[1..]).key(bytes[0]).expect("a record is checked before it comes into a page")
+}
+
+/// A value on its way into the map.
+#[derive(Debug)]
+pub(crate) enum RecordValue<'a> {
+    /// Bytes that belong to another buffer. They are copied, so that they do not keep a larger buffer alive.
+    Foreign(&'a [u8]),
+    /// Bytes in an allocation of exactly their size. The map shares it if the value is large.
+    Own(Bytes),
+    /// A collection, which is shared if it is large.
+    Parts(Collection),
+}
+
+/// A value that is stored outside its page.
+#[derive(Debug, Clone)]
+pub(crate) enum LargeValue {
+    Bytes(Bytes),
+    Parts(Collection),
+}
+
+impl RecordValue<'_> {
+    /// No bytes: the content is the value.
+    pub(crate) const NONE: Self = Self::Foreign(&[]);
+
+    /// Returns the collection that `content` is, or else this value.
+    pub(super) fn of_content(self, content: &Content) -> Self {
+        if let Content::Collection(collection) = content { Self::Parts(collection.clone()) } else { self }
+    }
+
+    /// Returns the bytes of a value that is no collection.
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Foreign(bytes) => bytes,
+            Self::Own(bytes) => bytes,
+            Self::Parts(_) => &[],
+        }
+    }
+
+    /// Returns the length of the value as a record holds it.
+    pub(super) fn len(&self) -> usize {
+        if let Self::Parts(collection) = self { collection.put_len() } else { self.as_bytes().len() }
+    }
+
+    /// Appends the value as a record holds it.
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Parts(collection) => collection.put(out),
+            bytes => out.extend_from_slice(bytes.as_bytes()),
+        }
+    }
+
+    /// Returns the value in an allocation of its own, if it is too long for a page.
+    pub(super) fn into_large(self) -> Option<LargeValue> {
+        match self {
+            _ if self.len() <= INLINE_VALUE_BYTES_MAX => None,
+            Self::Foreign(bytes) => Some(LargeValue::Bytes(Bytes::copy_from_slice(bytes))),
+            Self::Own(bytes) => Some(LargeValue::Bytes(bytes)),
+            Self::Parts(collection) => Some(LargeValue::Parts(collection)),
+        }
+    }
+}
+
+impl LargeValue {
+    /// Returns the length of the value as a snapshot holds it.
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Parts(collection) => collection.put_len(),
+        }
+    }
+}
+
+/// Returns the varint at the start of eight bytes, and its length. Returns `None` if it does not end within
+/// them, or does not have the shortest form. Its groups of seven bits are moved together in pairs. So the
+/// work does not depend on its length, which no processor could predict.
+fn varint_in(word: u64) -> Option<(u64, usize)> {
+    let ends = !word & 0x8080_8080_8080_8080;
+    let bits_behind = 63_u32.checked_sub(ends.trailing_zeros())?;
+    let word = word << bits_behind >> bits_behind;
+    let len = 8 - bits_behind as usize / 8;
+    if len > 1 && word >> (8 * len - 8) == 0 {
+        return None;
+    }
+    let sevens = word & 0x7f7f_7f7f_7f7f_7f7f;
+    let pairs = sevens & 0x007f_007f_007f_007f | (sevens & 0x7f00_7f00_7f00_7f00) >> 1;
+    let fours = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
+    Some((fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, len))
+}
+
+/// The bytes that are left to read.
+struct Input<'a>(&'a [u8]);
+
+impl<'a> Input<'a> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        let short = DecodeError::Short { need: len, have: self.0.len() };
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(short)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn byte(&mut self) -> Result<u8, DecodeError> {
+        Ok(self.take(1)?[0])
+    }
+
+    /// Reads a varint, which must have the shortest form.
+    fn varint(&mut self) -> Result<u64, DecodeError> {
+        match self.0 {
+            [byte @ ..0x80, rest @ ..] => {
+                self.0 = rest;
+                Ok(u64::from(*byte))
+            }
+            _ => self.long_varint(),
+        }
+    }
+
+    /// Reads a varint of more than one byte.
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
+        if let Some(word) = self.0.first_chunk()
+            && let Some((value, len)) = varint_in(u64::from_le_bytes(*word))
+        {
+            self.0 = &self.0[len..];
+            return Ok(value);
+        }
+        self.any_varint()
+    }
+
+    /// Reads a varint of any length, byte by byte. This is needed at the end of the input, and for varints of
+    /// nine or ten bytes.
+    fn any_varint(&mut self) -> Result<u64, DecodeError> {
+        let mut value = 0;
+        for (at, &byte) in self.0.iter().enumerate().take(10) {
+            let bits = u64::from(byte & 0x7f);
+            value |= bits << (7 * at);
+            if byte & 0x80 == 0 {
+                let too_long = byte == 0 && at > 0;
+                let too_large = at == 9 && bits > 1;
+                self.0 = &self.0[at + 1..];
+                return if too_long || too_large { Err(DecodeError::Invalid("varint")) } else { Ok(value) };
+            }
+        }
+        Err(if self.0.len() < 10 {
+            DecodeError::Short { need: 1, have: 0 }
+        } else {
+            DecodeError::Invalid("varint")
+        })
+    }
+
+    fn key(&mut self, flags: u8) -> Result<KeyRef<'a>, DecodeError> {
+        let (mut namespace, said) = (0, flags & HAS_NAMESPACE != 0);
+        if said {
+            let bytes = self.take(size_of::<NamespaceId>())?;
+            namespace = NamespaceId::from_le_bytes([bytes[0], bytes[1]]);
+        }
+        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        if said != (namespace != 0) || len == 0 || len > KEY_BYTES_MAX {
+            return Err(DecodeError::Invalid("key"));
+        }
+        Ok(KeyRef { namespace, user_key: self.take(len)? })
+    }
+
+    fn stamp(&mut self, flags: u8) -> Result<Stamp, DecodeError> {
+        let (version, created_ms) = (self.varint()?, self.varint()?);
+        let later = if flags & WAS_MODIFIED == 0 { 0 } else { self.varint()? };
+        let modified_ms = created_ms.checked_add(later).ok_or(DecodeError::Invalid("modification time"))?;
+        if later == 0 && flags & WAS_MODIFIED != 0 {
+            return Err(DecodeError::Invalid("modification time"));
+        }
+        let mut deadline = None;
+        if flags & HAS_DEADLINE != 0 {
+            deadline = Some(modified_ms.wrapping_add(self.varint()?));
+        }
+        if deadline > Some(DEADLINE_MS_MAX) {
+            return Err(DecodeError::Invalid("deadline"));
+        }
+        let is_lock = flags & IS_LOCK != 0;
+        if is_lock && deadline.is_none() {
+            return Err(DecodeError::Invalid("lock"));
+        }
+        Ok(Stamp { version, deadline, created_ms, modified_ms, is_lock })
+    }
+
+    /// Reads what stands in a record whose flags say that there is a media type.
+    fn described(&mut self) -> Result<Described<'a>, DecodeError> {
+        if self.0.first() != Some(&0) {
+            return Ok(Described { content: MEDIA, media: self.media()?, tags: &[] });
+        }
+        let [_, content] = [self.byte()?, self.byte()?];
+        let media = match content {
+            0..MEDIA => &[],
+            MEDIA => self.media()?,
+            _ => return Err(DecodeError::Unknown { what: "content", value: content.into() }),
+        };
+        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        let tags = self.take(len)?;
+        if are_tags(tags) {
+            Ok(Described { content, media, tags })
+        } else {
+            Err(DecodeError::Invalid("tags"))
+        }
+    }
+
+    fn media(&mut self) -> Result<&'a [u8], DecodeError> {
+        let len = usize::from(self.byte()?);
+        let media = self.take(len)?;
+        let fits = !media.is_empty() && media.len() <= CONTENT_TYPE_BYTES_MAX && media.is_ascii();
+        if fits { Ok(media) } else { Err(DecodeError::Invalid("content type")) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+//! Walks over a map's keys, page by page. The order is by slot, then by the fixed hash of the key, and no
+//! change to the map alters it.
+//!
+//! A walk keeps no state between two pages. It continues from a position, on any replica. A key that exists
+//! from the first page to the last is returned exactly once, whatever is written, deleted or expires
+//! meanwhile. A key that is added or removed meanwhile is returned at most once. A key that never existed is
+//! not returned.
+//!
+//! This rests on two rules. A key's position never changes. And keys that share a position are returned in
+//! one page, however small the page was meant to be.
+
+use std::collections::BTreeMap;
+
+use super::leaf::FoundRecord;
+use super::{Count, Entry, KeyHash, SlotKeys, TtlMap, hash_of};
+use quorate_base::key::{ANSWERS, Key, NamespaceId};
+use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISITED_MAX};
+use quorate_base::slot::{SLOTS, Slot};
+
+/// A range of slots: the first and the last one.
+pub type SlotSpan = (Slot, Slot);
+
+/// The position of a walk: before the keys of `slot` with this hash, and after all keys with smaller hashes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Position {
+    pub(super) slot: Slot,
+    pub(super) hash: KeyHash,
+}
+
+/// The request for one page of a walk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Walk {
+    /// The namespace whose keys are returned.
+    pub namespace: NamespaceId,
+    /// The slots to walk over, in order and without overlap. The group has to own them all.
+    pub slots: Vec<SlotSpan>,
+    /// The position to continue from. Everything before it is left out.
+    pub from: Position,
+    /// The prefix that the returned keys must have.
+    pub prefix: Vec<u8>,
+    /// The number of keys to return, up to [`SCAN_KEYS_MAX`]. There may be more if keys share a position.
+    pub limit: usize,
+    /// The bytes of keys and values to return, up to [`SCAN_BYTES_MAX`]. The first value is returned whatever
+    /// its size.
+    pub bytes: usize,
+    /// Whether to return the entries as well.
+    pub values: bool,
+}
+
+/// One page of a walk.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Page {
+    /// The keys that are present and not expired, in order of position. An entry is missing if it was not
+    /// requested. It is also missing if it would make the page too large and its key shares a position with
+    /// an earlier one.
+    pub found: Vec<(Key, Option<Entry>)>,
+    /// The position to continue from, or `None` at the end of the slots. A page may be empty although the
+    /// walk has not ended.
+    pub next: Option<Position>,
+    /// The earliest deadline of the returned keys.
+    pub deadline: Option<u64>,
+}
+
+impl Position {
+    /// Returns the position before the first key of a slot.
+    pub fn start_of(slot: Slot) -> Self {
+        Self::within(slot, 0)
+    }
+
+    /// Returns the position before the keys of a slot with this hash, whether there are any or not.
+    pub fn within(slot: Slot, hash: u32) -> Self {
+        Self { slot, hash }
+    }
+
+    /// Returns the next position.
+    pub fn after(self) -> Self {
+        match self.hash.checked_add(1) {
+            Some(hash) => Self { hash, ..self },
+            None => Self::start_of((self.slot + 1) % SLOTS),
+        }
+    }
+
+    /// Returns the position of a key.
+    pub fn of(key: &Key) -> Self {
+        Self { slot: key.slot(), hash: hash_of(key.into()) }
+    }
+
+    /// Returns the slot.
+    pub fn slot(self) -> Slot {
+        self.slot
+    }
+
+    /// Returns the position as a number of 46 bits, which grows with the position. 0 is before every key.
+    pub fn to_number(self) -> u64 {
+        u64::from(self.slot) << 32 | u64::from(self.hash)
+    }
+
+    /// Reads a number that [`Self::to_number`] returned. Returns `None` if the number is not a position.
+    pub fn from_number(number: u64) -> Option<Self> {
+        let slot = Slot::try_from(number >> 32).ok().filter(|&slot| slot < SLOTS)?;
+        Some(Self { slot, hash: number as u32 })
+    }
+}
+
+impl TtlMap {
+    /// Returns the next page of a walk, as of group time. Returns `None` if the group does not own all of its
+    /// slots.
+    pub fn scan(&self, walk: &Walk) -> Option<Page> {
+        if !self.owns(&walk.slots) {
+            return None;
+        }
+        let mut sheet = Sheet::default();
+        let places = self.entries_of(&walk.slots, walk.from);
+        for (position, found) in places {
+            if sheet.is_full_before(position, walk, &found) {
+                sheet.page.next = Some(position);
+                break;
+            }
+            sheet.visit(position);
+            if walk.shows(&found) && self.is_alive(&found) {
+                sheet.show(walk, found);
+            }
+        }
+        Some(sheet.page)
+    }
+
+    /// Counts the entries of each namespace in these slots. Returns `None` if the group does not own all of
+    /// them. This reads one count for each slot, not the keys.
+    pub fn count(&self, slots: &[SlotSpan]) -> Option<BTreeMap<NamespaceId, Count>> {
+        if !self.owns(slots) {
+            return None;
+        }
+        let (mut counts, slots) = (BTreeMap::new(), slots.iter().flat_map(|&(first, last)| first..=last));
+        for table in slots.filter_map(|slot| self.state.slots.table(slot)) {
+            for (namespace, count) in table.tally().iter() {
+                let all: &mut Count = counts.entry(namespace).or_default();
+                *all = *all + count;
+            }
+        }
+        Some(counts)
+    }
+
+    /// Returns the entries of clients from a position on, up to the end of the slot `last`, in order and each with its position. Slots
+    /// that the group does not own are left out.
+    pub(crate) fn client_entries(
+        &self,
+        from: Position,
+        last: Slot,
+    ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
+        let is_clients =
+            |found: &FoundRecord<'_>| found.record.key.namespace < ANSWERS && self.is_alive(found);
+        let slots = (from.slot..=last).filter(|slot| self.owned().1.contains(*slot));
+        let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
+        tables
+            .flat_map(move |(slot, table)| entries_from(slot, table, from))
+            .filter(move |(_, found)| is_clients(found))
+    }
+
+    fn owns(&self, slots: &[SlotSpan]) -> bool {
+        let (_, owned) = self.owned();
+        slots.iter().all(|&(first, last)| last < SLOTS && (first..=last).all(|slot| owned.contains(slot)))
+    }
+
+    /// Returns the entries in these slots from a position on, each with its own position.
+    fn entries_of(
+        &self,
+        slots: &[SlotSpan],
+        from: Position,
+    ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
+        let slots = slots.iter().flat_map(move |&(first, last)| first.max(from.slot)..=last);
+        let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
+        tables.flat_map(move |(slot, table)| entries_from(slot, table, from))
+    }
+}
+
+/// Returns the entries of a slot from a position on, each with its own one.
+fn entries_from(
+    slot: Slot,
+    table: &SlotKeys,
+    from: Position,
+) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
+    let hash = if slot == from.slot { from.hash } else { 0 };
+    table.iter_from(hash).map(move |found| (Position { slot, hash: hash_of(found.record.key) }, found))
+}
+
+impl Walk {
+    fn shows(&self, found: &FoundRecord<'_>) -> bool {
+        let key = found.record.key;
+        key.namespace == self.namespace && key.user_key.starts_with(&self.prefix)
+    }
+}
+
+/// A page that is being filled.
+#[derive(Debug, Default)]
+struct Sheet {
+    page: Page,
+    /// The position of the last entry that was visited.
+    last: Option<Position>,
+    visited: usize,
+    bytes: usize,
+}
+
+impl Sheet {
+    /// Returns whether the page ends before this entry. It does if it is full, and the last visited entry has
+    /// another position.
+    fn is_full_before(&self, position: Position, walk: &Walk, next: &FoundRecord<'_>) -> bool {
+        let full = self.page.found.len() >= walk.limit.clamp(1, SCAN_KEYS_MAX)
+            || self.visited >= SCAN_VISITED_MAX
+            || !self.has_room(walk, next);
+        full && self.last.is_some_and(|last| last != position)
+    }
+
+    fn has_room(&self, walk: &Walk, found: &FoundRecord<'_>) -> bool {
+        let value = if walk.values { found.plain_len() as usize } else { 0 };
+        let bytes = found.record.key.user_key.len() + value;
+        self.bytes == 0 || self.bytes + bytes <= walk.bytes.min(SCAN_BYTES_MAX)
+    }
+
+    fn visit(&mut self, position: Position) {
+        self.last = Some(position);
+        self.visited += 1;
+    }
+
+    fn show(&mut self, walk: &Walk, found: FoundRecord<'_>) {
+        let entry = (walk.values && self.has_room(walk, &found)).then(|| found.to_entry());
+        let key = found.record.key;
+        self.bytes += key.user_key.len() + entry.as_ref().map_or(0, Entry::plain_bytes);
+        self.page.deadline = self.page.deadline.into_iter().chain(found.record.stamp.deadline).min();
+        self.page.found.push((key.to_key(), entry));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! A set of hash slots, as a bitmap.
+
+use std::sync::{Arc, LazyLock};
+
+use bytes::Buf;
+
+use super::SlotSpan;
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::slot::{SLOTS, Slot};
+
+const WORDS: usize = SLOTS as usize / 64;
+
+/// A set of slots: one bit for each. Copies share their memory until one changes.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SlotSet(Arc<[u64; WORDS]>);
+
+static ALL: LazyLock<SlotSet> = LazyLock::new(|| SlotSet(Arc::new([u64::MAX; WORDS])));
+
+impl SlotSet {
+    /// Returns the empty set.
+    pub fn none() -> Self {
+        Self(Arc::new([0; WORDS]))
+    }
+
+    /// Returns the set of all slots.
+    pub fn all() -> Self {
+        ALL.clone()
+    }
+
+    /// Returns whether `slot` is in the set.
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.0[usize::from(slot) / 64] & (1 << (slot % 64)) != 0
+    }
+
+    /// Adds `slot`.
+    pub fn insert(&mut self, slot: Slot) {
+        Arc::make_mut(&mut self.0)[usize::from(slot) / 64] |= 1 << (slot % 64);
+    }
+
+    /// Returns the set together with another one.
+    pub fn with(&self, others: &Self) -> Self {
+        Self(Arc::new(std::array::from_fn(|word| self.0[word] | others.0[word])))
+    }
+
+    /// Returns the slots that are in another set too.
+    pub fn within(&self, others: &Self) -> Self {
+        Self(Arc::new(std::array::from_fn(|word| self.0[word] & others.0[word])))
+    }
+
+    /// Returns the slots that are not in another set.
+    pub fn without(&self, others: &Self) -> Self {
+        Self(Arc::new(std::array::from_fn(|word| self.0[word] & !others.0[word])))
+    }
+
+    /// Returns the number of slots in the set.
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Returns whether the set is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the slots in order.
+    pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
+        (0..SLOTS).filter(|&slot| self.contains(slot))
+    }
+
+    /// Returns the slots as ranges in order.
+    pub fn spans(&self) -> Vec<SlotSpan> {
+        let mut spans: Vec<SlotSpan> = Vec::new();
+        for slot in self.iter() {
+            match spans.last_mut() {
+                Some((_, last)) if *last + 1 == slot => *last = slot,
+                _ => spans.push((slot, slot)),
+            }
+        }
+        spans
+    }
+}
+
+impl FromIterator<Slot> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
+        let mut set = Self::none();
+        slots.into_iter().for_each(|slot| set.insert(slot));
+        set
+    }
+}
+
+impl std::fmt::Debug for SlotSet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SlotSet({} slots)", self.len())
+    }
+}
+
+/// Appends a slot set: its bitmap, which always takes 2 KiB.
+pub fn put_slot_set(out: &mut Vec<u8>, slots: &SlotSet) {
+    slots.0.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+}
+
+/// Reads a slot set.
+pub fn slot_set(input: &mut Decoder) -> Result<SlotSet, DecodeError> {
+    let mut bitmap = input.take(WORDS * size_of::<u64>())?;
+    Ok(SlotSet(Arc::new(std::array::from_fn(|_| bitmap.get_u64_le()))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_its_slots_and_survives_its_encoding() {
+        let slots = [0, 63, 64, 8191, SLOTS - 1];
+        let set: SlotSet = slots.into_iter().collect();
+        let mut out = Vec::new();
+        put_slot_set(&mut out, &set);
+        let read = slot_set(&mut Decoder::new(out.into())).unwrap();
+        assert_eq!(read.iter().collect::<Vec<_>>(), slots);
+        assert_eq!(read, set);
+        assert_eq!(SlotSet::all().len(), usize::from(SLOTS));
+        assert_eq!(SlotSet::all().without(&set).with(&set), SlotSet::all());
+        assert!(set.without(&SlotSet::all()).is_empty() && SlotSet::all().within(&set) == set);
+        assert!(SlotSet::none().is_empty());
+    }
+}

@@ -1,0 +1,141 @@
+//! Decodes lists, sets, hashes and sorted sets. Each element is charged to the budget before it is added.
+
+use bytes::Bytes;
+
+use super::budget::DecodeBudget;
+use super::form;
+use super::listpack::{PackedElements, PackedEncoding};
+use super::strings::{count, number, string};
+use quorate_base::codec::{DecodeError, Decoder};
+use crate::collection::arguments::double;
+use crate::collection::paged_list::ItemsBuilder;
+use crate::collection::{Collection, Dict, SortedSet};
+
+/// Marks a quicklist node that is one long element.
+const PLAIN_NODE: u64 = 1;
+
+pub(super) fn read(
+    form: u8,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<Collection, DecodeError> {
+    let encoding = match form {
+        form::HASH_ZIPMAP => PackedEncoding::Zipmap,
+        form::SET_INTSET => PackedEncoding::Intset,
+        form::HASH_ZIPLIST | form::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
+        _ => PackedEncoding::Listpack,
+    };
+    let (mut dict, mut sorted) = (Dict::default(), SortedSet::default());
+    match form {
+        form::LIST | form::LIST_ZIPLIST | form::LIST_OF_ZIPLISTS | form::LIST_OF_LISTPACKS => {
+            list(form, input, budget)
+        }
+        form::SET => {
+            for _ in 0..count(input)? {
+                add_name(&mut dict, &string(input, budget)?, b"", budget)?;
+            }
+            Ok(Collection::Set(dict))
+        }
+        form::SET_INTSET | form::SET_LISTPACK => {
+            let mut members = PackedElements::new(encoding, string(input, budget)?)?;
+            while let Some(member) = members.next_element()? {
+                add_name(&mut dict, &member, b"", budget)?;
+            }
+            Ok(Collection::Set(dict))
+        }
+        form::HASH => {
+            for _ in 0..count(input)? {
+                add_name(&mut dict, &string(input, budget)?, &string(input, budget)?, budget)?;
+            }
+            Ok(Collection::Hash(dict))
+        }
+        form::HASH_ZIPMAP | form::HASH_ZIPLIST | form::HASH_LISTPACK => {
+            let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
+            while let Some(field) = pairs.next_element()? {
+                add_name(&mut dict, &field, &pairs.required_element()?, budget)?;
+            }
+            Ok(Collection::Hash(dict))
+        }
+        form::SORTED_SET | form::SORTED_SET_TEXT => {
+            for _ in 0..count(input)? {
+                let member = string(input, budget)?;
+                let score =
+                    if form == form::SORTED_SET { f64::from_bits(input.u64()?) } else { text_score(input)? };
+                add_scored(&mut sorted, &member, score, budget)?;
+            }
+            Ok(Collection::SortedSet(sorted))
+        }
+        form::SORTED_SET_ZIPLIST | form::SORTED_SET_LISTPACK => {
+            let mut pairs = PackedElements::new(encoding, string(input, budget)?)?;
+            while let Some(member) = pairs.next_element()? {
+                let score = double(&pairs.required_element()?).ok_or(DecodeError::Invalid("score"))?;
+                add_scored(&mut sorted, &member, score, budget)?;
+            }
+            Ok(Collection::SortedSet(sorted))
+        }
+        value => Err(form::unknown(value)),
+    }
+}
+
+fn list(form: u8, input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Collection, DecodeError> {
+    let mut list = ItemsBuilder::default();
+    let nodes = if form == form::LIST_ZIPLIST { 1 } else { count(input)? };
+    for _ in 0..nodes {
+        let encoding = match form {
+            form::LIST => None,
+            form::LIST_OF_LISTPACKS => (number(input)? != PLAIN_NODE).then_some(PackedEncoding::Listpack),
+            _ => Some(PackedEncoding::Ziplist),
+        };
+        let node = string(input, budget)?;
+        let mut push = |element: Bytes| budget.store(element.len()).map(|()| list.push(&element));
+        let Some(encoding) = encoding else {
+            push(node)?;
+            continue;
+        };
+        let mut elements = PackedElements::new(encoding, node)?;
+        while let Some(element) = elements.next_element()? {
+            push(element)?;
+        }
+    }
+    Ok(Collection::List(list.finish()))
+}
+
+/// Adds a field of a hash, or a member of a set with an empty value.
+pub(super) fn add_name(
+    dict: &mut Dict,
+    name: &[u8],
+    value: &[u8],
+    budget: &mut DecodeBudget,
+) -> Result<(), DecodeError> {
+    budget.store(1 + name.len() + value.len())?;
+    if dict.put(name, value) {
+        Ok(())
+    } else {
+        Err(DecodeError::Invalid("collection: a field or member is duplicate"))
+    }
+}
+
+fn add_scored(
+    set: &mut SortedSet,
+    member: &[u8],
+    score: f64,
+    budget: &mut DecodeBudget,
+) -> Result<(), DecodeError> {
+    if score.is_nan() || set.score(member).is_some() {
+        return Err(DecodeError::Invalid("sorted set: a score is NaN or a member is duplicate"));
+    }
+    // A sorted set of any significant size stores each member twice: in its order and in its dictionary.
+    budget.store(2 * (member.len() + size_of::<f64>()))?;
+    set.put(member, score);
+    Ok(())
+}
+
+/// Reads a score as Redis 3 and older wrote it.
+fn text_score(input: &mut Decoder) -> Result<f64, DecodeError> {
+    match input.u8()? {
+        253 => Ok(f64::NAN),
+        254 => Ok(f64::INFINITY),
+        255 => Ok(f64::NEG_INFINITY),
+        len => double(&input.take(len.into())?).ok_or(DecodeError::Invalid("score")),
+    }
+}

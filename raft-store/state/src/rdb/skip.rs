@@ -1,0 +1,99 @@
+//! Finds the end of a value in an RDB file without decoding it. So the reader can continue after a value that is invalid or
+//! too large, and decodes a value only once, when all its bytes have arrived.
+
+use super::strings::{count, number, skip_string};
+use super::{field_ttl, form};
+use quorate_base::codec::{DecodeError, Decoder};
+use crate::collection::stream::ID_BYTES;
+
+type Skipped = Result<(), DecodeError>;
+
+/// Advances `input` to the end of a value of this form.
+pub(super) fn value(form: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
+    match form {
+        form::STRING
+        | form::HASH_ZIPMAP
+        | form::HASH_ZIPLIST
+        | form::HASH_LISTPACK
+        | form::LIST_ZIPLIST
+        | form::SET_INTSET
+        | form::SET_LISTPACK
+        | form::SORTED_SET_ZIPLIST
+        | form::SORTED_SET_LISTPACK => skip_string(input),
+        form::LIST | form::SET | form::LIST_OF_ZIPLISTS => each(input, skip_string),
+        form::HASH => each(input, pair),
+        form::SORTED_SET => each(input, |input| {
+            skip_string(input)?;
+            time_or_score(input)
+        }),
+        form::SORTED_SET_TEXT => each(input, |input| {
+            skip_string(input)?;
+            // The three largest lengths stand for NaN and the infinities.
+            let len = input.u8()?;
+            input.take(if len < 253 { len.into() } else { 0 }).map(drop)
+        }),
+        form::LIST_OF_LISTPACKS => each(input, |input| {
+            number(input)?;
+            skip_string(input)
+        }),
+        form::STREAM | form::STREAM_2 | form::STREAM_3 => stream(form, input),
+        field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
+            pair(input)?;
+            time_or_score(input)
+        }),
+        field_ttl::HASH => {
+            time_or_score(input)?;
+            each(input, |input| {
+                number(input)?;
+                pair(input)
+            })
+        }
+        field_ttl::HASH_LISTPACK => {
+            time_or_score(input)?;
+            skip_string(input)
+        }
+        value => Err(form::unknown(value)),
+    }
+}
+
+/// Follows the layout that `stream::read` decodes.
+fn stream(form: u8, input: &mut Decoder) -> Skipped {
+    let (stream_counters, group_counters) = if form == form::STREAM { (3, 2) } else { (8, 3) };
+    each(input, pair)?;
+    numbers(input, stream_counters)?;
+    each(input, |input| {
+        skip_string(input)?;
+        numbers(input, group_counters)?;
+        each(input, |input| {
+            input.take(ID_BYTES)?;
+            time_or_score(input)?;
+            numbers(input, 1)
+        })?;
+        each(input, |input| {
+            skip_string(input)?;
+            time_or_score(input)?;
+            if form == form::STREAM_3 {
+                time_or_score(input)?;
+            }
+            each(input, |input| input.take(ID_BYTES).map(drop))
+        })
+    })
+}
+
+/// Skips a count and as many items.
+fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {
+    (0..count(input)?).try_for_each(|_| item(input))
+}
+
+fn pair(input: &mut Decoder) -> Skipped {
+    skip_string(input)?;
+    skip_string(input)
+}
+
+fn numbers(input: &mut Decoder, count: usize) -> Skipped {
+    (0..count).try_for_each(|_| number(input).map(drop))
+}
+
+fn time_or_score(input: &mut Decoder) -> Skipped {
+    input.u64().map(drop)
+}

@@ -1,0 +1,252 @@
+//! Streams with their groups. Entries are in listpacks, each with the differences of their ids from a first one.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::budget::DecodeBudget;
+use super::form;
+use super::listpack::{PackedElements, PackedEncoding};
+use super::strings::{count, number, put_length, put_string, string};
+use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use crate::collection::paged_list::ItemsBuilder;
+use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
+use crate::collection::validation::PENDING_HEAD_BYTES;
+use crate::command::parse_integer;
+
+const INVALID: DecodeError = DecodeError::Invalid("stream");
+/// Marks an entry that was deleted.
+const IS_DELETED: i64 = 1;
+/// Marks an entry that has the fields of the first one.
+const HAS_FIRST_FIELDS: i64 = 2;
+/// The most entries that are written into one listpack.
+const ENTRIES_MAX: usize = 100;
+/// Stands for the unknown number of entries that a group has read. Redis works it out.
+const READ_UNKNOWN: u64 = u64::MAX;
+
+pub(super) fn read(
+    form: u8,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<EntryStream, DecodeError> {
+    let mut stream = EntryStream::default();
+    for _ in 0..count(input)? {
+        let first = StreamId::of_item(&string(input, budget)?);
+        let node = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
+        read_entries(&mut stream, first, node, budget)?;
+    }
+    number(input)?; // The length follows from the entries.
+    stream.last = id(input)?;
+    stream.added = stream.len() as u64;
+    if form != form::STREAM {
+        id(input)?; // So does the first id.
+        stream.deleted = id(input)?;
+        stream.added = number(input)?;
+    }
+    for _ in 0..count(input)? {
+        stream.groups.push(read_group(form, input, budget)?);
+    }
+    stream.groups.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(stream)
+}
+
+fn id(input: &mut Decoder) -> Result<StreamId, DecodeError> {
+    Ok(StreamId { ms: number(input)?, seq: number(input)? })
+}
+
+fn raw_id(input: &mut Decoder) -> Result<StreamId, DecodeError> {
+    Ok(StreamId::of_item(&input.take(ID_BYTES)?))
+}
+
+/// Adds the entries of a listpack. It begins with the numbers of entries and of deleted ones, and the fields of the first.
+fn read_entries(
+    stream: &mut EntryStream,
+    first: StreamId,
+    mut node: PackedElements,
+    budget: &mut DecodeBudget,
+) -> Result<(), DecodeError> {
+    let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
+    let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
+    // The node itself limits the size of these names. They are charged for each entry that stores them.
+    let mut names = ItemsBuilder::default();
+    for _ in 0..integer(&mut node)? {
+        names.push(&node.required_element()?);
+    }
+    let names = names.finish();
+    integer(&mut node)?;
+    for _ in 0..all {
+        let flags = integer(&mut node)?;
+        let (ms, seq) = (integer(&mut node)?, integer(&mut node)?);
+        let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
+        let (is_live, mut fields) = (flags & IS_DELETED == 0, ItemsBuilder::default());
+        let mut push = |element: &[u8]| match is_live {
+            true => budget.store(element.len()).map(|()| fields.push(element)),
+            false => Ok(()),
+        };
+        if flags & HAS_FIRST_FIELDS != 0 {
+            for name in names.iter() {
+                push(name)?;
+                push(&node.required_element()?)?;
+            }
+        } else {
+            for _ in 0..integer(&mut node)?.checked_mul(2).ok_or(INVALID)? {
+                push(&node.required_element()?)?;
+            }
+        }
+        integer(&mut node)?;
+        if is_live {
+            budget.store(ID_BYTES)?;
+            stream.add_items(id, &fields.finish());
+        }
+    }
+    if node.next_element()?.is_some() { Err(INVALID) } else { Ok(()) }
+}
+
+fn read_group(
+    form: u8,
+    input: &mut Decoder,
+    budget: &mut DecodeBudget,
+) -> Result<ConsumerGroup, DecodeError> {
+    let name = string(input, budget)?;
+    budget.store(size_of::<ConsumerGroup>() + name.len())?;
+    let name = Bytes::copy_from_slice(&name);
+    let mut group = ConsumerGroup { name, last: id(input)?, ..ConsumerGroup::default() };
+    if form != form::STREAM {
+        number(input)?; // How many entries were read follows from the last one.
+    }
+    let mut delivered = BTreeMap::new();
+    for _ in 0..count(input)? {
+        budget.store(PENDING_HEAD_BYTES)?;
+        if delivered.insert(raw_id(input)?, (input.u64()?, number(input)?)).is_some() {
+            return Err(DecodeError::Invalid("stream: a pending entry is duplicate"));
+        }
+    }
+    for _ in 0..count(input)? {
+        let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
+        if form == form::STREAM_3 {
+            input.u64()?; // When it last got an entry.
+        }
+        budget.store(consumer.len() + size_of::<u64>())?;
+        if !group.see(&consumer, seen_ms) {
+            return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
+        }
+        for _ in 0..count(input)? {
+            // Each pending entry stores its consumer's name.
+            budget.store(consumer.len())?;
+            let id = raw_id(input)?;
+            let (delivered_ms, times) = delivered.remove(&id).ok_or(INVALID)?;
+            group.put(&PendingEntry { id, delivered_ms, times, consumer: consumer.clone() });
+        }
+    }
+    // Somebody must have got each of them.
+    if delivered.is_empty() { Ok(group) } else { Err(INVALID) }
+}
+
+pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
+    let entries: Vec<_> = stream.iter().collect();
+    put_length(out, entries.len().div_ceil(ENTRIES_MAX) as u64);
+    for some in entries.chunks(ENTRIES_MAX) {
+        let first = some[0].0;
+        put_string(out, &first.to_bytes());
+        let mut pack = EntryPack::default();
+        // No entry shares its fields with the first one, so that has none here.
+        [some.len() as i64, 0, 0, 0].into_iter().for_each(|number| pack.put_integer(number));
+        for (id, fields) in some {
+            let differences =
+                [id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq)].map(u64::cast_signed);
+            let count = fields.len() as i64;
+            [0, differences[0], differences[1], count / 2]
+                .into_iter()
+                .for_each(|number| pack.put_integer(number));
+            fields.iter().for_each(|part| pack.put_string(part));
+            pack.put_integer(count + 4);
+        }
+        put_string(out, &pack.finish());
+    }
+    put_length(out, entries.len() as u64);
+    put_id(out, stream.last);
+    put_id(out, entries.first().map_or(StreamId::ZERO, |(id, _)| *id));
+    put_id(out, stream.deleted);
+    put_length(out, stream.added);
+    put_length(out, stream.groups.len() as u64);
+    stream.groups.iter().for_each(|group| put_group(out, group));
+}
+
+fn put_id(out: &mut Vec<u8>, id: StreamId) {
+    put_length(out, id.ms);
+    put_length(out, id.seq);
+}
+
+fn put_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
+    put_string(out, &group.name);
+    put_id(out, group.last);
+    put_length(out, READ_UNKNOWN);
+    put_length(out, group.pending.len() as u64);
+    for entry in group.from(StreamId::ZERO) {
+        out.extend_from_slice(&entry.id.to_bytes());
+        put_u64(out, entry.delivered_ms);
+        put_length(out, entry.times);
+    }
+    put_length(out, group.consumers.len() as u64);
+    for (consumer, seen_ms) in group.consumers.iter() {
+        put_string(out, consumer);
+        put_u64(out, seen_ms.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));
+        put_length(out, group.count_of(consumer) as u64);
+        let own = group.from(StreamId::ZERO).filter(|entry| entry.consumer == consumer);
+        own.for_each(|entry| out.extend_from_slice(&entry.id.to_bytes()));
+    }
+}
+
+/// A listpack that is being written.
+#[derive(Default)]
+struct EntryPack {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl EntryPack {
+    const HEAD_BYTES: usize = size_of::<u32>() + size_of::<u16>();
+
+    fn put_integer(&mut self, number: i64) {
+        let from = self.bytes.len();
+        match u8::try_from(number) {
+            Ok(small @ ..0x80) => self.bytes.push(small),
+            _ => {
+                self.bytes.push(0xf4);
+                self.bytes.extend_from_slice(&number.to_le_bytes());
+            }
+        }
+        self.end(from);
+    }
+
+    fn put_string(&mut self, string: &[u8]) {
+        let from = self.bytes.len();
+        match string.len() {
+            len @ ..64 => self.bytes.push(0x80 | len as u8),
+            len @ 64..4096 => self.bytes.extend([0xe0 | (len >> 8) as u8, len as u8]),
+            len => {
+                self.bytes.push(0xf0);
+                self.bytes.extend_from_slice(&(len as u32).to_le_bytes());
+            }
+        }
+        self.bytes.extend_from_slice(string);
+        self.end(from);
+    }
+
+    /// Writes the length of an entry behind it, to be read from the end: all groups of seven bits but the first one written are
+    /// marked.
+    fn end(&mut self, from: usize) {
+        let len = self.bytes.len() - from;
+        let more = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|bound| len >= **bound).count();
+        let groups = (0..=more).rev().map(|group| (len >> (7 * group)) as u8 & 0x7f);
+        self.bytes.extend(groups.enumerate().map(|(at, group)| if at == 0 { group } else { group | 0x80 }));
+        self.count += 1;
+    }
+
+    fn finish(self) -> Vec<u8> {
+        let len = (Self::HEAD_BYTES + self.bytes.len() + 1) as u32;
+        // A count that does not fit is worked out by whoever needs it.
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        [&len.to_le_bytes()[..], &count.to_le_bytes(), &self.bytes, &[0xff]].concat()
+    }
+}

@@ -1,0 +1,162 @@
+//! Lengths and strings, which all forms are made of.
+
+use bytes::Bytes;
+
+use super::budget::DecodeBudget;
+use quorate_base::codec::{DecodeError, Decoder};
+
+/// What stands where a length is expected.
+enum Length {
+    Plain(u64),
+    /// A string follows that is stored in a special way.
+    Special(u8),
+}
+
+fn length(input: &mut Decoder) -> Result<Length, DecodeError> {
+    let first = input.u8()?;
+    Ok(match first >> 6 {
+        0 => Length::Plain(first.into()),
+        1 => Length::Plain(u64::from(first & 0x3f) << 8 | u64::from(input.u8()?)),
+        2 if first == LENGTH_32 => Length::Plain(input.u32()?.swap_bytes().into()),
+        2 if first == LENGTH_64 => Length::Plain(input.u64()?.swap_bytes()),
+        3 => Length::Special(first & 0x3f),
+        _ => return Err(DecodeError::Invalid("length")),
+    })
+}
+
+/// A length of four bytes follows, the highest first.
+const LENGTH_32: u8 = 0x80;
+/// A length of eight bytes follows, the highest first.
+const LENGTH_64: u8 = 0x81;
+
+/// Reads a number.
+pub(super) fn number(input: &mut Decoder) -> Result<u64, DecodeError> {
+    match length(input)? {
+        Length::Plain(number) => Ok(number),
+        Length::Special(_) => Err(DecodeError::Invalid("number")),
+    }
+}
+
+/// Reads a number of things that take at least one byte each, so that it bounds what a caller may allocate.
+pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
+    let count = usize::try_from(number(input)?).map_err(|_| DecodeError::Invalid("count"))?;
+    let have = input.remaining();
+    if count > have { Err(DecodeError::Short { need: count, have }) } else { Ok(count) }
+}
+
+/// Skips a string without decompressing it.
+pub(super) fn skip_string(input: &mut Decoder) -> Result<(), DecodeError> {
+    let len = match length(input)? {
+        Length::Plain(len) => usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?,
+        Length::Special(size @ 0..=2) => 1 << size,
+        Length::Special(3) => (count(input)?, number(input)?).0,
+        Length::Special(other) => {
+            return Err(DecodeError::Unknown { what: "form of a string", value: other.into() });
+        }
+    };
+    input.take(len).map(drop)
+}
+
+pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Bytes, DecodeError> {
+    let text = |number: i64| Ok(Bytes::from(number.to_string()));
+    match length(input)? {
+        Length::Plain(len) => input.take(usize::try_from(len).map_err(|_| DecodeError::Invalid("length"))?),
+        Length::Special(0) => text(input.u8()?.cast_signed().into()),
+        Length::Special(1) => text(i16::from_le_bytes([input.u8()?, input.u8()?]).into()),
+        Length::Special(2) => text(input.u32()?.cast_signed().into()),
+        Length::Special(3) => {
+            let (packed, len) = (count(input)?, number(input)?);
+            let packed = input.take(packed)?;
+            budget.decompress(usize::try_from(len).unwrap_or(usize::MAX))?;
+            unpacked(&packed, len)
+        }
+        Length::Special(other) => Err(DecodeError::Unknown { what: "form of a string", value: other.into() }),
+    }
+}
+
+/// The most bytes that one byte of a compressed string can stand for.
+const EXPANSION_MAX: u64 = 132;
+
+/// Undoes M. Lehmann's LZF: runs of bytes, and copies of what came earlier.
+fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
+    const INVALID: DecodeError = DecodeError::Invalid("compressed string");
+    if len > packed.len() as u64 * EXPANSION_MAX {
+        return Err(INVALID);
+    }
+    let mut out = Vec::with_capacity(len as usize);
+    while let [first, after @ ..] = packed {
+        // Only the declared length was charged to the budget.
+        if out.len() as u64 >= len {
+            return Err(INVALID);
+        }
+        let (count, far) = (usize::from(first >> 5), usize::from(first & 0x1f));
+        if count == 0 {
+            let (run, after) = after.split_at_checked(far + 1).ok_or(INVALID)?;
+            out.extend_from_slice(run);
+            packed = after;
+            continue;
+        }
+        let (more, after) = match after {
+            [more, after @ ..] if count == 7 => (usize::from(*more), after),
+            after => (0, after),
+        };
+        let [near, after @ ..] = after else { return Err(INVALID) };
+        let from = out.len().checked_sub((far << 8 | usize::from(*near)) + 1).ok_or(INVALID)?;
+        // The copy may reach into itself.
+        let end = out.len() + count + more + 2;
+        while out.len() < end {
+            out.extend_from_within(from..out.len().min(from + end - out.len()));
+        }
+        packed = after;
+    }
+    if out.len() as u64 == len { Ok(out.into()) } else { Err(INVALID) }
+}
+
+pub(super) fn put_length(out: &mut Vec<u8>, length: u64) {
+    match length {
+        ..64 => out.push(length as u8),
+        64..0x4000 => out.extend([0x40 | (length >> 8) as u8, length as u8]),
+        _ => match u32::try_from(length) {
+            Ok(length) => {
+                out.push(LENGTH_32);
+                out.extend_from_slice(&length.to_be_bytes());
+            }
+            Err(_) => {
+                out.push(LENGTH_64);
+                out.extend_from_slice(&length.to_be_bytes());
+            }
+        },
+    }
+}
+
+pub(super) fn put_string(out: &mut Vec<u8>, string: &[u8]) {
+    put_length(out, string.len() as u64);
+    out.extend_from_slice(string);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_come_back() {
+        for length in [0, 63, 64, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX] {
+            let mut out = Vec::new();
+            put_length(&mut out, length);
+            assert_eq!(number(&mut Decoder::new(out.into())), Ok(length));
+        }
+    }
+
+    #[test]
+    fn compressed_strings_are_bounded_and_checked() {
+        let of = |packed: &[u8], len| unpacked(packed, len).ok();
+        // "a", then seven more bytes from one before.
+        assert_eq!(of(&[0, b'a', 5 << 5, 0], 8), Some("aaaaaaaa".into()));
+        assert_eq!(of(&[0, b'a', 7 << 5, 1, 0], 11), Some("aaaaaaaaaaa".into()));
+        for (packed, len) in
+            [(&[0_u8, b'a', 5 << 5, 1][..], 8), (&[0, b'a'], 2), (&[3, b'a'], 4), (&[0, b'a'], u64::MAX)]
+        {
+            assert_eq!(of(packed, len), None);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Small payloads that describe huge values.
+
+use super::*;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+
+fn read(form: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
+    assert!(payload.len() < 2 << 20, "{} bytes", payload.len());
+    match DumpedValue::read(form, &mut Decoder::new(payload.into()))? {
+        DumpedValue::Plain(value) => Ok(value.len()),
+        DumpedValue::Collection(collection) => Ok(collection.len()),
+    }
+}
+
+const TOO_LARGE: Result<usize, DecodeError> = Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
+
+/// Appends an LZF string: a run of 32 bytes, then copies of 264 bytes each.
+fn put_compressed(out: &mut Vec<u8>, byte: u8, copies: usize) {
+    let packed = [vec![31], vec![byte; 32], [0xe0, 255, 31].repeat(copies)].concat();
+    out.push(0xc3);
+    put_length(out, packed.len() as u64);
+    put_length(out, 32 + 264 * copies as u64);
+    out.extend(packed);
+}
+
+/// Returns a stream without groups whose entries share one field name. The count of groups is left out.
+fn shared_field_name(entries: i16, name_bytes: u32) -> Vec<u8> {
+    let integer = |number: i16| [&[0xf1][..], &number.to_le_bytes(), &[3]].concat();
+    let mut node = vec![0; 6];
+    node.extend([entries, 0, 1].into_iter().flat_map(integer));
+    node.extend([&[0xf0][..], &name_bytes.to_le_bytes(), &vec![b'n'; name_bytes as usize], &[0; 3]].concat());
+    node.extend(integer(0));
+    for ms in 1..=entries {
+        node.extend([2, ms, 0, 7, 4].into_iter().flat_map(integer));
+    }
+    node.push(0xff);
+    let mut out = vec![1];
+    put_string(&mut out, &[0; 16]);
+    put_string(&mut out, &node);
+    for number in [entries, entries, 0] {
+        put_length(&mut out, number as u64);
+    }
+    out
+}
+
+#[test]
+fn a_field_name_is_charged_for_each_entry_that_shares_it() {
+    let stream = |entries| [shared_field_name(entries, 400_000), vec![0]].concat();
+    assert_eq!(read(form::STREAM, stream(10)), Ok(10));
+    assert_eq!(read(form::STREAM, stream(10_000)), TOO_LARGE);
+}
+
+#[test]
+fn a_consumer_name_is_charged_for_each_pending_entry() {
+    let stream = |pending: u64| {
+        let mut out = shared_field_name(1, 20_000);
+        out.extend([1, 1, b'g', 0, 0]);
+        put_length(&mut out, pending);
+        for id in 0..pending {
+            out.extend([&u128::from(id).to_be_bytes()[..], &[0; 9]].concat());
+        }
+        out.push(1);
+        put_string(&mut out, &vec![b'c'; 400_000]);
+        put_u64(&mut out, 0);
+        put_length(&mut out, pending);
+        out.extend((0..pending).flat_map(|id| u128::from(id).to_be_bytes()));
+        out
+    };
+    assert_eq!(read(form::STREAM, stream(10)), Ok(1));
+    assert_eq!(read(form::STREAM, stream(10_000)), TOO_LARGE);
+}
+
+#[test]
+fn compressed_strings_are_charged_in_every_type() {
+    let mut string = Vec::new();
+    put_compressed(&mut string, b'x', VALUE_BYTES_CEILING / 264 + 1);
+    for form in [form::STRING, form::HASH_LISTPACK, form::SET_INTSET, form::LIST_ZIPLIST] {
+        assert_eq!(read(form, string.clone()), TOO_LARGE, "form {form}");
+    }
+    for (form, suffix) in
+        [(form::LIST, &[][..]), (form::SET, &[]), (form::HASH, &[0]), (form::SORTED_SET, &[0; 8])]
+    {
+        let of = |count: u8| {
+            let mut out = vec![count];
+            for byte in 0..count {
+                put_compressed(&mut out, byte, VALUE_BYTES_CEILING / 264 / 60);
+                out.extend(suffix);
+            }
+            out
+        };
+        assert_eq!(read(form, of(2)), Ok(2), "form {form}");
+        assert_eq!(read(form, of(63)), TOO_LARGE, "form {form}");
+    }
+}
+
+#[test]
+fn a_file_is_read_past_a_value_that_is_too_large() {
+    let mut file = [&b"REDIS0004"[..], &[form::STRING, 1, b'a']].concat();
+    put_compressed(&mut file, b'x', VALUE_BYTES_CEILING / 264 + 1);
+    file.extend([form::STRING, 1, b'b', 1, b'v', 0xff]);
+    let mut reader = DumpReader::default();
+    reader.push(file.into());
+    let error = DecodeError::TooLarge(VALUE_BYTES_CEILING);
+    assert_eq!(reader.next_item(), Ok(Some(DumpItem::Invalid { database: 0, key: "a".into(), error })));
+    assert!(matches!(reader.next_item(), Ok(Some(DumpItem::Key(dumped))) if dumped.key == "b"));
+    assert_eq!(reader.next_item(), Ok(Some(DumpItem::End)));
+}

@@ -1,0 +1,116 @@
+//! The first chunk of a snapshot. It holds everything except the entries, and says how many entries follow.
+
+use std::sync::Arc;
+
+use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
+use crate::map::{
+    Frozen, GroupTxns, MapHead, SlotSet, invalidated, lifetimes, put_invalidated, put_lifetimes,
+    put_slot_set, put_txns, slot_set, txns,
+};
+use quorate_base::slot::{SLOTS, Slot};
+
+/// The name of the format version in a [`DecodeError::Unknown`].
+pub(super) const FORMAT_NAME: &str = "snapshot format";
+const MAGIC: &[u8; 4] = b"QMAP";
+/// The version of the chunks and of the records in them. A reader also accepts the versions since [`FORMAT_OLDEST`].
+const FORMAT: u8 = 8;
+/// The first version that knows invalidations, and tags in records. Without invalidations the one before is written, which the
+/// program before this one reads.
+const FORMAT_WITH_INVALIDATED: u8 = 8;
+/// The first version that knows slots on their way between groups.
+const FORMAT_WITH_MOVING_SLOTS: u8 = 7;
+/// The first version that counts evicted keys, marks locks, and says how long keys live.
+const FORMAT_WITH_NAMESPACES: u8 = 5;
+/// The first version that holds transactions over several groups.
+const FORMAT_WITH_TXNS: u8 = 4;
+/// The oldest version that is still read.
+const FORMAT_OLDEST: u8 = 3;
+
+/// Everything in a snapshot except the entries.
+#[derive(Debug)]
+pub(super) struct Header {
+    pub(super) head: MapHead,
+    /// The number of entries.
+    pub(super) items: u64,
+    /// The slots from which keys were removed, in order, each with the highest version among its removed
+    /// keys.
+    pub(super) removed: Vec<(Slot, u64)>,
+    /// The transactions over several groups in which the group takes part.
+    pub(super) txns: Option<Arc<GroupTxns>>,
+    /// The slots that may have entries.
+    pub(super) used: SlotSet,
+}
+
+/// Returns the header chunk of a map.
+pub(super) fn encode(Frozen { head, slots, txns }: &Frozen) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    out.push(if head.invalidated.is_empty() { FORMAT_WITH_INVALIDATED - 1 } else { FORMAT });
+    for number in [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.items()] {
+        put_u64(&mut out, number);
+    }
+    put_slot_set(&mut out, &head.owned);
+    put_varint(&mut out, slots.all_removed().count() as u64);
+    for (slot, version) in slots.all_removed() {
+        put_varint(&mut out, slot.into());
+        put_varint(&mut out, version);
+    }
+    put_txns(&mut out, txns.as_deref());
+    put_varint(&mut out, head.evicted_total);
+    put_lifetimes(&mut out, &head.lifetimes);
+    if !head.invalidated.is_empty() {
+        put_invalidated(&mut out, &head.invalidated);
+    }
+    out
+}
+
+/// Reads a header chunk.
+pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
+    if &input.take(MAGIC.len())?[..] != MAGIC {
+        return Err(DecodeError::Invalid("snapshot magic"));
+    }
+    let format = input.u8()?;
+    if !(FORMAT_OLDEST..=FORMAT).contains(&format) {
+        return Err(DecodeError::Unknown { what: FORMAT_NAME, value: format.into() });
+    }
+    let [time_ms, wall_ms, version, expired_total, epoch, items] = numbers(&mut input)?;
+    let owned = slot_set(&mut input)?;
+    let removed = removed(&mut input, version)?;
+    let mut head = MapHead { time_ms, wall_ms, version, expired_total, epoch, ..MapHead::owning(owned) };
+    let txns = if format >= FORMAT_WITH_TXNS {
+        txns(&mut input, &head, format >= FORMAT_WITH_MOVING_SLOTS)?
+    } else {
+        None
+    };
+    if format >= FORMAT_WITH_NAMESPACES {
+        head.evicted_total = input.varint()?;
+        head.lifetimes = lifetimes(&mut input)?;
+    }
+    if format >= FORMAT_WITH_INVALIDATED {
+        head.invalidated = invalidated(&mut input)?;
+    }
+    input.finish()?;
+    let moving = txns.iter().flat_map(|txns| txns.moving_slots());
+    let used = moving.fold(head.owned.clone(), |all, slots| all.with(slots));
+    Ok(Header { head, items, removed, txns, used })
+}
+
+/// Reads the versions of removed keys. `newest` is the version of the map.
+fn removed(input: &mut Decoder, newest: u64) -> Result<Vec<(Slot, u64)>, DecodeError> {
+    let one = |input: &mut Decoder| Ok((input.varint()?, input.varint()?));
+    let removed: Vec<(u64, u64)> = (0..input.count()?).map(|_| one(input)).collect::<Result<_, _>>()?;
+    let in_order = removed.windows(2).all(|pair| pair[0].0 < pair[1].0);
+    let within =
+        removed.iter().all(|&(slot, version)| slot < SLOTS.into() && (1..=newest).contains(&version));
+    if !in_order || !within {
+        return Err(DecodeError::Invalid("versions of removed keys"));
+    }
+    Ok(removed.into_iter().map(|(slot, version)| (slot as Slot, version)).collect())
+}
+
+fn numbers<const N: usize>(input: &mut Decoder) -> Result<[u64; N], DecodeError> {
+    let mut numbers = [0; N];
+    for number in &mut numbers {
+        *number = input.u64()?;
+    }
+    Ok(numbers)
+}

@@ -1,0 +1,123 @@
+//! Builds the tables of some slots from the entries in chunks. It checks everything in the chunks.
+
+use super::header::Header;
+use quorate_base::codec::DecodeError;
+use crate::collection::Collection;
+use quorate_base::key::{Key, NamespaceId};
+use crate::map::{Due, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
+use quorate_base::slot::{Slot, slot_of};
+
+/// A range of consecutive slots.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span {
+    /// The slot before the first one; `None` if the range starts with slot 0.
+    pub(super) after: Option<Slot>,
+    /// The last slot.
+    pub(super) through: Slot,
+}
+
+/// Checks each record of a snapshot against the header and the previous record.
+#[derive(Debug, Default)]
+pub(super) struct RecordSequence {
+    pub(super) count: u64,
+    last: Option<(Slot, KeyHash, NamespaceId)>,
+    last_key: Vec<u8>,
+}
+
+impl RecordSequence {
+    /// Checks the next record, and returns its slot and hash.
+    pub(super) fn check(
+        &mut self,
+        header: &Header,
+        record: &Record<'_>,
+    ) -> Result<(Slot, KeyHash), DecodeError> {
+        let (slot, hash) = (slot_of(record.key.user_key), hash_of(record.key));
+        let (stamp, place) = (record.stamp, Some((slot, hash, record.key.namespace)));
+        let rules = [
+            (
+                self.last < place || self.last == place && *self.last_key < *record.key.user_key,
+                "order of entries",
+            ),
+            (self.count < header.items, "number of entries"),
+            (header.used.contains(slot), "slot of an entry"),
+            (stamp.version <= header.head.version, "version of an entry"),
+            (stamp.modified_ms <= header.head.time_ms, "time of an entry"),
+        ];
+        if let Some((_, what)) = rules.iter().find(|(holds, _)| !holds) {
+            return Err(DecodeError::Invalid(what));
+        }
+        self.count += 1;
+        self.last = place;
+        self.last_key.clear();
+        self.last_key.extend_from_slice(record.key.user_key);
+        Ok((slot, hash))
+    }
+}
+
+/// Takes the first record and its value from the rest of a chunk.
+pub(super) fn next_record<'a>(rest: &mut &'a [u8]) -> Result<(Record<'a>, &'a [u8]), DecodeError> {
+    let record = Record::read(rest)?;
+    let short = DecodeError::Short { need: record.value_len, have: record.after.len() };
+    let (value, after) = record.after.split_at_checked(record.value_len).ok_or(short)?;
+    *rest = after;
+    Ok((record, value))
+}
+
+/// Decodes and validates the value of a record. The value of an `exempt` key is only decoded.
+pub(super) fn decode_value<'a>(
+    record: &Record<'_>,
+    value: &'a [u8],
+    exempt: &[Key],
+) -> Result<RecordValue<'a>, DecodeError> {
+    if !record.is_collection {
+        return Ok(RecordValue::Foreign(value));
+    }
+    let collection = Collection::of_bytes(value)?;
+    if !exempt.iter().any(|key| KeyRef::from(key) == record.key) {
+        collection.check()?;
+    }
+    Ok(RecordValue::Parts(collection))
+}
+
+/// A builder for the tables of some slots. It gets the chunks in order. After an error it cannot be used any
+/// more.
+#[derive(Debug)]
+pub(super) struct SnapshotPart<'a> {
+    header: &'a Header,
+    exempt: &'a [Key],
+    span: Span,
+    slots: SlotsBuilder,
+    due: Vec<Due>,
+    sequence: RecordSequence,
+}
+
+impl<'a> SnapshotPart<'a> {
+    pub(super) fn new(header: &'a Header, exempt: &'a [Key], span: Span) -> Self {
+        let (slots, due, sequence) = Default::default();
+        Self { header, exempt, span, slots, due, sequence }
+    }
+
+    /// Returns the slot of a chunk's first entry.
+    pub(super) fn first_slot(chunk: &[u8]) -> Result<Slot, DecodeError> {
+        Ok(slot_of(Record::read(chunk)?.key.user_key))
+    }
+
+    /// Adds the next chunk. Returns whether it has entries after the slots of this part.
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
+        let mut rest = chunk;
+        while !rest.is_empty() {
+            let (record, value) = next_record(&mut rest)?;
+            let (slot, hash) = self.sequence.check(self.header, &record)?;
+            if self.span.after < Some(slot) && slot <= self.span.through {
+                self.slots.push(slot, hash, &record, decode_value(&record, value, self.exempt)?);
+                self.due.extend(record.stamp.deadline.map(|deadline| Due::new(deadline, slot, hash)));
+            }
+        }
+        Ok(self.sequence.last.is_some_and(|(slot, ..)| slot > self.span.through))
+    }
+
+    /// Returns the tables, and the entries with a deadline in order of slot and hash.
+    pub(super) fn finish(self) -> (Slots, Vec<Due>) {
+        (self.slots.finish(), self.due)
+    }
+}

@@ -1,0 +1,305 @@
+//! The inner format: the records within a batch, and the effect of each on the [`crate::index::Index`].
+//!
+//! A record is one byte for its kind, followed by its fields. Writer and recovery derive the same [`Effect`]s
+//! from it. So the state of a running log cannot differ from what recovery finds after a crash.
+
+use std::io;
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+
+use crate::deferred_sync::Boot;
+use crate::fields::FieldReader;
+use crate::frame;
+use quorate_base::GroupId;
+use quorate_base::codec::{DecodeError, put_u32, put_u64};
+
+const ENTRY: u8 = 1;
+const VOTE: u8 = 2;
+const TRUNCATE: u8 = 3;
+const PURGE: u8 = 4;
+const CHECKPOINT: u8 = 5;
+const CLEAR: u8 = 6;
+const COMMITTED: u8 = 7;
+const DEFERS: u8 = 8;
+
+/// The bytes of an entry's record besides its payload: kind, crc, group, id, the entry's kind, length.
+pub(crate) const ENTRY_OVERHEAD: usize = 1 + 4 + 4 + 24 + 1 + 4;
+/// The most bytes that any other record takes, not counting the bytes of a vote.
+pub(crate) const RECORD_BYTES_MAX: usize = 1 + 4 + 24;
+const CRC_FROM: usize = 5;
+
+/// The identity of an entry: its index in the group's log, and the leader that appended it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryId {
+    /// The term of the leader.
+    pub term: u64,
+    /// The node id of the leader.
+    pub node: u64,
+    /// The index in the group's log.
+    pub index: u64,
+}
+
+/// An entry as the log stores it. Clones share the payload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogEntry {
+    /// The identity of the entry.
+    pub id: EntryId,
+    /// The kind of the payload. The log does not interpret it.
+    pub kind: u8,
+    /// The bytes of the entry.
+    pub payload: Bytes,
+}
+
+impl LogEntry {
+    /// Returns the bytes that the entry takes in a segment.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        ENTRY_OVERHEAD + self.payload.len()
+    }
+}
+
+/// The position of an entry's record on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LogPosition {
+    /// The segment.
+    pub(crate) segment: u64,
+    /// The offset of the record in the segment.
+    pub(crate) offset: u64,
+    /// The length of the record in bytes.
+    pub(crate) len: u32,
+}
+
+/// The effect of a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// An entry has this position. It is a new entry, or one that was moved to the head of the log.
+    Entry { group: GroupId, id: EntryId, at: LogPosition },
+    /// A group has this vote.
+    Vote { group: GroupId, vote: Bytes },
+    /// The entries from this index on are removed.
+    Truncate { group: GroupId, from: u64 },
+    /// The entries up to this one are removed.
+    Purge { group: GroupId, upto: EntryId },
+    /// Everything of a group is removed except its vote.
+    Clear { group: GroupId },
+    /// A group has committed this entry and all entries before it.
+    Committed { group: GroupId, id: EntryId },
+    /// A group defers syncs during this boot, or no longer does.
+    Defers { group: GroupId, boot: Option<Boot> },
+    /// The votes and purges of all groups follow in this batch. No older records are needed for them.
+    Checkpoint,
+}
+
+/// A batch that is being made: its bytes, and its effects once it is durable.
+#[derive(Debug)]
+pub(crate) struct LogBatch {
+    segment: u64,
+    offset: u64,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) effects: Vec<Effect>,
+}
+
+impl LogBatch {
+    /// Begins a batch that will be written at `offset` of `segment`. `buffer` is reused.
+    pub(crate) fn begin(segment: u64, offset: u64, mut buffer: Vec<u8>) -> Self {
+        frame::begin(&mut buffer);
+        Self { segment, offset, bytes: buffer, effects: Vec::new() }
+    }
+
+    /// Adds an entry. This is the only time its payload is copied on the way to the disk.
+    pub(crate) fn entry(&mut self, group: GroupId, entry: &LogEntry) -> io::Result<()> {
+        let len = |bytes: usize| u32::try_from(bytes).map_err(|_| too_large());
+        let at = LogPosition {
+            segment: self.segment,
+            offset: self.offset + self.bytes.len() as u64,
+            len: len(entry.stored_bytes())?,
+        };
+        let out = &mut self.bytes;
+        let start = out.len();
+        out.push(ENTRY);
+        put_u32(out, 0);
+        put_u32(out, group);
+        put_id(out, &entry.id);
+        out.push(entry.kind);
+        put_u32(out, len(entry.payload.len())?);
+        out.extend_from_slice(&entry.payload);
+        let crc = crc32fast::hash(&out[start + CRC_FROM..]);
+        out[start + 1..start + CRC_FROM].copy_from_slice(&crc.to_le_bytes());
+        self.effects.push(Effect::Entry { group, id: entry.id, at });
+        Ok(())
+    }
+
+    /// Adds a record other than an entry's.
+    pub(crate) fn push(&mut self, effect: Effect) {
+        let out = &mut self.bytes;
+        match &effect {
+            Effect::Entry { .. } => unreachable!("entries come with their payload, by LogBatch::entry"),
+            Effect::Vote { group, vote } => {
+                begin(out, VOTE, *group);
+                // The length fits: votes take tens of bytes, and `enqueue` bounds them like every other
+                // change.
+                put_u32(out, vote.len() as u32);
+                out.extend_from_slice(vote);
+            }
+            Effect::Truncate { group, from } => {
+                begin(out, TRUNCATE, *group);
+                put_u64(out, *from);
+            }
+            Effect::Purge { group, upto } => {
+                begin(out, PURGE, *group);
+                put_id(out, upto);
+            }
+            Effect::Clear { group } => begin(out, CLEAR, *group),
+            Effect::Committed { group, id } => {
+                begin(out, COMMITTED, *group);
+                put_id(out, id);
+            }
+            Effect::Defers { group, boot } => {
+                begin(out, DEFERS, *group);
+                put_u64(out, boot.map_or(0, |boot| boot.0.get()));
+            }
+            Effect::Checkpoint => out.push(CHECKPOINT),
+        }
+        self.effects.push(effect);
+    }
+}
+
+fn too_large() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "a log entry of more than 4 GiB")
+}
+
+fn begin(out: &mut Vec<u8>, kind: u8, group: GroupId) {
+    out.push(kind);
+    put_u32(out, group);
+}
+
+fn put_id(out: &mut Vec<u8>, id: &EntryId) {
+    put_u64(out, id.term);
+    put_u64(out, id.node);
+    put_u64(out, id.index);
+}
+
+/// Calls `each` with every effect of a batch. Its records start at `offset` of `segment`. The checksum of the
+/// batch was verified before, so the checksums of its entries are not computed again.
+pub(crate) fn for_each_effect(
+    segment: u64,
+    offset: u64,
+    records: &[u8],
+    mut each: impl FnMut(Effect),
+) -> Result<(), DecodeError> {
+    let end = offset + records.len() as u64;
+    let mut input = FieldReader(records);
+    while !input.0.is_empty() {
+        let start = end - input.0.len() as u64;
+        each(match input.u8()? {
+            ENTRY => {
+                let entry = input.entry()?;
+                let len = (ENTRY_OVERHEAD + entry.payload.len()) as u32;
+                Effect::Entry {
+                    group: entry.group,
+                    id: entry.id,
+                    at: LogPosition { segment, offset: start, len },
+                }
+            }
+            VOTE => {
+                let (group, len) = (input.u32()?, input.u32()?);
+                Effect::Vote { group, vote: Bytes::copy_from_slice(input.take(len as usize)?) }
+            }
+            TRUNCATE => Effect::Truncate { group: input.u32()?, from: input.u64()? },
+            PURGE => Effect::Purge { group: input.u32()?, upto: input.id()? },
+            CLEAR => Effect::Clear { group: input.u32()? },
+            COMMITTED => Effect::Committed { group: input.u32()?, id: input.id()? },
+            DEFERS => Effect::Defers { group: input.u32()?, boot: NonZeroU64::new(input.u64()?).map(Boot) },
+            CHECKPOINT => Effect::Checkpoint,
+            kind => return Err(unknown_kind(kind)),
+        });
+    }
+    Ok(())
+}
+
+/// Returns whether a batch's records begin with the state of all groups ([`Effect::Checkpoint`]).
+pub(crate) fn starts_with_checkpoint(records: &[u8]) -> bool {
+    records.first() == Some(&CHECKPOINT)
+}
+
+/// Returns the groups of the undamaged entries at the start of a damaged batch, sorted and without
+/// duplicates. Used for messages only.
+pub(crate) fn groups_in(records: &[u8]) -> Vec<GroupId> {
+    let mut groups = std::collections::BTreeSet::new();
+    // Reading stops with an error at the damage, which is expected here.
+    let _ = for_each_effect(0, 0, records, |effect| {
+        if let Effect::Entry { group, id, at } = effect {
+            let start = at.offset as usize;
+            let record = Bytes::copy_from_slice(&records[start..start + at.len as usize]);
+            groups.extend(read_entry(&record, group, id).ok().map(|_| group));
+        }
+    });
+    groups.into_iter().collect()
+}
+
+/// Reads an entry's record back. Checks that it is undamaged and that it is the expected entry.
+pub(crate) fn read_entry(record: &Bytes, group: GroupId, id: EntryId) -> Result<LogEntry, DecodeError> {
+    let mut input = FieldReader(record);
+    if input.u8()? != ENTRY {
+        return Err(DecodeError::Invalid("log record: no entry"));
+    }
+    let found = input.entry()?;
+    if !input.0.is_empty() {
+        return Err(DecodeError::Trailing(input.0.len()));
+    }
+    if found.crc != crc32fast::hash(&record[CRC_FROM..]) {
+        return Err(DecodeError::Invalid("checksum of a log entry"));
+    }
+    if (found.group, found.id) != (group, id) {
+        return Err(DecodeError::Invalid("log entry: another one is in its place"));
+    }
+    Ok(LogEntry { id, kind: found.kind, payload: record.slice_ref(found.payload) })
+}
+
+fn unknown_kind(kind: u8) -> DecodeError {
+    DecodeError::Unknown { what: "log record", value: kind.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: EntryId = EntryId { term: 2, node: 1, index: 7 };
+
+    fn batch() -> LogBatch {
+        let mut batch = LogBatch::begin(4, 96, Vec::new());
+        batch.push(Effect::Checkpoint);
+        batch.push(Effect::Vote { group: 1, vote: Bytes::from_static(b"v") });
+        batch.entry(1, &LogEntry { id: ID, kind: 1, payload: Bytes::from_static(b"payload") }).unwrap();
+        batch.push(Effect::Truncate { group: 1, from: 8 });
+        batch.push(Effect::Purge { group: 1, upto: ID });
+        batch.push(Effect::Clear { group: 1 });
+        batch.push(Effect::Committed { group: 1, id: ID });
+        batch
+    }
+
+    #[test]
+    fn recovery_reads_the_effects_the_writer_meant() {
+        let batch = batch();
+        let records = &batch.bytes[frame::FRAME_BYTES..];
+        let mut effects = Vec::new();
+        for_each_effect(4, 96 + frame::FRAME_BYTES as u64, records, |effect| effects.push(effect)).unwrap();
+        assert_eq!(effects, batch.effects);
+        assert_eq!(groups_in(&records[..records.len() - 3]), [1]);
+    }
+
+    #[test]
+    fn an_entry_is_read_back_from_its_position_or_refused() {
+        let batch = batch();
+        let Effect::Entry { at, .. } = &batch.effects[2] else { panic!("an entry") };
+        let start = (at.offset - 96) as usize;
+        let record = batch.bytes[start..start + at.len as usize].to_vec();
+        assert_eq!(read_entry(&record.clone().into(), 1, ID).unwrap().payload, &b"payload"[..]);
+        assert!(read_entry(&record.clone().into(), 2, ID).is_err());
+        for bit in 0..record.len() * 8 {
+            let mut damaged = record.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(read_entry(&damaged.into(), 1, ID).is_err(), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The entries as callers see them: everything appended, durable or not, and recent payloads.
+//!
+//! ```text
+//!   purged │ first … … … … … … last │
+//!          │ stored    │ cached: on disk and in memory, or waiting for the writer,
+//!          │           │ which are in memory only and never evicted
+//! ```
+//! Payloads are evicted in the order they came, so the payloads in memory are those of a group's last
+//! entries. Of the other entries, only the range of indexes is kept here; their positions are in the
+//! [`Index`]. The index has them all: only durable entries are evicted, and a truncation or purge that waits
+//! for the writer is already applied here. Evicted payloads are returned to the caller, to be freed while no
+//! lock is held.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::ops::Range;
+
+use crate::entries::Entries;
+use crate::index::Index;
+use crate::record::{EntryId, LogEntry};
+use crate::stats::GroupStats;
+use quorate_base::GroupId;
+
+/// The number of outdated operations that the eviction queue may hold before they are removed from it.
+const EVICTION_SLACK: usize = 64;
+/// The memory of an entry besides its payload, in bytes: its place here, the payload's reference count, and
+/// what the allocator adds to both.
+const CACHED_OVERHEAD_BYTES: u64 = size_of::<Cached>() as u64 + 56;
+
+/// An entry in memory.
+#[derive(Debug)]
+pub(crate) struct Cached {
+    /// The operation that appended the entry. It distinguishes the entry from a truncated one with the same
+    /// index.
+    operation: u64,
+    pub(crate) entry: LogEntry,
+}
+
+impl Cached {
+    /// Returns the memory that the entry takes, in bytes.
+    fn bytes(&self) -> u64 {
+        CACHED_OVERHEAD_BYTES + self.entry.payload.len() as u64
+    }
+}
+
+/// An operation that has payloads in memory.
+#[derive(Debug, Clone, Copy)]
+struct Appended {
+    operation: u64,
+    group: GroupId,
+    /// The time of the append, by the log's clock.
+    at_ns: u64,
+}
+
+/// The limits for payloads that stay in memory.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeptEntries {
+    /// The most bytes that payloads may take, including the overhead of each.
+    pub(crate) bytes_max: u64,
+    /// The earliest time at which a payload that stays was appended, by the log's clock.
+    pub(crate) since_ns: u64,
+}
+
+/// The entries of one group as callers see them.
+#[derive(Debug, Default)]
+pub(crate) struct GroupEntries {
+    pub(crate) purged: Option<EntryId>,
+    /// The indexes of the entries that are on disk only.
+    stored: Range<u64>,
+    /// The entries that are in memory. They follow those on disk only.
+    cached: VecDeque<Cached>,
+    bytes: u64,
+    /// The last committed entry, if no batch has recorded it yet.
+    pub(crate) committed: Option<EntryId>,
+}
+
+impl GroupEntries {
+    fn new(purged: Option<EntryId>, entries: &Entries) -> Self {
+        let first = entries.first().unwrap_or(0);
+        let stored = first..entries.last().map_or(first, |last| last.saturating_add(1));
+        let bytes = stored_bytes(entries, stored.clone());
+        Self { purged, stored, cached: VecDeque::new(), bytes, committed: None }
+    }
+
+    fn first_index(&self) -> Option<u64> {
+        let first = (!self.stored.is_empty()).then_some(self.stored.start);
+        first.or(self.cached.front().map(|cached| cached.entry.id.index))
+    }
+
+    fn last_index(&self) -> Option<u64> {
+        let last = self.cached.back().map(|cached| cached.entry.id.index);
+        last.or((!self.stored.is_empty()).then(|| self.stored.end - 1))
+    }
+
+    /// Returns the last entry, or the last purged one if there is no other. `entries` are the group's entries
+    /// on disk.
+    pub(crate) fn last(&self, entries: Option<&Entries>) -> Option<EntryId> {
+        if let Some(cached) = self.cached.back() {
+            return Some(cached.entry.id);
+        }
+        if self.stored.is_empty() {
+            return self.purged;
+        }
+        entries.and_then(|entries| entries.get(self.stored.end - 1)).map(|(id, _)| id)
+    }
+
+    /// Returns the number of cached entries with an index below `index`.
+    fn cached_below(&self, index: u64) -> usize {
+        let first = self.cached.front().map_or(index, |cached| cached.entry.id.index);
+        usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.cached.len())
+    }
+
+    /// Returns the indexes in `start..end` that are on disk only.
+    pub(crate) fn stored(&self, start: u64, end: u64) -> Range<u64> {
+        start.max(self.stored.start)..end.min(self.stored.end)
+    }
+
+    /// Returns the entries in `start..end` that are in memory. They follow those on disk only.
+    pub(crate) fn cached(&self, start: u64, end: u64) -> impl Iterator<Item = &Cached> {
+        let from = self.cached_below(start);
+        self.cached.range(from..self.cached_below(end).max(from))
+    }
+
+    /// Returns the number of entries, their bytes, and the first and last index.
+    pub(crate) fn stats(&self) -> GroupStats {
+        let stored = self.stored.end - self.stored.start;
+        GroupStats {
+            entries: stored + self.cached.len() as u64,
+            bytes: self.bytes,
+            first_index: self.first_index(),
+            last_index: self.last_index(),
+        }
+    }
+
+    /// Removes the first entry from memory if `operation` appended it.
+    fn evict(&mut self, operation: u64) -> Option<Cached> {
+        let evicted = self.cached.pop_front_if(|first| first.operation == operation)?;
+        let index = evicted.entry.id.index;
+        if self.stored.is_empty() {
+            self.stored.start = index;
+        }
+        self.stored.end = index + 1;
+        shrink(&mut self.cached);
+        Some(evicted)
+    }
+
+    fn caches(&self, operation: u64) -> bool {
+        self.cached.binary_search_by_key(&operation, |cached| cached.operation).is_ok()
+    }
+}
+
+/// Frees memory that a queue needed when it was longer.
+fn shrink<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > 4 * queue.len() + EVICTION_SLACK {
+        queue.shrink_to(2 * queue.len());
+    }
+}
+
+fn stored_bytes(entries: &Entries, stored: Range<u64>) -> u64 {
+    entries.positions(stored.start, stored.end).map(|(_, at)| u64::from(at.len)).sum()
+}
+
+/// The entries of all groups as callers see them, with the cache of payloads.
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    pub(crate) groups: BTreeMap<GroupId, GroupEntries>,
+    /// The operations that have payloads in memory, oldest first. Some may have none any more.
+    eviction: VecDeque<Appended>,
+    cached: usize,
+    cached_bytes: u64,
+}
+
+impl View {
+    /// Creates the view right after recovery, with nothing in memory.
+    pub(crate) fn new(index: &Index) -> Self {
+        let groups = index.groups().iter();
+        let groups = groups.map(|(&group, state)| (group, GroupEntries::new(state.purged, &state.entries)));
+        Self { groups: groups.collect(), ..Self::default() }
+    }
+
+    /// Returns the bytes that entries take in memory.
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.cached_bytes
+    }
+
+    /// Makes the entries that `operation` appends at `at_ns` visible. If they would leave a gap, this fails
+    /// and changes nothing.
+    pub(crate) fn append(
+        &mut self,
+        group: GroupId,
+        entries: &[LogEntry],
+        operation: u64,
+        at_ns: u64,
+    ) -> io::Result<()> {
+        let view = self.groups.entry(group).or_default();
+        let last = view.last_index().or(view.purged.map(|purged| purged.index));
+        let mut next = last.map(|last| last.saturating_add(1));
+        for entry in entries {
+            if next.is_some_and(|next| next != entry.id.index) {
+                let what = format!("group {group}: entry {} does not follow {next:?}", entry.id.index);
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+            }
+            next = Some(entry.id.index + 1);
+        }
+        if !entries.is_empty() {
+            self.eviction.push_back(Appended { operation, group, at_ns });
+        }
+        for entry in entries {
+            view.bytes += entry.stored_bytes() as u64;
+            let cached = Cached { operation, entry: entry.clone() };
+            self.cached += 1;
+            self.cached_bytes += cached.bytes();
+            view.cached.push_back(cached);
+        }
+        Ok(())
+    }
+
+    /// Removes entries from `from` on. `entries` are the group's entries on disk.
+    pub(crate) fn truncate(&mut self, group: GroupId, from: u64, entries: Option<&Entries>) {
+        let view = self.groups.entry(group).or_default();
+        let removed = view.cached.split_off(view.cached_below(from));
+        let kept = from.clamp(view.stored.start, view.stored.end);
+        let stored = kept..std::mem::replace(&mut view.stored.end, kept);
+        view.bytes -= entries.map_or(0, |entries| stored_bytes(entries, stored));
+        self.forget(group, removed);
+    }
+
+    /// Removes entries up to `upto`, which may lie after the last one. `entries` are the group's entries on
+    /// disk.
+    pub(crate) fn purge(&mut self, group: GroupId, upto: EntryId, entries: Option<&Entries>) {
+        let view = self.groups.entry(group).or_default();
+        if view.purged.is_some_and(|purged| purged.index >= upto.index) {
+            return;
+        }
+        view.purged = Some(upto);
+        let first = upto.index.saturating_add(1);
+        let kept = view.cached.split_off(view.cached_below(first));
+        let removed = std::mem::replace(&mut view.cached, kept);
+        let kept = first.clamp(view.stored.start, view.stored.end);
+        let stored = std::mem::replace(&mut view.stored.start, kept)..kept;
+        view.bytes -= entries.map_or(0, |entries| stored_bytes(entries, stored));
+        self.forget(group, removed);
+    }
+
+    /// Removes everything of a group.
+    pub(crate) fn clear(&mut self, group: GroupId) {
+        let removed = self.groups.remove(&group).unwrap_or_default();
+        self.forget(group, removed.cached);
+    }
+
+    fn forget(&mut self, group: GroupId, removed: VecDeque<Cached>) {
+        for cached in removed {
+            if let Some(view) = self.groups.get_mut(&group) {
+                view.bytes -= cached.entry.stored_bytes() as u64;
+            }
+            self.cached -= 1;
+            self.cached_bytes -= cached.bytes();
+        }
+    }
+
+    /// Removes the oldest payloads that `kept` does not allow to stay, and returns them. Only operations up
+    /// to `durable` are considered.
+    pub(crate) fn evict(&mut self, kept: KeptEntries, durable: u64) -> Vec<Cached> {
+        let mut evicted = Vec::new();
+        while let Some(&Appended { operation, group, at_ns }) = self.eviction.front()
+            && (self.cached_bytes > kept.bytes_max || at_ns < kept.since_ns)
+            && operation <= durable
+        {
+            match self.groups.get_mut(&group).and_then(|view| view.evict(operation)) {
+                Some(cached) => {
+                    self.cached -= 1;
+                    self.cached_bytes -= cached.bytes();
+                    evicted.push(cached);
+                }
+                None => drop(self.eviction.pop_front()),
+            }
+        }
+        if self.eviction.len() > 2 * self.cached + EVICTION_SLACK {
+            self.sweep();
+        }
+        shrink(&mut self.eviction);
+        evicted
+    }
+
+    /// Removes operations from the queue whose entries were truncated or purged.
+    fn sweep(&mut self) {
+        let groups = &self.groups;
+        self.eviction.retain(|one| groups.get(&one.group).is_some_and(|view| view.caches(one.operation)));
+    }
+}
+
+#[cfg(test)]
+mod tests;

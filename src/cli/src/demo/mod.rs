@@ -1,0 +1,177 @@
+//! `quorate demo`: a local cluster for trying things out, with one process for each node.
+//!
+//! It relies on `serve` of the same program. Guarantees: no process that it started outlives it, no matter
+//! how it ends ([`processes`]). A node that dies is reported, and it is up to the user to restart it.
+
+mod processes;
+mod data_dir;
+mod plan;
+mod text;
+mod watch;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_base::NodeId;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::client::{ApiClient, TlsFlags};
+use crate::error::Failure;
+use crate::output::{Output, note};
+use crate::signals::Signals;
+use crate::tls;
+use quorate_net::tls::Dialer;
+use processes::{Children, Death};
+use data_dir::DemoFolder;
+use plan::DemoPlan;
+use watch::StatusLine;
+
+/// How long the nodes may take to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two checks of a node that is not ready.
+const READY_POLL: Duration = Duration::from_millis(100);
+/// How long one query about the state of a node may take.
+const LOOK_TIMEOUT: Duration = Duration::from_millis(900);
+/// The folder of certificates, inside the folder of the demo.
+const CERTIFICATES: &str = "tls";
+/// The time between two updates of the status line.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DemoArgs {
+    /// Nodes of the cluster [default: 3, or as many as the data folder has]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(plan::NODES_MAX)))]
+    nodes: Option<u16>,
+    /// Data groups of a new cluster [default: one for each node]
+    #[arg(long, value_name = "N")]
+    groups: Option<u32>,
+    /// Keep the data here and go on with it next time [default: a temporary folder]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Encrypt everything, with certificates made for this demo
+    #[arg(long)]
+    tls: bool,
+    /// HTTP port of node 1; node i adds i-1
+    #[arg(long, value_name = "PORT", default_value_t = 7070, value_parser = clap::value_parser!(u16).range(1..))]
+    http_port: u16,
+    /// Peer port of node 1; node i adds i-1
+    #[arg(long, value_name = "PORT", default_value_t = 7170, value_parser = clap::value_parser!(u16).range(1..))]
+    peer_port: u16,
+    /// Port of the Redis protocol of node 1; node i adds i-1
+    #[arg(long, value_name = "PORT", default_value_t = 7270, value_parser = clap::value_parser!(u16).range(1..))]
+    resp_port: u16,
+    /// Port for clients of Redis Cluster of node 1; node i adds i-1
+    #[arg(long, value_name = "PORT", default_value_t = 7370, value_parser = clap::value_parser!(u16).range(1..))]
+    resp_cluster_port: u16,
+}
+
+/// Starts the cluster, prints how to use it, and runs until Ctrl-C or SIGTERM.
+///
+/// It must run on the process's main thread, because the nodes are killed when the thread that started them
+/// ends.
+pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failure> {
+    let mut signals = Signals::new()?;
+    let folder = DemoFolder::open(args.data_dir)?;
+    let ports = [args.http_port, args.peer_port, args.resp_port, args.resp_cluster_port];
+    let plan = DemoPlan::new(folder.path(), args.nodes, args.groups, ports)?;
+    plan.check_ports()?;
+    let plan = with_certificates(plan, folder.path(), args.tls)?;
+    let began = Instant::now();
+    let mut children = Children::start(&plan)?;
+    let result = tokio::select! {
+        result = lead(&plan, &folder, &mut children, &mut output, began) => result,
+        () = signals.next() => Ok(()),
+    };
+    note("\nStopping the nodes…");
+    tokio::select! {
+        () = children.stop() => {}
+        () = signals.next() => children.kill(),
+    }
+    let left = still_serving(&plan).await;
+    let said = output.line(&folder.close(&plan, &left));
+    result.and(said.map_err(Into::into))
+}
+
+/// Adds certificates for the nodes, if the user wants some or the folder has them from the last time.
+fn with_certificates(plan: DemoPlan, folder: &Path, wanted: bool) -> Result<DemoPlan, Failure> {
+    let certs = folder.join(CERTIFICATES);
+    if !certs.is_dir() {
+        if !wanted {
+            return Ok(plan);
+        }
+        tls::for_demo(&certs, plan.nodes.len())?;
+    }
+    Ok(plan.secured(certs))
+}
+
+/// Returns the TLS dialer for the nodes, if they have certificates.
+fn dialer(plan: &DemoPlan) -> Result<Option<Dialer>, Failure> {
+    plan.ca().map_or(Ok(None), |ca| TlsFlags::trusting(ca).dialer())
+}
+
+/// Waits until the cluster is ready, introduces it to the user, and watches it for ever.
+async fn lead(
+    plan: &DemoPlan,
+    folder: &DemoFolder,
+    children: &mut Children,
+    output: &mut Output,
+    began: Instant,
+) -> Result<(), Failure> {
+    become_ready(plan, children).await?;
+    output.line(&text::introduction(plan, &children.pids(), folder, began.elapsed()))?;
+    watch(plan, children, output).await
+}
+
+/// Waits until every node is ready. If a node dies before that, the demo ends.
+async fn become_ready(plan: &DemoPlan, children: &mut Children) -> Result<(), Failure> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    let dialer = dialer(plan)?;
+    for node in &plan.nodes {
+        note(&format!("Waiting for node {} …", node.id));
+        let client = ApiClient::new(vec![node.endpoint()], LOOK_TIMEOUT, dialer.clone());
+        while !watch::is_ready(&client).await {
+            if let Some(death) = children.reap().first() {
+                return Err(text::died_early(plan, death));
+            }
+            if Instant::now() > deadline {
+                return Err(text::not_ready(node, READY_TIMEOUT));
+            }
+            sleep(READY_POLL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Reports each node that dies, and shows the state of the cluster on a terminal.
+async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) -> Result<(), Failure> {
+    let mut deaths = signal(SignalKind::child())?;
+    let mut ticks = interval(STATUS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut status = StatusLine::new(plan, LOOK_TIMEOUT, dialer(plan)?);
+    loop {
+        for death in children.reap() {
+            report(plan, &death, &status, output)?;
+        }
+        tokio::select! {
+            _ = deaths.recv() => {}
+            _ = ticks.tick() => status.refresh().await,
+        }
+    }
+}
+
+fn report(plan: &DemoPlan, death: &Death, status: &StatusLine, output: &mut Output) -> Result<(), Failure> {
+    status.clear();
+    Ok(output.line(&text::death(plan, death))?)
+}
+
+/// Returns the nodes that still answer although the demo has stopped its own. The user has restarted them.
+async fn still_serving(plan: &DemoPlan) -> Vec<NodeId> {
+    let mut found = Vec::new();
+    for node in &plan.nodes {
+        if tokio::net::TcpStream::connect(node.http).await.is_ok() {
+            found.push(node.id);
+        }
+    }
+    found
+}

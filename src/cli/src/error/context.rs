@@ -1,0 +1,67 @@
+//! What a request is about, and how to name that again in a shell.
+
+/// The default namespace of keys.
+pub(crate) const NAMESPACE_DEFAULT: &str = "default";
+
+/// What a request is about. It decides which command is suggested after a failure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum About {
+    /// A key.
+    Key(KeyName),
+    /// A group.
+    Group(quorate_base::GroupId),
+    /// The cluster.
+    Cluster,
+}
+
+/// A key and its namespace, as the user typed them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct KeyName {
+    /// The namespace of the key.
+    pub(crate) ns: String,
+    /// The key.
+    pub(crate) key: String,
+}
+
+impl KeyName {
+    /// Returns the arguments that name the key again. Only a value may follow them.
+    fn arguments(&self) -> String {
+        let ns =
+            if self.ns == NAMESPACE_DEFAULT { String::new() } else { format!("--ns={} ", quote(&self.ns)) };
+        // Without `--`, a key such as `-x` would be taken for a flag.
+        let end_of_flags = if self.key.starts_with('-') { "-- " } else { "" };
+        format!("{ns}{end_of_flags}{}", quote(&self.key))
+    }
+
+    /// Returns the arguments that read the key.
+    pub(crate) fn get(&self) -> String {
+        format!("get --output json {}", self.arguments())
+    }
+
+    /// Returns the arguments that set the key.
+    pub(crate) fn set(&self) -> String {
+        format!("set {} VALUE", self.arguments())
+    }
+}
+
+/// Returns `text` as one word for a shell.
+pub(crate) fn quote(text: &str) -> String {
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-./:,=@%+".contains(&b);
+    if !text.is_empty() && text.bytes().all(plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoting() {
+        assert_eq!(quote("user:42"), "user:42");
+        assert_eq!(quote("it's"), r"'it'\''s'");
+        assert_eq!(quote(""), "''");
+    }
+}

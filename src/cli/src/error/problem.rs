@@ -1,0 +1,140 @@
+//! Converts a server's problem to the failure of a command, with a suggestion what to type next.
+
+use super::{About, Exit, Failure, Hint};
+use quorate_client::ReceivedProblem;
+use quorate_util::outcome::Outcome;
+
+/// The suggestion for a request without a valid token.
+const SHOW_TOKEN: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";
+/// The suggestion if the node does not know the host name that was used.
+const OTHER_NAME: &str = "the same command with the node's address, or its name in --allowed-hosts of every node (quorate serve --help)";
+/// The suggestion if the token does not allow the request.
+const OTHER_TOKEN: &str =
+    "quorate token list   (with a token that allows `admin`, to see what each token allows)";
+
+/// Converts a problem to the failure of a command.
+pub(crate) fn failure_of(problem: ReceivedProblem, is_write: bool, about: &About) -> Failure {
+    let exit = exit_of(problem.status, problem.outcome, is_write);
+    let hint = next_step(problem.kind(), problem.status, exit, about);
+    let title = match problem.title.is_empty() {
+        true => format!("HTTP status {}", problem.status),
+        false => problem.title,
+    };
+    // A server error that does not say `not_applied` may have applied the write.
+    let outcome = problem.outcome.or((exit == Exit::Unknown).then_some(Outcome::Unknown));
+    Failure { exit, title, detail: problem.detail, outcome, partial: None, hint: Some(hint) }
+}
+
+/// Returns the exit code of a failed request.
+fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
+    match (status, outcome) {
+        (_, Some(Outcome::Unknown)) => Exit::Unknown,
+        (500.., None) if write => Exit::Unknown,
+        (404, _) => Exit::NotFound,
+        (412, _) => Exit::Conflict,
+        (503 | 504, _) => Exit::Unavailable,
+        _ => Exit::Error,
+    }
+}
+
+fn next_step(kind: &str, status: u16, exit: Exit, about: &About) -> Hint {
+    let arguments = match (kind, exit, about) {
+        ("unknown-member", ..) => "member list".into(),
+        ("unknown-group", ..) => "group list".into(),
+        ("unknown-token", ..) => "token list".into(),
+        ("unauthenticated", ..) => return Hint::Text(SHOW_TOKEN.into()),
+        ("forbidden", ..) => return Hint::Text(OTHER_TOKEN.into()),
+        ("misdirected", ..) => return Hint::Text(OTHER_NAME.into()),
+        // The command line was invalid, and the state of the cluster would not explain why.
+        _ if matches!(status, 400 | 422) => return Hint::Help,
+        ("miss", _, About::Key(key)) => key.set(),
+        (_, Exit::Unavailable, _) => "status".into(),
+        (_, _, About::Key(key)) => key.get(),
+        (_, _, About::Group(group)) => format!("group show {group}"),
+        (_, _, About::Cluster) => "status".into(),
+    };
+    Hint::Ask(arguments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::KeyName;
+    use super::*;
+
+    #[test]
+    fn exit_codes_follow_status_and_outcome() {
+        let (not_applied, unknown) = (Some(Outcome::NotApplied), Some(Outcome::Unknown));
+        let table = [
+            (400, not_applied, true, Exit::Error),
+            (404, None, false, Exit::NotFound),
+            (404, not_applied, true, Exit::NotFound),
+            (409, not_applied, true, Exit::Error),
+            (412, not_applied, true, Exit::Conflict),
+            (429, not_applied, true, Exit::Error),
+            (500, None, false, Exit::Error),
+            (500, unknown, true, Exit::Unknown),
+            (502, None, true, Exit::Unknown),
+            (503, None, false, Exit::Unavailable),
+            (503, not_applied, true, Exit::Unavailable),
+            (503, unknown, true, Exit::Unknown),
+            (504, None, false, Exit::Unavailable),
+            (504, unknown, true, Exit::Unknown),
+            (507, not_applied, true, Exit::Error),
+        ];
+        for (status, outcome, write, exit) in table {
+            assert_eq!(exit_of(status, outcome, write), exit, "{status} {outcome:?} {write}");
+        }
+    }
+
+    #[test]
+    fn a_problem_becomes_a_failure_with_a_next_command() {
+        let failure = failed("version-mismatch", 412, &About::Key(key("default", "a b")));
+        assert_eq!((failure.exit, failure.title.as_str()), (Exit::Conflict, "HTTP status 412"));
+        assert_eq!(failure.outcome, Some(Outcome::NotApplied));
+        assert_eq!(next(failure, &[]), "quorate get --output json 'a b'");
+    }
+
+    fn key(ns: &str, key: &str) -> KeyName {
+        KeyName { ns: ns.into(), key: key.into() }
+    }
+
+    /// Returns the suggestion after `quorate set` failed at these endpoints.
+    fn next(failure: Failure, endpoints: &[&str]) -> String {
+        let endpoints: Vec<_> = endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect();
+        failure.after("set", &endpoints).hint.unwrap().to_string()
+    }
+
+    fn failed(kind: &str, status: u16, about: &About) -> Failure {
+        let r#type = format!("https://quorate.dev/problems/{kind}");
+        let outcome = Some(Outcome::NotApplied);
+        failure_of(ReceivedProblem { status, r#type, outcome, ..ReceivedProblem::default() }, true, about)
+    }
+
+    #[test]
+    fn the_next_command_asks_the_same_cluster_about_the_same_key() {
+        let about = About::Key(key("my ns", "-x"));
+        let missed = failed("miss", 404, &about);
+        let expected = "quorate --endpoint http://a:1,http://b:2 set --ns='my ns' -- -x VALUE";
+        assert_eq!(next(missed, &["http://a:1", "http://b:2"]), expected);
+        let conflict = failed("version-mismatch", 412, &about);
+        assert_eq!(next(conflict, &[]), "quorate get --output json --ns='my ns' -- -x");
+        let text = Failure::usage("", "").hint("the same command with --yes");
+        assert_eq!(next(text, &["http://a:1"]), "the same command with --yes");
+    }
+
+    #[test]
+    fn what_makes_no_sense_leads_to_the_help_of_the_command() {
+        for (kind, status) in [("bad-key", 400), ("bad-request", 400), ("invalid-value", 422)] {
+            let failure = failed(kind, status, &About::Key(key("default", "k")));
+            assert_eq!(next(failure, &["http://a:1"]), "quorate set --help");
+        }
+    }
+
+    #[test]
+    fn a_server_error_without_outcome_may_have_applied_a_write() {
+        let failure =
+            failure_of(ReceivedProblem { status: 502, ..ReceivedProblem::default() }, true, &About::Cluster);
+        assert_eq!((failure.exit, failure.outcome), (Exit::Unknown, Some(Outcome::Unknown)));
+        assert_eq!(failure.title, "HTTP status 502");
+    }
+}

@@ -1,0 +1,260 @@
+//! `quorate group` and `quorate slots`: the Raft groups of the cluster, and which keys each has.
+
+use hyper::Method;
+use quorate_base::{GroupId, NodeId};
+use serde_json::json;
+
+use crate::client::CliRequest;
+use crate::confirm::{ask, must_ask};
+use crate::error::{About, Failure};
+use crate::operation;
+use crate::operation::OperationStart;
+use crate::output::Format;
+use crate::session::ApiSession;
+use crate::status::{or_unknown, summary};
+use crate::table::{Table, human, ids, maybe};
+use quorate_common::limits::GROUPS_ADDED_MAX;
+use quorate_common::api_types::GroupView;
+
+const GROUPS: &str = "/v1/cluster/groups";
+const SLOTS: &str = "/v1/cluster/slots";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum GroupCommand {
+    /// List the groups
+    List,
+    /// Show one group: its log and its replicas
+    Show {
+        /// The group
+        group: GroupId,
+    },
+    /// Add groups, and give each its share of the slots
+    Add {
+        /// How many
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_ADDED_MAX)))]
+        count: u32,
+    },
+    /// Give the slots of a group to the others, and remove it
+    Remove {
+        /// The group
+        group: GroupId,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Add a node to a group's voters: it learns, catches up and then votes
+    AddVoter {
+        /// The group
+        group: GroupId,
+        /// The node
+        node: NodeId,
+    },
+    /// Take a node out of a group's voters
+    RemoveVoter {
+        /// The group
+        group: GroupId,
+        /// The node
+        node: NodeId,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Move a group's leadership to one of its voters
+    Transfer {
+        /// The group
+        group: GroupId,
+        /// The voter
+        node: NodeId,
+    },
+    /// Take a snapshot of a group now
+    Snapshot {
+        /// The group
+        group: GroupId,
+    },
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum SlotsCommand {
+    /// Move slots with their keys to a group
+    Move {
+        /// The first slot
+        first: u16,
+        /// The last slot, which moves too
+        last: u16,
+        /// The group that gets them
+        #[arg(long)]
+        to: GroupId,
+    },
+}
+
+/// Runs a `quorate slots` command.
+pub(crate) async fn slots(mut session: ApiSession, command: SlotsCommand) -> Result<(), Failure> {
+    let SlotsCommand::Move { first, last, to } = command;
+    let body = json!({ "first": first, "last": last, "to": to });
+    operation::run_with_progress(&mut session, OperationStart::post(SLOTS, body, About::Group(to))).await
+}
+
+/// Runs a `quorate group` command.
+pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Result<(), Failure> {
+    match command {
+        GroupCommand::List => list(session).await,
+        GroupCommand::Show { group } => show(session, group).await,
+        GroupCommand::Add { count } => {
+            let start = OperationStart::post(GROUPS, json!({ "count": count }), About::Cluster);
+            operation::run_with_progress(&mut session, start).await
+        }
+        GroupCommand::Remove { group, yes } => remove(session, group, yes).await,
+        GroupCommand::AddVoter { group, node } => {
+            let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
+            operation::run(&mut session, OperationStart::post(path, body, About::Group(group))).await
+        }
+        GroupCommand::RemoveVoter { group, node, yes } => remove_voter(session, group, node, yes).await,
+        GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
+        GroupCommand::Snapshot { group } => snapshot(session, group).await,
+    }
+}
+
+async fn list(mut session: ApiSession) -> Result<(), Failure> {
+    let answer = session.client.call(CliRequest::new(Method::GET, GROUPS, About::Cluster)).await?;
+    match session.output.format {
+        Format::Json => session.output.json(&answer.body)?,
+        Format::Table | Format::Raw => session.output.line(&table(&answer.rows("groups")?))?,
+    }
+    Ok(())
+}
+
+async fn show(mut session: ApiSession, group: GroupId) -> Result<(), Failure> {
+    let answer = session.client.call(view_request(group)).await?;
+    match session.output.format {
+        Format::Json => session.output.json(&answer.body)?,
+        Format::Table | Format::Raw => session.output.line(&details(&answer.read()?))?,
+    }
+    Ok(())
+}
+
+fn view_request(group: GroupId) -> CliRequest {
+    CliRequest::new(Method::GET, format!("{GROUPS}/{group}"), About::Group(group))
+}
+
+async fn remove_voter(
+    mut session: ApiSession,
+    group: GroupId,
+    node: NodeId,
+    yes: bool,
+) -> Result<(), Failure> {
+    if must_ask(yes)? {
+        let view: GroupView = session.client.call(view_request(group)).await?.read()?;
+        let voters = &view.summary.voters;
+        let left: Vec<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
+        let plan = format!(
+            "Group {group}: voters {} become {}; node {node} drops its replica.",
+            ids(voters),
+            ids(&left)
+        );
+        ask(&plan)?;
+    }
+    let path = format!("{GROUPS}/{group}/voters/{node}");
+    operation::run(&mut session, OperationStart::delete(path, About::Group(group))).await
+}
+
+async fn remove(mut session: ApiSession, group: GroupId, yes: bool) -> Result<(), Failure> {
+    if must_ask(yes)? {
+        let view: GroupView = session.client.call(view_request(group)).await?.read()?;
+        let slots = view.summary.slots;
+        ask(&format!(
+            "The {slots} slots of group {group} go to the other groups, and its number never comes back."
+        ))?;
+    }
+    let start = OperationStart::delete(format!("{GROUPS}/{group}"), About::Group(group));
+    operation::run_with_progress(&mut session, start).await
+}
+
+async fn transfer(session: ApiSession, group: GroupId, node: NodeId) -> Result<(), Failure> {
+    let request = CliRequest::new(Method::PUT, format!("{GROUPS}/{group}/leader"), About::Group(group))
+        .json(&json!({ "node": node }));
+    change(session, request, &format!("node {node} leads group {group}")).await
+}
+
+async fn snapshot(session: ApiSession, group: GroupId) -> Result<(), Failure> {
+    let request = CliRequest::new(Method::POST, format!("{GROUPS}/{group}/snapshot"), About::Group(group));
+    change(session, request, &format!("snapshot of group {group} taken")).await
+}
+
+async fn change(mut session: ApiSession, request: CliRequest, done: &str) -> Result<(), Failure> {
+    let answer = session.client.call(request.timeout(session.change_timeout)).await?;
+    match session.output.format {
+        Format::Json => session.output.json(&answer.body)?,
+        Format::Table | Format::Raw => session.output.line(done)?,
+    }
+    Ok(())
+}
+
+fn table(groups: &[GroupView]) -> String {
+    let headings = ["GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "SLOTS", "ITEMS", "BYTES", "LOG"];
+    let mut table = Table::new(&headings);
+    for group in groups {
+        let mut cells = summary(&group.summary);
+        cells.extend([
+            or_unknown(group.items, |items| items.to_string()),
+            or_unknown(group.bytes, human),
+            or_unknown(group.log_bytes, human),
+        ]);
+        table.row(cells);
+    }
+    table.render()
+}
+
+fn details(group: &GroupView) -> String {
+    let mut log = Table::new(&["FIRST", "LAST", "COMMITTED", "APPLIED", "SNAPSHOT", "SEEN BY"]);
+    let indexes = [group.log_first, group.log_last, group.committed, group.applied, group.snapshot];
+    log.row(indexes.into_iter().map(maybe).chain([format!("node {}", group.seen_by)]).collect());
+    let mut replicas = Table::new(&["REPLICA", "MATCHED", "LAG"]);
+    for replica in &group.replicas {
+        replicas.row(vec![replica.node.to_string(), maybe(replica.matched), replica.lag.to_string()]);
+    }
+    [table(std::slice::from_ref(group)), log.render(), replicas.render()].join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_common::api_types::{GroupSummary, ReplicaView};
+
+    #[test]
+    fn details_of_a_group() {
+        let summary = GroupSummary {
+            id: 2,
+            leader: Some(1),
+            term: Some(7),
+            voters: vec![1, 2],
+            learners: vec![4],
+            slots: 5461,
+        };
+        let group = GroupView {
+            summary,
+            seen_by: 1,
+            log_first: Some(10),
+            log_last: Some(99),
+            committed: Some(98),
+            applied: Some(98),
+            snapshot: None,
+            log_bytes: Some(2048),
+            replicas: vec![ReplicaView { node: 2, matched: Some(97), lag: 2, healthy: true }],
+            time_ms: Some(0),
+            items: Some(5),
+            bytes: Some(100),
+            digest: None,
+        };
+        let expected = "\
+GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS  ITEMS  BYTES  LOG
+2      1       7     1,2     4         5461   5      100B   2.0K
+
+FIRST  LAST  COMMITTED  APPLIED  SNAPSHOT  SEEN BY
+10     99    98         98       -         node 1
+
+REPLICA  MATCHED  LAG
+2        97       2
+";
+        assert_eq!(details(&group), expected);
+    }
+}

@@ -1,0 +1,295 @@
+//! `--hand-over`: makes the Redis refuse writes, imports the last changes, and compares source and target.
+//!
+//! If anything fails, the Redis accepts writes again. The comparison covers the key counts and a sample of values. If the counts
+//! differ, which expired keys and the cluster's own keys can cause, it covers the names of all keys.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_state::map::Entry;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::validate::describe;
+use super::psync::RedisFeed;
+use super::imported_keys::key_id;
+use super::redis::RedisReply;
+use super::replica::RunningImport;
+use crate::error::{Exit, Failure};
+use crate::output::stderr;
+use crate::signals::Signals;
+use quorate_util::clock::wall_ms;
+use quorate_util::outcome::Outcome;
+use quorate_http::entry_json;
+use quorate_common::limits::{IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE};
+
+/// A Redis that requires this many replicas refuses all writes.
+const REPLICAS_NEVER: &str = "1000000";
+const MIN_REPLICAS: &str = "min-slaves-to-write";
+const MAX_LAG: &str = "min-slaves-max-lag";
+/// This many changed keys are imported in a fraction of a second, so writes can stop.
+const FEW_KEYS: usize = 4 * IMPORT_FETCH_KEYS;
+
+/// The result of a successful cut-over.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct CutOverReport {
+    /// The address of the Redis.
+    source: String,
+    /// The number of keys in the imported databases.
+    source_keys: u64,
+    /// The number of keys whose values were compared.
+    compared_values: u64,
+    /// The time from the last write at the source until the end of the comparison, in ms.
+    took_ms: u64,
+    /// The Redis command that makes the source accept writes again.
+    undo: String,
+}
+
+impl fmt::Display for CutOverReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { source, source_keys, compared_values, took_ms, undo } = self;
+        writeln!(
+            f,
+            "Verified {source_keys} keys and {compared_values} sampled values, {took_ms} ms after the last write."
+        )?;
+        write!(
+            f,
+            "Point your clients to this cluster. {source} refuses writes; to undo that, send it: {undo}"
+        )
+    }
+}
+
+/// The comparison of one namespace.
+struct NamespaceComparison<'a> {
+    namespace: &'a str,
+    /// Whether the namespace has a maximum TTL, so that TTLs may differ.
+    limits_ttl: bool,
+    differences: &'a mut BTreeSet<String>,
+}
+
+impl RunningImport<'_, '_> {
+    /// Fails if the source is a replica, because nothing here can stop the writes of its primary.
+    pub(super) async fn require_primary(&mut self) -> Result<(), Failure> {
+        if self.source.replication_info("role").await? == "master" {
+            return Ok(());
+        }
+        let detail = format!("{} is a replica, so its primary would continue to accept writes", self.address);
+        Err(Failure::usage("Cannot cut over", detail)
+            .hint("the same command with the address of the primary"))
+    }
+
+    pub(super) async fn cut_over(&mut self, feed: &RedisFeed) -> Result<CutOverReport, Failure> {
+        for _ in 0..IMPORT_CATCH_UP_ROUNDS_MAX {
+            if self.catch_up(feed).await? <= FEW_KEYS {
+                break;
+            }
+        }
+        let (min_replicas, max_lag) = (self.setting(MIN_REPLICAS).await?, self.setting(MAX_LAG).await?);
+        // An earlier cut-over may have left the Redis read-only.
+        let writable = if min_replicas == REPLICAS_NEVER { "0" } else { &min_replicas };
+        let mut undo = format!("CONFIG SET {MIN_REPLICAS} {writable}");
+        if max_lag == "0" && writable != "0" {
+            undo += &format!(", then CONFIG SET {MAX_LAG} 0");
+        }
+        // Printed first, because this process may be killed while the Redis is read-only.
+        stderr(&format!("Stopping writes on {}. To undo that, send it: {undo}\n", self.address));
+        let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
+        let (began, mut signals) = (Instant::now(), Signals::new()?);
+        let result = tokio::select! {
+            result = self.stop_writes_and_verify(feed, &max_lag, &mut report) => result,
+            () = signals.next() => Err(Failure::new(Exit::Error, "The cut-over was interrupted", "")),
+        };
+        report.took_ms = began.elapsed().as_millis() as u64;
+        let Err(mut failure) = result else { return Ok(report) };
+        let restored = match self.set(MIN_REPLICAS, &min_replicas).await {
+            Ok(()) => self.set(MAX_LAG, &max_lag).await,
+            failed => failed,
+        };
+        if restored.is_ok() && min_replicas != REPLICAS_NEVER {
+            stderr(&format!("The cut-over failed, and {} accepts writes again.\n", self.address));
+        } else {
+            stderr(&format!(
+                "{} may still refuse writes. To undo that, send it: {}\n",
+                self.address, report.undo
+            ));
+            if restored.is_err() {
+                failure = failure.outcome(Outcome::Unknown);
+            }
+        }
+        Err(failure)
+    }
+
+    async fn stop_writes_and_verify(
+        &mut self,
+        feed: &RedisFeed,
+        max_lag: &str,
+        report: &mut CutOverReport,
+    ) -> Result<(), Failure> {
+        if max_lag == "0" {
+            // A lag of 0 disables the other setting.
+            self.set(MAX_LAG, "10").await?;
+        }
+        self.set(MIN_REPLICAS, REPLICAS_NEVER).await?;
+        self.catch_up(feed).await?;
+        let differences = self.verify(report).await?;
+        if let Some(first) = differences.first() {
+            for difference in differences.iter().take(IMPORT_REPORTED_KEYS_MAX) {
+                stderr(&format!("differs: {difference}\n"));
+            }
+            self.save_offset(None).await?;
+            let hint = "the same command copies everything again; with --replace it also overwrites this cluster's own keys";
+            return Err(Failure::new(Exit::Conflict, "The Redis and this cluster differ", first).hint(hint));
+        }
+        // Clients write to this cluster from now on. Running the import again must not overwrite those writes.
+        let namespaces = self.imported_namespaces();
+        self.ledger.release(&namespaces).await
+    }
+
+    async fn setting(&mut self, name: &str) -> Result<String, Failure> {
+        let reply = self.source.session.request(&["CONFIG", "GET", name]).await?;
+        let value = match &reply {
+            RedisReply::List(pair) => pair.get(1).and_then(RedisReply::text),
+            _ => None,
+        };
+        let missing =
+            || Failure::new(Exit::Error, "Cannot cut over", format!("the Redis has no setting {name}"));
+        value.map(str::to_owned).ok_or_else(missing)
+    }
+
+    async fn set(&mut self, name: &str, value: &str) -> Result<(), Failure> {
+        self.source.session.request(&["CONFIG", "SET", name, value]).await.map(drop)
+    }
+
+    /// Compares source and target, and returns the first differences.
+    async fn verify(&mut self, report: &mut CutOverReport) -> Result<BTreeSet<String>, Failure> {
+        let source_counts = self.source.key_counts().await?;
+        let views = self.importer.target.namespaces().await?;
+        let mapping = self.source.mapping.clone();
+        let mut namespaces = self.imported_namespaces();
+        namespaces.extend(source_counts.keys().filter_map(|database| mapping.namespace_of(*database)));
+        let mut differences = BTreeSet::new();
+        for namespace in &namespaces {
+            let mut source_keys = 0;
+            for (database, keys) in &source_counts {
+                if mapping.namespace_of(*database).as_ref() == Some(namespace) {
+                    source_keys += keys;
+                }
+            }
+            let view = views.get(namespace);
+            let limits_ttl = view.is_some_and(|view| view.settings.max_ttl_ms.is_some());
+            let mut comparison = NamespaceComparison { namespace, limits_ttl, differences: &mut differences };
+            let target_keys = view.map_or(0, |view| view.keys);
+            if source_keys != target_keys || source_keys != self.ledger.count(namespace) {
+                self.compare_names(&mut comparison).await?;
+            }
+            report.source_keys += source_keys;
+            report.compared_values += self.compare_sample(&mut comparison).await?;
+        }
+        Ok(differences)
+    }
+
+    /// Checks every key that is on one side only, or that the import has not written.
+    async fn compare_names(&mut self, comparison: &mut NamespaceComparison<'_>) -> Result<(), Failure> {
+        let namespace = comparison.namespace;
+        let mut in_target = BTreeSet::new();
+        let mut scan = self.importer.target.scan(namespace);
+        while let Some(keys) = scan.next_page().await? {
+            in_target
+                .extend(keys.iter().map(|key| key_id(key)).filter(|id| self.ledger.contains(namespace, *id)));
+        }
+        let mut scan = self.source.scan(namespace).await?;
+        while let Some(mut keys) = self.source.next_page(&mut scan).await? {
+            keys.retain(|key| !in_target.remove(&key_id(key)));
+            self.compare_keys(comparison, &keys).await?;
+        }
+        if in_target.is_empty() {
+            return Ok(());
+        }
+        let mut scan = self.importer.target.scan(namespace);
+        while let Some(mut keys) = scan.next_page().await? {
+            keys.retain(|key| in_target.contains(&key_id(key)));
+            self.compare_keys(comparison, &keys).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares the first keys of a scan, whose order Redis randomises. Returns their number.
+    async fn compare_sample(&mut self, comparison: &mut NamespaceComparison<'_>) -> Result<u64, Failure> {
+        let mut scan = self.source.scan(comparison.namespace).await?;
+        let mut compared = 0;
+        while compared < IMPORT_SAMPLE_KEYS {
+            let Some(mut keys) = self.source.next_page(&mut scan).await? else { break };
+            keys.truncate(IMPORT_SAMPLE_KEYS - compared);
+            self.compare_keys(comparison, &keys).await?;
+            compared += keys.len();
+        }
+        Ok(compared as u64)
+    }
+
+    async fn compare_keys(
+        &mut self,
+        comparison: &mut NamespaceComparison<'_>,
+        keys: &[Bytes],
+    ) -> Result<(), Failure> {
+        let namespace = comparison.namespace;
+        for keys in keys.chunks(IMPORT_FETCH_KEYS) {
+            if comparison.differences.len() >= IMPORT_REPORTED_KEYS_MAX {
+                break;
+            }
+            let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
+            let (mut names, mut expected) = (Vec::new(), Vec::new());
+            for (key, value) in keys.iter().zip(values) {
+                if value.is_some() || self.ledger.contains(namespace, key_id(key)) {
+                    names.push(key.clone());
+                    expected.push(value.and_then(|value| value.entry));
+                }
+            }
+            let found = self.importer.target.entries(namespace, &names).await?;
+            for ((key, expected), found) in names.iter().zip(expected).zip(found) {
+                if let Some(reason) = difference(expected.as_ref(), found, comparison.limits_ttl) {
+                    comparison
+                        .differences
+                        .insert(format!("namespace {namespace}, {}", describe(key, reason)));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns how the target's entry differs from the source's. A key that is about to expire may be absent on either side.
+fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -> Option<&'static str> {
+    let tolerance_ms = IMPORT_TTL_TOLERANCE.as_millis() as u64;
+    let source_ttl =
+        source.and_then(|entry| entry.deadline).map(|deadline| deadline.saturating_sub(wall_ms()));
+    let target_ttl = target.as_ref().and_then(|entry| entry["expires_in_ms"].as_u64());
+    let is_expiring = |ttl: Option<u64>| ttl.is_some_and(|ttl| ttl <= tolerance_ms);
+    let (source, target) = match (source, target) {
+        (None, None) => return None,
+        (None, Some(_)) => {
+            return (!is_expiring(target_ttl)).then_some("it is in this cluster, but not in the Redis");
+        }
+        (Some(_), None) => return (!is_expiring(source_ttl)).then_some("it is missing in this cluster"),
+        (Some(source), Some(target)) => (source, target),
+    };
+    if entry_json(source).map(comparable).ok() != Some(comparable(target)) {
+        return Some("the values differ");
+    }
+    let (source_ttl, target_ttl) = (source_ttl.unwrap_or(u64::MAX), target_ttl.unwrap_or(u64::MAX));
+    let is_shortened = limits_ttl && target_ttl < source_ttl;
+    (source_ttl.abs_diff(target_ttl) > tolerance_ms && !is_shortened).then_some("the TTLs differ")
+}
+
+/// Returns the type and the value of an entry, with the members of a set in a defined order.
+fn comparable(mut entry: Value) -> [Value; 3] {
+    let is_set = entry["type"] == "set";
+    ["type", "value", "value_b64"].map(|field| {
+        let mut value = entry[field].take();
+        if is_set && let Some(members) = value.as_array_mut() {
+            members.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+        }
+        value
+    })
+}

@@ -1,0 +1,125 @@
+//! Reads keys from lines of JSON, in the form that `quorate export` writes and `GET /v1/kv/{ns}` shows.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use quorate_state::rdb::DumpedValue;
+use quorate_state::collection::{Collection, Dict, Items, SortedSet};
+use quorate_state::command::{Content, Tags};
+use quorate_state::map::CopiedKey;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use super::rdb::entry;
+use quorate_util::clock::wall_ms;
+use quorate_http::json_value;
+
+/// One line.
+#[derive(Debug, Deserialize)]
+struct Line<'a> {
+    key: Option<String>,
+    key_b64: Option<String>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    #[serde(borrow)]
+    value_b64: Option<&'a RawValue>,
+    /// What `DUMP` of Redis answers, for types that have no other form here.
+    dump_b64: Option<String>,
+    content_type: Option<String>,
+    #[serde(default)]
+    tags: Vec<String>,
+    expires_at_ms: Option<u64>,
+    expires_in_ms: Option<u64>,
+    ttl_ms: Option<u64>,
+}
+
+/// Returns the key of a line. The error is a sentence.
+pub(super) fn key_of(line: &[u8]) -> Result<CopiedKey, String> {
+    let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let key = match (&line.key, &line.key_b64) {
+        (Some(key), _) => key.clone().into_bytes(),
+        (None, Some(encoded)) => bytes(encoded)?,
+        (None, None) => return Err("`key` is missing".into()),
+    };
+    let left_ms = line.expires_in_ms.or(line.ttl_ms);
+    let deadline = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
+    let (value, content) = value(&line)?;
+    let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())
+        .map_err(|error| error.to_string())?;
+    if !tags.is_empty() && matches!(content, Content::Collection(_)) {
+        return Err("only strings can have `tags`".into());
+    }
+    entry(&key, value, content.tagged(tags), deadline)
+}
+
+fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
+    if let Some(dump) = &line.dump_b64 {
+        return match DumpedValue::load(&bytes(dump)?.into()).map_err(|error| error.to_string())? {
+            DumpedValue::Plain(value) => Ok((value, Content::Octets)),
+            DumpedValue::Collection(collection) => Ok((Bytes::new(), Content::Collection(collection))),
+        };
+    }
+    let (value, is_text) = match (line.value, line.value_b64) {
+        (Some(value), _) => (value, true),
+        (None, Some(value)) => (value, false),
+        (None, None) => return Err("`value` is missing".into()),
+    };
+    if let Some(kind) = &line.kind {
+        return Ok((Bytes::new(), Content::Collection(collection(kind, value, is_text)?)));
+    }
+    if !is_text {
+        let content = line.content_type.clone().map_or(Content::Octets, |media| Content::Media(media.into()));
+        return Ok((bytes(&parse::<String>(value)?)?.into(), content));
+    }
+    json_value(value).map_err(|error| error.detail)
+}
+
+/// Returns a collection. Its strings are text or, in `value_b64`, all in base64.
+fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection, String> {
+    let string = |text: String| if is_text { Ok(text.into_bytes()) } else { bytes(&text) };
+    match kind {
+        "hash" => {
+            let mut hash = Dict::default();
+            for (field, value) in parse::<BTreeMap<String, String>>(value)? {
+                hash.put(&string(field)?, &string(value)?);
+            }
+            Ok(Collection::Hash(hash))
+        }
+        "list" => {
+            let elements = parse::<Vec<String>>(value)?.into_iter().map(string);
+            Ok(Collection::List(
+                elements.collect::<Result<Vec<_>, _>>()?.into_iter().map(Bytes::from).collect::<Items>(),
+            ))
+        }
+        "set" => {
+            let mut set = Dict::default();
+            for member in parse::<Vec<String>>(value)? {
+                set.put(&string(member)?, b"");
+            }
+            Ok(Collection::Set(set))
+        }
+        "zset" => {
+            let mut set = SortedSet::default();
+            for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
+                let score =
+                    score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
+                set.put(&string(member)?, score.ok_or("a score is no number")?);
+            }
+            Ok(Collection::SortedSet(set))
+        }
+        other => Err(format!("there is no type {other:?}")),
+    }
+}
+
+fn parse<T: DeserializeOwned>(value: &RawValue) -> Result<T, String> {
+    serde_json::from_str(value.get()).map_err(|error| error.to_string())
+}
+
+fn bytes(text: &str) -> Result<Vec<u8>, String> {
+    BASE64.decode(text).map_err(|error| format!("bad base64: {error}"))
+}

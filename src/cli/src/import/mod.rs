@@ -1,0 +1,285 @@
+//! `quorate import`: copies keys from a Redis dump, a running Redis, another cluster, or JSON lines.
+//!
+//! | Part | File |
+//! |---|---|
+//! | Sources that are read twice: once to validate, once to write | `source.rs`, `dump.rs`, `json.rs` |
+//! | Validation, and `--skip-invalid` | `check.rs` |
+//! | Writes to this cluster, and reads from it | `sender.rs`, `target.rs` |
+//! | A running Redis: full copy and replication stream | `replica.rs`, `feed.rs`, `live.rs`, `redis.rs` |
+//! | The record of the keys that an import may overwrite and delete | `ledger.rs` |
+//! | `--hand-over` | `cutover.rs` |
+
+mod validate;
+mod cutover;
+mod rdb;
+mod psync;
+mod json;
+mod imported_keys;
+mod live;
+mod redis;
+mod replica;
+mod sender;
+mod source;
+mod target;
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use serde_json::json;
+use tempfile::NamedTempFile;
+use tokio::time::Instant;
+
+use self::validate::KeyChecker;
+use self::cutover::CutOverReport;
+use self::imported_keys::key_id;
+pub(crate) use self::sender::{KeySender, SentCounts};
+use self::source::{DatabaseMapping, KeySource};
+use self::target::ImportTarget;
+use crate::backup;
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::output::Format;
+use crate::session::ApiSession;
+use quorate_node::backup::repository::BackupPlace;
+use quorate_client::parse_endpoint;
+use quorate_util::outcome::Outcome;
+use quorate_util::redact::redact_url;
+
+/// What becomes of fields of hashes that have deadlines of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum FieldTtl {
+    /// The whole hash expires with the first of them
+    First,
+    /// They stay as long as the hash
+    Never,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// A Redis or Valkey dump (dump.rdb), redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], another cluster
+    /// (http://HOST:PORT), a file with one JSON object per key and line, or - for such lines on stdin
+    #[arg(value_name = "SOURCE")]
+    source: String,
+    /// The namespace for all keys [default: each database goes to the one with its number, as SELECT does]
+    #[arg(long, value_name = "NAME")]
+    ns: Option<String>,
+    /// Replace keys that are there already; otherwise they stay
+    #[arg(long)]
+    replace: bool,
+    /// Validate the source and report what would be written, without changing anything
+    #[arg(long, conflicts_with_all = ["follow", "hand_over"])]
+    dry_run: bool,
+    /// Skip and report keys that cannot be imported, such as values above --value-max; otherwise they are an error
+    #[arg(long)]
+    skip_invalid: bool,
+    /// Most keys a second
+    #[arg(long, value_name = "N")]
+    rate: Option<u64>,
+    /// First the keys that were read lately, if another cluster is the source and knows that
+    #[arg(long)]
+    hot_first: bool,
+    /// Go on with what changes in the running Redis, until this is ended
+    #[arg(long)]
+    follow: bool,
+    /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this cluster
+    #[arg(long, conflicts_with = "follow")]
+    hand_over: bool,
+    /// What becomes of fields of hashes that have deadlines of their own, which Quorate does not know
+    #[arg(long, value_name = "WHICH")]
+    field_ttl: Option<FieldTtl>,
+}
+
+/// The state that all kinds of import share.
+struct Importer<'a> {
+    args: &'a ImportArgs,
+    target: ImportTarget,
+    checker: KeyChecker,
+    sender: KeySender,
+}
+
+/// Imports keys and prints the result.
+pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
+    let began = Instant::now();
+    let target = ImportTarget::new(session.client.plain());
+    let checker = KeyChecker::new(target.clone(), args.skip_invalid);
+    let sender = KeySender::new(&session, args.replace, args.rate);
+    let mut importer = Importer { args: &args, target, checker, sender };
+    let result = importer.import(&session).await;
+    let (cut_over, mut counts) = importer.sender.finish(result).await?;
+    counts.skipped = importer.checker.invalid_keys();
+    print_result(&mut session, counts, args.dry_run, cut_over, began)
+}
+
+/// Prints the result of a restore that started at `began`.
+pub(crate) fn say(session: &mut ApiSession, counts: SentCounts, began: Instant) -> Result<(), Failure> {
+    print_result(session, counts, false, None, began)
+}
+
+fn print_result(
+    session: &mut ApiSession,
+    counts: SentCounts,
+    is_dry_run: bool,
+    cut_over: Option<CutOverReport>,
+    began: Instant,
+) -> Result<(), Failure> {
+    if session.output.format == Format::Json {
+        let mut result = json!(counts);
+        if is_dry_run {
+            result["dry_run"] = true.into();
+        }
+        if let Some(report) = cut_over {
+            result["cut_over"] = json!(report);
+        }
+        return Ok(session.output.json(result.to_string().as_bytes())?);
+    }
+    let SentCounts { written, kept, expired, skipped } = counts;
+    let mut text = if is_dry_run {
+        format!("dry run: {written} keys would be written")
+    } else {
+        format!("{written} keys written")
+    };
+    for (count, label) in
+        [(kept, "were there already"), (expired, "had expired"), (skipped, "skipped as invalid")]
+    {
+        if count > 0 {
+            text += &format!(", {count} {label}");
+        }
+    }
+    text += &format!(", in {:.1} s", began.elapsed().as_secs_f64());
+    if let Some(report) = cut_over {
+        text += &format!("\n{report}");
+    }
+    Ok(session.output.line(&text)?)
+}
+
+impl Importer<'_> {
+    async fn import(&mut self, session: &ApiSession) -> Result<Option<CutOverReport>, Failure> {
+        let args = self.args;
+        let scheme = args.source.split_once("://").map(|(scheme, _)| scheme);
+        if matches!(scheme, Some("redis" | "rediss")) {
+            return replica::run(session, self).await;
+        }
+        if args.follow || args.hand_over {
+            let detail = "--follow and --hand-over need a running Redis, redis://HOST";
+            return Err(Failure::usage("Nothing to follow", detail));
+        }
+        if matches!(scheme, Some("http" | "https")) {
+            self.import_cluster(session).await?;
+        } else {
+            self.import_file().await?;
+        }
+        Ok(None)
+    }
+
+    /// Copies a point-in-time backup of another cluster.
+    async fn import_cluster(&mut self, session: &ApiSession) -> Result<(), Failure> {
+        let args = self.args;
+        // Credentials are rejected anyway. Masking them first keeps a comma in a password from splitting it.
+        let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
+        let endpoints = endpoints.map_err(|error| Failure::usage("Invalid cluster address", error))?;
+        // With a local copy, the other cluster does not wait for this one.
+        let directory = tempfile::tempdir()?;
+        let place = BackupPlace::Folder(directory.path().to_owned());
+        let saved = backup::take(&session.client.at(endpoints), &place, None).await?;
+        let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
+        let source = |is_hot| KeySource::Backup { place: &place, name: &saved.name, names: &names, is_hot };
+        if !self.validate(&source(None)).await? {
+            return Ok(());
+        }
+        backup::make_namespaces(session, &saved.head, args.ns.as_deref()).await?;
+        if args.hot_first {
+            self.write(&source(Some(true))).await?;
+            self.write(&source(Some(false))).await
+        } else {
+            self.write(&source(None)).await
+        }
+    }
+
+    async fn import_file(&mut self) -> Result<(), Failure> {
+        let args = self.args;
+        let mut spool = None;
+        let path = if args.source == "-" {
+            // The input is read twice, and a pipe can be read only once.
+            let file = spool.insert(NamedTempFile::new()?);
+            io::copy(&mut io::stdin().lock(), file)?;
+            file.path()
+        } else {
+            let mut file = File::open(&args.source).map_err(|error| {
+                let detail = format!("{}: {error}", redact_url(&args.source));
+                Failure::new(Exit::NotFound, "The source cannot be opened", detail)
+            })?;
+            if file.metadata()?.is_file() {
+                Path::new(&args.source)
+            } else {
+                let copy = spool.insert(NamedTempFile::new()?);
+                io::copy(&mut file, copy)?;
+                copy.path()
+            }
+        };
+        let mut first = Vec::new();
+        File::open(path)?.take(1).read_to_end(&mut first)?;
+        let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
+        let source = match first.first() {
+            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl },
+            Some(b'Q') => {
+                return Err(Failure::usage("This is a backup", "restore it from its directory or bucket")
+                    .hint("quorate backup restore --help"));
+            }
+            Some(b'*') => {
+                return Err(Failure::usage("These are commands of Redis", "redis-cli sends them")
+                    .hint(format!("redis-cli -p 7270 --pipe < {}", args.source)));
+            }
+            _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
+        };
+        if self.validate(&source).await? {
+            self.create_namespace().await;
+            self.write(&source).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_namespace(&self) {
+        if let Some(namespace) = &self.args.ns {
+            // A token that may not create a namespace can still write to an existing one.
+            let _ = self.target.client.make_namespace(namespace).await;
+        }
+    }
+
+    /// Reads the whole source without writing. Returns whether to write it, which a dry run does not.
+    async fn validate(&mut self, source: &KeySource<'_>) -> Result<bool, Failure> {
+        let survey = source.survey(&mut self.checker, self.args.dry_run).await?;
+        if !self.args.dry_run {
+            return Ok(true);
+        }
+        let mut kept = 0;
+        if !self.args.replace {
+            for (namespace, ids) in &survey.ids {
+                let mut scan = self.target.scan(namespace);
+                while let Some(keys) = scan.next_page().await? {
+                    kept += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
+                }
+            }
+        }
+        let written = survey.keys.saturating_sub(kept);
+        self.sender.count(SentCounts { written, kept, expired: survey.expired, skipped: 0 });
+        Ok(false)
+    }
+
+    async fn write(&mut self, source: &KeySource<'_>) -> Result<(), Failure> {
+        let Self { checker, sender, .. } = self;
+        source.each_valid(checker, async |namespace, key| sender.put(namespace, key).await).await?;
+        self.sender.flush().await.map(drop)
+    }
+}
+
+/// Returns the failure for keys that cannot be imported. `first` describes one of them.
+fn invalid_keys(count: u64, first: &str) -> Failure {
+    let title = if count == 1 {
+        "A key cannot be imported".to_owned()
+    } else {
+        format!("{count} keys cannot be imported")
+    };
+    Failure::new(Exit::Error, title, first)
+        .outcome(Outcome::NotApplied)
+        .hint("the same command with --skip-invalid imports all other keys")
+}

@@ -1,0 +1,240 @@
+//! Reads keys from a dump of Redis or Valkey.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_state::collection::Collection;
+use quorate_state::rdb::{DumpItem, DumpReader, DumpedKey, DumpedValue};
+use quorate_state::command::Content;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::map::{CopiedKey, Entry};
+
+use super::FieldTtl;
+use super::validate::describe;
+use crate::error::{Exit, Failure};
+use quorate_util::clock::wall_ms;
+
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Reads a file from its beginning to its end.
+pub(super) fn each(
+    path: &Path,
+    mut take: impl AsyncFnMut(DumpItem) -> Result<(), Failure>,
+) -> impl Future<Output = Result<(), Failure>> {
+    let path = path.to_owned();
+    async move {
+        let (mut file, mut reader, mut is_whole) = (File::open(&path)?, DumpReader::default(), false);
+        let damaged = |why: String| {
+            Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {why}", path.display()))
+        };
+        loop {
+            while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
+                let is_end = item == DumpItem::End;
+                take(item).await?;
+                if is_end {
+                    return Ok(());
+                }
+            }
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            Read::by_ref(&mut file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+            match (piece.is_empty(), is_whole) {
+                (false, _) => reader.push(piece.into()),
+                (true, false) => (is_whole, ()) = (true, reader.hurry()),
+                (true, true) => return Err(damaged("it ends too early".into())),
+            }
+        }
+    }
+}
+
+/// Converts a key of a dump. Returns `None` if all its fields have expired.
+///
+/// # Errors
+/// The reason why the key cannot be imported.
+pub(super) fn copied(dumped: DumpedKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, String> {
+    let DumpedKey { key, mut value, mut deadline_ms, field_deadlines, .. } = dumped;
+    if !field_deadlines.is_empty() && field_ttl.is_none() {
+        let reason = "Quorate has no TTLs for hash fields; use --field-ttl first (the hash expires with its first field) \
+                      or --field-ttl never";
+        return Err(describe(&key, reason));
+    }
+    let now_ms = wall_ms();
+    if let DumpedValue::Collection(Collection::Hash(fields)) = &mut value {
+        for (field, _) in field_deadlines.iter().filter(|(_, deadline_ms)| *deadline_ms <= now_ms) {
+            fields.remove(field);
+        }
+        if fields.is_empty() {
+            return Ok(None);
+        }
+    }
+    if field_ttl == Some(FieldTtl::First) {
+        let first =
+            field_deadlines.iter().map(|(_, deadline_ms)| *deadline_ms).filter(|ms| *ms > now_ms).min();
+        deadline_ms = deadline_ms.into_iter().chain(first).min();
+    }
+    let (value, content) = match value {
+        DumpedValue::Plain(value) => (value, Content::Octets),
+        DumpedValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
+    };
+    entry(&key, value, content, deadline_ms).map(Some)
+}
+
+/// Returns a key that is written now.
+pub(super) fn entry(
+    key: &[u8],
+    value: Bytes,
+    content: Content,
+    deadline: Option<u64>,
+) -> Result<CopiedKey, String> {
+    let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|error| describe(key, &error.to_string()))?;
+    let (len, now_ms) = (value.len() as u64, wall_ms());
+    let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };
+    Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The dumps whose content is known (`README.md` there says where they are from).
+    const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/data/rdb");
+
+    fn text(bytes: &[u8]) -> Value {
+        // Whoever wrote the known content put one mark for each byte that is no text.
+        String::from_utf8_lossy(bytes).replace('\u{fffd}', "").into()
+    }
+
+    /// Returns a key as the known content shows it.
+    fn shown(dumped: &DumpedKey) -> Value {
+        let value = match &dumped.value {
+            DumpedValue::Plain(value) => json!({ "value": text(value) }),
+            DumpedValue::Collection(Collection::Hash(hash)) => {
+                let fields =
+                    hash.iter().map(|(field, value)| (text(field).as_str().unwrap().to_owned(), text(value)));
+                json!({ "hash": fields.collect::<BTreeMap<_, _>>() })
+            }
+            DumpedValue::Collection(Collection::List(list)) => {
+                json!({ "values": list.iter().map(text).collect::<Vec<_>>() })
+            }
+            DumpedValue::Collection(Collection::Set(set)) => {
+                json!({ "members": sorted(set.iter().map(|(member, _)| text(member))) })
+            }
+            DumpedValue::Collection(Collection::SortedSet(set)) => {
+                json!({ "entries": sorted(set.iter().map(|(score, member)| json!([text(member), score]))) })
+            }
+            DumpedValue::Collection(Collection::Stream(stream)) => {
+                json!({ "ids": stream.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>() })
+            }
+        };
+        json!({ "db": dumped.database, "key": text(&dumped.key), "has": value })
+    }
+
+    fn sorted(values: impl Iterator<Item = Value>) -> Vec<Value> {
+        let mut values: Vec<Value> = values.collect();
+        values.sort_by_key(Value::to_string);
+        values
+    }
+
+    /// Returns a key of the known content in the same form.
+    fn known(key: &Value) -> Value {
+        let plain = |value: &Value| text(value.as_str().unwrap().as_bytes());
+        let strings = |name: &str| key[name].as_array().unwrap().iter().map(plain);
+        let value = match key["type"].as_str().unwrap() {
+            "string" => json!({ "value": plain(&key["value"]) }),
+            "hash" => {
+                let fields = key["hash"].as_object().unwrap().iter();
+                let fields = fields.map(|(field, value)| {
+                    (text(field.as_bytes()).as_str().unwrap().to_owned(), plain(value))
+                });
+                json!({ "hash": fields.collect::<BTreeMap<_, _>>() })
+            }
+            "list" => json!({ "values": strings("values").collect::<Vec<_>>() }),
+            "set" => json!({ "members": sorted(strings("members")) }),
+            "zset" => {
+                let entry =
+                    |entry: &Value| json!([plain(&entry["member"]), entry["score"].as_f64().unwrap()]);
+                json!({ "entries": sorted(key["entries"].as_array().unwrap().iter().map(entry)) })
+            }
+            _ => {
+                let messages = key["entries"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .flat_map(|some| some["msgs"].as_array().unwrap());
+                let ids = messages
+                    .filter(|message| message["deleted"] != true)
+                    .map(|message| message["id"].clone());
+                json!({ "ids": ids.collect::<Vec<_>>() })
+            }
+        };
+        json!({ "db": key["db"], "key": plain(&key["key"]), "has": value })
+    }
+
+    #[tokio::test]
+    async fn every_dump_has_what_it_is_known_to_have() {
+        let mut forms = BTreeSet::new();
+        for file in std::fs::read_dir(FOLDER).unwrap().map(|file| file.unwrap().path()) {
+            let (content, name) = (file.with_extension("json"), file.file_stem().unwrap().to_owned());
+            if file.extension().is_none_or(|ending| ending != "rdb") || !content.exists() {
+                continue;
+            }
+            let mut found = Vec::new();
+            each(&file, async |item| {
+                if let DumpItem::Key(dumped) = item {
+                    found.push(shown(&dumped));
+                }
+                Ok(())
+            })
+            .await
+            .unwrap();
+            let content: Value = serde_json::from_slice(&std::fs::read(content).unwrap()).unwrap();
+            let keys = content.as_array().unwrap().iter();
+            forms.extend(keys.clone().map(|key| key["encoding"].to_string()));
+            let expected = keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(known);
+            assert_eq!(sorted(found.into_iter()), sorted(expected), "{name:?}");
+        }
+        assert!(forms.len() >= 10, "{forms:?}");
+    }
+
+    #[tokio::test]
+    async fn deadlines_of_keys_and_fields_are_read() {
+        let folder = Path::new(FOLDER);
+        let (mut deadlines, mut fields) = (0, 0);
+        for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
+            each(&folder.join(name), async |item| {
+                if let DumpItem::Key(dumped) = item {
+                    deadlines += usize::from(dumped.deadline_ms.is_some());
+                    fields += dumped.field_deadlines.len();
+                }
+                Ok(())
+            })
+            .await
+            .unwrap();
+        }
+        assert_eq!((deadlines > 0, fields), (true, 4));
+    }
+
+    #[test]
+    fn fields_that_have_expired_go_and_the_next_one_may_take_the_hash_along() {
+        let mut hash = quorate_state::collection::Dict::default();
+        ["gone", "soon", "stays"].iter().for_each(|field| assert!(hash.put(field.as_bytes(), b"v")));
+        let soon_ms = wall_ms() + 60_000;
+        let dumped = || DumpedKey {
+            database: 0,
+            key: "h".into(),
+            value: DumpedValue::Collection(Collection::Hash(hash.clone())),
+            deadline_ms: None,
+            field_deadlines: vec![("gone".into(), 1), ("soon".into(), soon_ms)],
+        };
+        let entry = |ttl| copied(dumped(), Some(ttl)).unwrap().unwrap().entry.unwrap();
+        let (first, never) = (entry(FieldTtl::First), entry(FieldTtl::Never));
+        assert_eq!((first.deadline, never.deadline), (Some(soon_ms), None));
+        let Content::Collection(kept) = first.content else { panic!("it is a hash") };
+        assert_eq!(kept.len(), 2);
+    }
+}

@@ -1,0 +1,361 @@
+//! Imports from a running Redis: copies its keys, then follows its replication stream.
+//!
+//! For each key that changes, the current value is fetched. Fetching a key twice is harmless, so an import that was killed resumes with
+//! the same command. Only keys in the ledger (`ledger.rs`) are overwritten or deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::map::CopiedKey;
+use tokio::time::{Instant, timeout};
+
+use super::Importer;
+use super::validate::describe;
+use super::cutover::CutOverReport;
+use super::psync::{ChangedAt, HistoryPlace, RedisFeed};
+use super::imported_keys::{ImportLedger, KeyId, key_id};
+use super::live::LiveSource;
+use super::redis::{RedisAddress, RedisSession};
+use super::sender::SentCounts;
+use super::source::{DatabaseMapping, KeySource};
+use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use crate::output::{note, stderr};
+use crate::session::ApiSession;
+use crate::signals::Signals;
+use quorate_common::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
+
+/// How often the offset is saved while following.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+/// How often progress is shown while following.
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
+/// An import from a running Redis.
+pub(super) struct RunningImport<'a, 'b> {
+    pub(super) importer: &'a mut Importer<'b>,
+    pub(super) address: RedisAddress,
+    pub(super) source: LiveSource,
+    pub(super) ledger: ImportLedger,
+    /// The keys that were not imported because the cluster has its own key of that name.
+    conflicts: BTreeSet<(String, KeyId)>,
+}
+
+/// Copies, follows and cuts over, as the arguments request.
+pub(super) async fn run(
+    session: &ApiSession,
+    importer: &mut Importer<'_>,
+) -> Result<Option<CutOverReport>, Failure> {
+    let args = importer.args;
+    let address = RedisAddress::parse(&args.source, session.client.tls())?;
+    let redis = RedisSession::connect(&address).await?;
+    let mapping = DatabaseMapping { namespace: args.ns.clone(), only: address.database };
+    // Imports of different databases into one namespace must not delete each other's keys.
+    let name = match (&args.ns, address.database) {
+        (None, _) => format!("{address}/*"),
+        (Some(namespace), None) => format!("{address}/{namespace}"),
+        (Some(namespace), Some(database)) => format!("{address}/{namespace}:{database}"),
+    };
+    let ledger = ImportLedger::load(&importer.target.client, &name).await?;
+    let source = LiveSource { session: redis, mapping, field_ttl: args.field_ttl };
+    RunningImport { importer, address, source, ledger, conflicts: BTreeSet::new() }.run().await
+}
+
+impl RunningImport<'_, '_> {
+    async fn run(&mut self) -> Result<Option<CutOverReport>, Failure> {
+        let args = self.importer.args;
+        if args.hand_over {
+            self.require_primary().await?;
+        }
+        for (database, keys) in self.source.key_counts().await? {
+            if self.source.mapping.namespace_of(database).is_none() {
+                stderr(&format!(
+                    "left out: database {database} ({keys} keys), because the URL names another one\n"
+                ));
+            }
+        }
+        let offset = self.resume_offset().await?;
+        let mut feed = RedisFeed::attach(&self.address, offset.as_ref()).await?;
+        match feed.dump.take() {
+            Some(file) => self.copy_dump(file.path()).await?,
+            None => self.open_ledger().await?,
+        }
+        if args.dry_run {
+            return Ok(None);
+        }
+        let result = self.replicate(&feed).await;
+        if result.is_err() && feed.needs_full_copy() {
+            // Resuming would stop at the same command again.
+            self.save_offset(None).await?;
+        }
+        result
+    }
+
+    async fn replicate(&mut self, feed: &RedisFeed) -> Result<Option<CutOverReport>, Failure> {
+        self.catch_up(feed).await?;
+        if self.importer.args.follow {
+            self.follow(feed).await?;
+        }
+        if self.importer.args.hand_over {
+            return self.cut_over(feed).await.map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Returns the offset to resume from, or `None` if everything must be copied.
+    async fn resume_offset(&self) -> Result<Option<HistoryPlace>, Failure> {
+        let args = self.importer.args;
+        let offset = self.ledger.offset(self.address.database);
+        if offset.is_none() || args.dry_run {
+            return Ok(None);
+        }
+        let namespaces = self.importer.target.namespaces().await?;
+        for namespace in self.imported_namespaces() {
+            let keys = namespaces.get(&namespace).map_or(0, |view| view.keys);
+            // Keys are missing here if they were flushed or evicted, but also if they just expired. That is normal in a cache, and
+            // a cut-over finds out which it was, so --follow and --hand-over start again only if all keys are missing.
+            let expected = if args.follow || args.hand_over { 1 } else { self.ledger.count(&namespace) };
+            if keys < expected {
+                return Ok(None);
+            }
+        }
+        Ok(offset)
+    }
+
+    /// Returns the namespaces of this import that have imported keys.
+    pub(super) fn imported_namespaces(&self) -> BTreeSet<String> {
+        self.ledger
+            .namespaces()
+            .filter(|namespace| self.source.mapping.includes(namespace))
+            .cloned()
+            .collect()
+    }
+
+    async fn open_ledger(&mut self) -> Result<(), Failure> {
+        self.importer.create_namespace().await;
+        let value_bytes_max = self.importer.target.value_bytes_max(NAMESPACE_DEFAULT).await?;
+        self.ledger.open_for_writing(value_bytes_max).await
+    }
+
+    /// Saves the offset. After a run that left keys out, the next run copies everything, and so tries those keys again.
+    pub(super) async fn save_offset(&mut self, offset: Option<HistoryPlace>) -> Result<(), Failure> {
+        let is_complete = self.conflicts.is_empty() && self.importer.checker.invalid_keys() == 0;
+        self.ledger.save_offset(offset.filter(|_| is_complete), self.address.database).await
+    }
+
+    /// Writes the keys of a full resync, and deletes the previously imported keys that it lacks.
+    async fn copy_dump(&mut self, path: &Path) -> Result<(), Failure> {
+        let args = self.importer.args;
+        let mapping = self.source.mapping.clone();
+        let source = KeySource::Dump { path, mapping: &mapping, field_ttl: args.field_ttl };
+        let mut survey = source.survey(&mut self.importer.checker, true).await?;
+        if !args.dry_run {
+            self.open_ledger().await?;
+            self.save_offset(None).await?;
+        }
+        for namespace in self.imported_namespaces() {
+            survey.ids.entry(namespace).or_default();
+        }
+        for (namespace, ids) in &mut survey.ids {
+            let deleted = self.reconcile(namespace, ids).await?;
+            if args.dry_run {
+                self.importer
+                    .sender
+                    .count(SentCounts { written: ids.len() as u64 + deleted, ..SentCounts::default() });
+                continue;
+            }
+            self.ledger.retain(namespace, ids).await?;
+            ids.retain(|id| !self.ledger.contains(namespace, *id));
+            self.ledger.add(namespace, &ids.iter().copied().collect::<Vec<_>>()).await?;
+        }
+        self.importer.sender.count(SentCounts { expired: survey.expired, ..SentCounts::default() });
+        if args.dry_run {
+            return Ok(());
+        }
+        let (Importer { checker, sender, .. }, ledger, new_ids) =
+            (&mut *self.importer, &self.ledger, &survey.ids);
+        source
+            .each_valid(checker, async |namespace, key| {
+                let id = key_id(key.key.user_key());
+                if !ledger.contains(namespace, id) {
+                    return Ok(());
+                }
+                // A client of this cluster may have created the key since the scan.
+                let is_new = new_ids.get(namespace).is_some_and(|ids| ids.contains(&id));
+                sender.put_as(namespace, key, args.replace || !is_new).await
+            })
+            .await?;
+        sender.flush().await.map(drop)
+    }
+
+    /// Compares a namespace with the ids in a dump. Removes the cluster's own keys from `ids`, and deletes the imported keys that
+    /// are not in the dump. Returns the number of those.
+    async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
+        let args = self.importer.args;
+        let (mut scan, mut deleted) = (self.importer.target.scan(namespace), 0);
+        while let Some(keys) = scan.next_page().await? {
+            for key in keys {
+                let id = key_id(&key);
+                if !self.ledger.contains(namespace, id) {
+                    if !args.replace && ids.remove(&id) {
+                        self.report_conflict(namespace, &key);
+                    }
+                } else if !ids.contains(&id) {
+                    deleted += 1;
+                    if !args.dry_run {
+                        self.delete(namespace, &key).await?;
+                    }
+                }
+            }
+        }
+        self.importer.sender.flush().await?;
+        Ok(deleted)
+    }
+
+    fn report_conflict(&mut self, namespace: &str, key: &[u8]) {
+        if !self.conflicts.insert((namespace.to_owned(), key_id(key))) {
+            return;
+        }
+        self.importer.sender.count(SentCounts { kept: 1, ..SentCounts::default() });
+        if self.conflicts.len() <= IMPORT_REPORTED_KEYS_MAX {
+            let reason = format!("it already exists in namespace {namespace}; --replace overwrites it");
+            stderr(&format!("not imported: {}\n", describe(key, &reason)));
+        }
+    }
+
+    async fn delete(&mut self, namespace: &str, key: &[u8]) -> Result<(), Failure> {
+        // An invalid name was never written.
+        let Ok(key) = Key::new(DEFAULT_NAMESPACE, key) else { return Ok(()) };
+        self.importer.sender.put_as(namespace, CopiedKey { key, entry: None, is_lock: false }, true).await
+    }
+
+    /// Imports every write that the Redis has executed so far. Returns the number of changed keys.
+    pub(super) async fn catch_up(&mut self, feed: &RedisFeed) -> Result<usize, Failure> {
+        let (last, mut count) = (self.source.offset().await?, 0);
+        loop {
+            let changed = feed.take()?;
+            let offset = feed.place(&changed);
+            count += changed.keys.len();
+            self.apply(changed).await?;
+            if offset.offset >= last {
+                self.save_offset(Some(offset)).await?;
+                return Ok(count);
+            }
+            timeout(IMPORT_STREAM_TIMEOUT, feed.more()).await.map_err(|_| {
+                let seconds = IMPORT_STREAM_TIMEOUT.as_secs();
+                let detail = format!("it stayed at offset {} of {last} for {seconds} s", offset.offset);
+                Failure::new(Exit::Unavailable, "The replication stream stalled", detail)
+                    .hint("run the same command again")
+            })?;
+        }
+    }
+
+    async fn follow(&mut self, feed: &RedisFeed) -> Result<(), Failure> {
+        let mut signals = Signals::new()?;
+        let written = self.importer.sender.flush().await?.written;
+        stderr(&format!(
+            "Caught up after {written} keys. Following changes; Ctrl-C stops, and --hand-over resumes from here.\n"
+        ));
+        let (mut saved, mut shown) = (Instant::now(), Instant::now());
+        loop {
+            tokio::select! {
+                () = signals.next() => return self.catch_up(feed).await.map(drop),
+                () = feed.more() => {}
+            }
+            let changed = feed.take()?;
+            let offset = feed.place(&changed);
+            self.apply(changed).await?;
+            if saved.elapsed() >= SAVE_EVERY {
+                saved = Instant::now();
+                self.save_offset(Some(offset)).await?;
+            }
+            if shown.elapsed() >= PROGRESS_EVERY {
+                shown = Instant::now();
+                note(&format!("{} keys written", self.importer.sender.flush().await?.written));
+            }
+        }
+    }
+
+    /// Imports a part of the replication stream.
+    async fn apply(&mut self, changed: ChangedAt) -> Result<(), Failure> {
+        let mapping = &self.source.mapping;
+        let mut replaced: BTreeSet<String> =
+            changed.databases.iter().filter_map(|database| mapping.namespace_of(*database)).collect();
+        if changed.is_all_flushed {
+            replaced.extend(self.imported_namespaces());
+        }
+        let mut keys: BTreeMap<String, BTreeSet<Bytes>> = BTreeMap::new();
+        for (database, key) in changed.keys {
+            if let Some(namespace) = mapping.namespace_of(database) {
+                keys.entry(namespace).or_default().insert(key);
+            }
+        }
+        for namespace in &replaced {
+            self.copy_namespace(namespace).await?;
+        }
+        for (namespace, keys) in keys {
+            self.copy_keys(&namespace, &keys.into_iter().collect::<Vec<_>>()).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies all keys of a namespace again, after a flush or a `SWAPDB`.
+    async fn copy_namespace(&mut self, namespace: &str) -> Result<(), Failure> {
+        let mut seen = BTreeSet::new();
+        let mut scan = self.source.scan(namespace).await?;
+        while let Some(mut keys) = self.source.next_page(&mut scan).await? {
+            keys.retain(|key| seen.insert(key_id(key)));
+            self.copy_keys(namespace, &keys).await?;
+        }
+        let mut scan = self.importer.target.scan(namespace);
+        while let Some(mut keys) = scan.next_page().await? {
+            keys.retain(|key| self.ledger.contains(namespace, key_id(key)) && seen.insert(key_id(key)));
+            self.copy_keys(namespace, &keys).await?;
+        }
+        self.ledger.retain(namespace, &seen).await
+    }
+
+    /// Gives distinct keys their current value at the source.
+    async fn copy_keys(&mut self, namespace: &str, keys: &[Bytes]) -> Result<(), Failure> {
+        let replaces = self.importer.args.replace;
+        for keys in keys.chunks(IMPORT_FETCH_KEYS) {
+            let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
+            let (mut new_keys, mut new_values, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+            for (key, value) in keys.iter().zip(values) {
+                let id = key_id(key);
+                match (value, self.ledger.contains(namespace, id)) {
+                    (Some(value), true) => self.importer.sender.put_as(namespace, value, true).await?,
+                    (Some(value), false) => {
+                        new_keys.push(key.clone());
+                        new_values.push(value);
+                    }
+                    (None, true) => {
+                        self.delete(namespace, key).await?;
+                        deleted.push(id);
+                    }
+                    (None, false) => {}
+                }
+            }
+            if !replaces {
+                let existing = self.importer.target.entries(namespace, &new_keys).await?;
+                let mut absent = Vec::new();
+                for (value, existing) in new_values.into_iter().zip(existing) {
+                    match existing {
+                        Some(_) => self.report_conflict(namespace, value.key.user_key()),
+                        None => absent.push(value),
+                    }
+                }
+                new_values = absent;
+            }
+            let added: Vec<KeyId> = new_values.iter().map(|value| key_id(value.key.user_key())).collect();
+            self.ledger.add(namespace, &added).await?;
+            for value in new_values {
+                self.importer.sender.put_as(namespace, value, replaces).await?;
+            }
+            self.importer.sender.flush().await?;
+            self.ledger.remove(namespace, &deleted).await?;
+        }
+        Ok(())
+    }
+}

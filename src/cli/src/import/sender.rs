@@ -1,0 +1,294 @@
+//! Sends many keys to a cluster: together, some requests at once, and at a bounded rate.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use quorate_base::codec::put_varint;
+use quorate_state::map::{CopiedKey, put_copied};
+use quorate_base::slot::Slot;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::client::failure;
+use crate::error::{About, Exit, Failure};
+use crate::session::ApiSession;
+use quorate_client::{ApiAnswer, ApiRequest, Client, ClientError};
+use quorate_util::outcome::Outcome;
+
+/// So many bytes of keys are put in order of slot before they are sent. A cluster takes neighbours faster.
+const SORTED_BYTES: usize = 256 << 20;
+/// About how many bytes of keys travel in one request.
+const TOGETHER_BYTES: usize = 1 << 20;
+/// Requests that are under way at once.
+const AT_ONCE: usize = 8;
+/// With a bounded rate, so many requests share the keys of a second.
+const PACED_REQUESTS_PER_SECOND: u64 = 10;
+/// How long a cluster may be without a leader before the import ends.
+const PATIENCE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What became of keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct SentCounts {
+    /// Keys that were written or removed.
+    pub(crate) written: u64,
+    /// Keys that were there already and stayed.
+    pub(crate) kept: u64,
+    /// Keys that had expired.
+    #[serde(default)]
+    pub(crate) expired: u64,
+    /// Invalid keys that were skipped.
+    #[serde(default)]
+    pub(crate) skipped: u64,
+}
+
+/// Keys that wait to be sent to one namespace, encoded as they will be.
+#[derive(Debug, Default)]
+struct WaitingKeys {
+    encoded: Vec<u8>,
+    /// The slot of each key, and its place in `encoded`.
+    places: Vec<(Slot, Range<u32>)>,
+    /// Whether a key came after one of a later slot.
+    needs_sorting: bool,
+}
+
+impl WaitingKeys {
+    /// Adds a key. Returns how many bytes it takes.
+    fn push(&mut self, copied: &CopiedKey) -> usize {
+        let (slot, start) = (copied.key.slot(), self.encoded.len());
+        self.needs_sorting |= self.places.last().is_some_and(|(before, _)| *before > slot);
+        put_copied(&mut self.encoded, copied);
+        self.places.push((slot, start as u32..self.encoded.len() as u32));
+        self.encoded.len() - start
+    }
+
+    /// Returns the bodies of requests with all keys in order of slot, each with its number of keys.
+    fn bodies(&mut self, keys_max: usize) -> impl Iterator<Item = (Bytes, u64)> {
+        self.places.sort_unstable_by_key(|(slot, place)| (*slot, place.start));
+        let (encoded, mut left) = (&self.encoded, &self.places[..]);
+        std::iter::from_fn(move || {
+            let (mut count, mut bytes) = (0, 0);
+            while count < left.len().min(keys_max) && bytes < TOGETHER_BYTES {
+                (count, bytes) = (count + 1, bytes + left[count].1.len());
+            }
+            let mut body = Vec::with_capacity(size_of::<u64>() + bytes);
+            put_varint(&mut body, count as u64);
+            for (_, place) in left.split_off(..count)? {
+                body.extend_from_slice(&encoded[place.start as usize..place.end as usize]);
+            }
+            (count > 0).then(|| (body.into(), count as u64))
+        })
+    }
+}
+
+/// Sends keys to a cluster.
+pub(crate) struct KeySender {
+    client: Client,
+    replaces: bool,
+    /// Most keys a second.
+    rate: Option<u64>,
+    began: Instant,
+    sent: u64,
+    /// By namespace: the keys that are written only if they are absent, and those that replace existing ones.
+    waiting: BTreeMap<String, [WaitingKeys; 2]>,
+    waiting_bytes: usize,
+    /// Each request returns its result, and whether one of its attempts had an unknown outcome.
+    under_way: JoinSet<(Result<SentCounts, ClientError>, bool)>,
+    counts: SentCounts,
+    /// Whether keys may have been written that `counts` does not include.
+    is_uncertain: bool,
+}
+
+impl KeySender {
+    /// Creates a sender. It replaces keys that are there, or lets them be.
+    pub(crate) fn new(session: &ApiSession, replaces: bool, rate: Option<u64>) -> Self {
+        Self {
+            client: session.client.plain(),
+            replaces,
+            rate,
+            began: Instant::now(),
+            sent: 0,
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+            under_way: JoinSet::new(),
+            counts: SentCounts::default(),
+            is_uncertain: false,
+        }
+    }
+
+    /// Adds a key. Waits if many are under way.
+    pub(crate) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
+        self.put_as(namespace, key, self.replaces).await
+    }
+
+    /// Adds a key, and chooses for this key alone whether it replaces an existing one.
+    pub(super) async fn put_as(
+        &mut self,
+        namespace: &str,
+        key: CopiedKey,
+        replaces: bool,
+    ) -> Result<(), Failure> {
+        if !self.waiting.contains_key(namespace) {
+            self.waiting.insert(namespace.to_owned(), Default::default());
+        }
+        let Some(waiting) = self.waiting.get_mut(namespace) else { return Ok(()) };
+        let waiting = &mut waiting[usize::from(replaces)];
+        self.waiting_bytes += waiting.push(&key);
+        // The keys of a backup come in order, so they need not wait for others.
+        if !waiting.needs_sorting && waiting.encoded.len() >= TOGETHER_BYTES {
+            let keys = std::mem::take(waiting);
+            self.send_sorted(namespace, keys, replaces).await?;
+        } else if self.waiting_bytes >= SORTED_BYTES {
+            self.send_all().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends what is left, and waits until everything was taken.
+    pub(crate) async fn flush(&mut self) -> Result<SentCounts, Failure> {
+        self.send_all().await?;
+        self.settle(0).await?;
+        Ok(self.counts)
+    }
+
+    /// Adds to the counts.
+    pub(super) fn count(&mut self, more: SentCounts) {
+        self.counts.written += more.written;
+        self.counts.kept += more.kept;
+        self.counts.expired += more.expired;
+    }
+
+    /// Ends a command that had this result. A failure gets the outcome of the whole command, not that of the last request.
+    pub(crate) async fn finish<T>(
+        &mut self,
+        result: Result<T, Failure>,
+    ) -> Result<(T, SentCounts), Failure> {
+        let mut failure = match result {
+            Ok(value) => match self.flush().await {
+                Ok(counts) => return Ok((value, counts)),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
+        };
+        while !self.under_way.is_empty() {
+            // The requests in flight are needed for the count. Only the first failure is reported.
+            let _ = self.settle(0).await;
+        }
+        if self.counts.written > 0 {
+            failure.partial = Some(self.counts.written);
+        } else if self.is_uncertain {
+            failure.outcome = Some(Outcome::Unknown);
+        }
+        if failure.partial.is_some() || failure.outcome == Some(Outcome::Unknown) {
+            failure.exit = Exit::Unknown;
+        }
+        Err(failure)
+    }
+
+    async fn send_all(&mut self) -> Result<(), Failure> {
+        for (namespace, [if_absent, replacing]) in std::mem::take(&mut self.waiting) {
+            self.send_sorted(&namespace, if_absent, false).await?;
+            self.send_sorted(&namespace, replacing, true).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_sorted(
+        &mut self,
+        namespace: &str,
+        mut keys: WaitingKeys,
+        replaces: bool,
+    ) -> Result<(), Failure> {
+        self.waiting_bytes -= keys.encoded.len();
+        let keys_max =
+            self.rate.map_or(usize::MAX, |rate| (rate / PACED_REQUESTS_PER_SECOND).max(1) as usize);
+        for (body, count) in keys.bodies(keys_max) {
+            self.send(namespace, body, count, replaces).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, namespace: &str, body: Bytes, keys: u64, replaces: bool) -> Result<(), Failure> {
+        self.settle(AT_ONCE - 1).await?;
+        self.sent += keys;
+        if let Some(rate) = self.rate {
+            sleep_until(self.began + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
+        }
+        let path = format!("/v1/import/{}?replace={replaces}", quorate_client::encode(namespace.as_bytes()));
+        let request = ApiRequest::new(Method::POST, path).bytes(body).repeatable().timeout(PATIENCE);
+        self.under_way.spawn(sent(self.client.clone(), request, keys));
+        Ok(())
+    }
+
+    /// Waits until at most so many requests are under way.
+    async fn settle(&mut self, at_most: usize) -> Result<(), Failure> {
+        while self.under_way.len() > at_most {
+            let Some(done) = self.under_way.join_next().await else { return Ok(()) };
+            let (done, is_uncertain) = done.map_err(std::io::Error::other)?;
+            self.is_uncertain |= is_uncertain;
+            self.count(done.map_err(|error| failure(error, true, &About::Cluster))?);
+        }
+        Ok(())
+    }
+}
+
+/// Sends a request with this many keys. Also returns whether an attempt had an unknown outcome.
+async fn sent(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCounts, ClientError>, bool) {
+    let (response, is_uncertain) = call_with_retries(&client, &request).await;
+    let done = response.and_then(|response| response.parse::<SentCounts>());
+    (
+        done.map(|done| SentCounts { expired: keys.saturating_sub(done.written + done.kept), ..done }),
+        is_uncertain,
+    )
+}
+
+/// Sends an idempotent request, and retries temporary failures for [`PATIENCE`]. Also returns whether an attempt had an unknown
+/// outcome.
+pub(super) async fn call_with_retries(
+    client: &Client,
+    request: &ApiRequest,
+) -> (Result<ApiAnswer, ClientError>, bool) {
+    let (until, mut is_uncertain) = (Instant::now() + PATIENCE, false);
+    loop {
+        let error = match client.call(request).await {
+            Ok(response) => return (Ok(response), is_uncertain),
+            Err(error) => error,
+        };
+        is_uncertain |= error.outcome() == Outcome::Unknown;
+        if !error.is_temporary() || Instant::now() >= until {
+            return (Err(error), is_uncertain);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::codec::Decoder;
+    use quorate_base::key::Key;
+    use quorate_state::map::copied_keys;
+
+    use super::*;
+
+    #[test]
+    fn keys_leave_in_order_of_slot_and_no_more_at_once_than_a_rate_allows() {
+        let key = |number: u32| CopiedKey {
+            key: Key::new(0, &number.to_be_bytes()).unwrap(),
+            entry: None,
+            is_lock: false,
+        };
+        let (mut keys, mut waiting): (Vec<_>, _) = ((0..25).map(key).collect(), WaitingKeys::default());
+        for key in &keys {
+            waiting.push(key);
+        }
+        let (bodies, counts): (Vec<Bytes>, Vec<u64>) = waiting.bodies(10).unzip();
+        let sent: Vec<_> =
+            bodies.into_iter().flat_map(|body| copied_keys(&mut Decoder::new(body)).unwrap()).collect();
+        keys.sort_by_key(|copied| copied.key.slot());
+        assert_eq!((sent, counts), (keys, vec![10, 10, 5]));
+    }
+}

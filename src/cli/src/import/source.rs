@@ -1,0 +1,227 @@
+//! Sources of keys that can be read twice. The first pass validates every key, so that an invalid source changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use quorate_state::rdb::DumpItem;
+use quorate_base::key::NamespaceId;
+use quorate_state::map::CopiedKey;
+
+use super::validate::{KeyChecker, describe};
+use super::imported_keys::{KeyId, key_id};
+use super::{FieldTtl, rdb, json};
+use quorate_node::backup::repository::BackupPlace;
+use crate::backup::each_key;
+use crate::error::Failure;
+use crate::output::stderr;
+use quorate_util::clock::wall_ms;
+
+/// Maps the databases of a Redis to namespaces.
+#[derive(Debug, Clone)]
+pub(super) struct DatabaseMapping {
+    /// The namespace for all databases. Without it, each database goes to the namespace with its number.
+    pub(super) namespace: Option<String>,
+    /// The only database to import, if the URL names one.
+    pub(super) only: Option<u32>,
+}
+
+impl DatabaseMapping {
+    /// Returns the namespace of a database, or `None` if the database is not imported.
+    pub(super) fn namespace_of(&self, database: u32) -> Option<String> {
+        if self.only.is_some_and(|only| only != database) {
+            return None;
+        }
+        Some(self.namespace.clone().unwrap_or_else(|| database.to_string()))
+    }
+
+    /// Returns whether this import writes to a namespace.
+    pub(super) fn includes(&self, namespace: &str) -> bool {
+        match &self.namespace {
+            Some(own) => own == namespace,
+            None => self.only.is_none_or(|only| only.to_string() == namespace),
+        }
+    }
+}
+
+/// Describes a key that two databases would write to the same namespace.
+pub(super) fn name_collision(key: &[u8], first: u32, second: u32) -> String {
+    let reason =
+        format!("database {second} has a key of the same name as database {first}, and --ns merges them");
+    describe(key, &reason)
+}
+
+/// A source of keys.
+pub(super) enum KeySource<'a> {
+    /// An RDB file.
+    Dump { path: &'a Path, mapping: &'a DatabaseMapping, field_ttl: Option<FieldTtl> },
+    /// A file of JSON lines.
+    Lines { path: &'a Path, namespace: &'a str },
+    /// A backup of another cluster. `is_hot` selects only the recently read keys, or only the others.
+    Backup {
+        place: &'a BackupPlace,
+        name: &'a str,
+        names: &'a BTreeMap<NamespaceId, String>,
+        is_hot: Option<bool>,
+    },
+}
+
+/// One item of a source.
+enum SourceItem<'a> {
+    /// A key and its namespace.
+    Key(&'a str, CopiedKey),
+    /// The reason why a key cannot be imported.
+    Invalid(String),
+    /// A part of a dump that has no equivalent in Quorate.
+    Unsupported(&'static str),
+}
+
+/// The result of the first pass.
+#[derive(Debug, Default)]
+pub(super) struct SourceSurvey {
+    /// The number of valid keys that have not expired.
+    pub(super) keys: u64,
+    /// The number of valid keys that have expired.
+    pub(super) expired: u64,
+    /// The ids of the keys that have not expired, by namespace, if they were requested.
+    pub(super) ids: BTreeMap<String, BTreeSet<KeyId>>,
+}
+
+impl KeySource<'_> {
+    /// Validates all keys.
+    ///
+    /// # Errors
+    /// If the source is damaged, or if a key is invalid and may not be skipped.
+    pub(super) async fn survey(
+        &self,
+        checker: &mut KeyChecker,
+        collects_ids: bool,
+    ) -> Result<SourceSurvey, Failure> {
+        let (mut survey, mut unsupported) = (SourceSurvey::default(), BTreeMap::<_, u64>::new());
+        let now_ms = wall_ms();
+        self.each(async |item| {
+            match item {
+                SourceItem::Unsupported(name) => *unsupported.entry(name).or_default() += 1,
+                SourceItem::Invalid(problem) => checker.report(problem),
+                SourceItem::Key(namespace, key) => {
+                    let deadline = key.entry.as_ref().and_then(|entry| entry.deadline);
+                    if let Some(problem) = checker.problem(namespace, &key).await? {
+                        checker.report(problem);
+                    } else if deadline.is_some_and(|deadline| deadline <= now_ms) {
+                        survey.expired += 1;
+                    } else {
+                        survey.keys += 1;
+                        if collects_ids {
+                            survey
+                                .ids
+                                .entry(namespace.to_owned())
+                                .or_default()
+                                .insert(key_id(key.key.user_key()));
+                        }
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await?;
+        for (name, count) in unsupported {
+            stderr(&format!("left out: {name} ({count})\n"));
+        }
+        checker.require_valid()?;
+        Ok(survey)
+    }
+
+    /// Calls `take` with each valid key and its namespace.
+    pub(super) async fn each_valid(
+        &self,
+        checker: &mut KeyChecker,
+        mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.each(async |item| {
+            let problem = match item {
+                SourceItem::Unsupported(_) => return Ok(()),
+                SourceItem::Invalid(problem) => problem,
+                SourceItem::Key(namespace, key) => match checker.problem(namespace, &key).await? {
+                    Some(problem) => problem,
+                    None => return take(namespace, key).await,
+                },
+            };
+            // The file may have changed since the first pass.
+            checker.report(problem);
+            checker.require_valid()
+        })
+        .await
+    }
+
+    async fn each(
+        &self,
+        mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match *self {
+            Self::Dump { path, mapping, field_ttl } => each_of_dump(path, mapping, field_ttl, take).await,
+            Self::Lines { path, namespace } => {
+                for (index, line) in BufReader::new(File::open(path)?).split(b'\n').enumerate() {
+                    let line = line?;
+                    if line.trim_ascii().is_empty() {
+                        continue;
+                    }
+                    take(match json::key_of(&line) {
+                        Ok(key) => SourceItem::Key(namespace, key),
+                        Err(reason) => SourceItem::Invalid(format!("line {}: {reason}", index + 1)),
+                    })
+                    .await?;
+                }
+                Ok(())
+            }
+            Self::Backup { place, name, names, is_hot } => {
+                each_key(place, name, names, is_hot, async |namespace, key| {
+                    take(SourceItem::Key(namespace, key)).await
+                })
+                .await
+            }
+        }
+    }
+}
+
+async fn each_of_dump(
+    path: &Path,
+    mapping: &DatabaseMapping,
+    field_ttl: Option<FieldTtl>,
+    mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    // The first database of each name. Names can collide only if databases share a namespace.
+    let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
+    let now_ms = wall_ms();
+    rdb::each(path, async |item| {
+        let dumped = match item {
+            DumpItem::Key(dumped) => *dumped,
+            DumpItem::LeftOut(name) => return take(SourceItem::Unsupported(name)).await,
+            DumpItem::Invalid { database, key, error } if mapping.namespace_of(database).is_some() => {
+                return take(SourceItem::Invalid(describe(
+                    &key,
+                    &format!("in database {database}: {error}"),
+                )))
+                .await;
+            }
+            DumpItem::Invalid { .. } | DumpItem::End => return Ok(()),
+        };
+        let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };
+        if mapping.namespace.is_some() {
+            if dumped.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+                // An expired key must not replace the key of that name from another database.
+                return Ok(());
+            }
+            let first = *databases.entry(key_id(&dumped.key)).or_insert(dumped.database);
+            if first != dumped.database {
+                return take(SourceItem::Invalid(name_collision(&dumped.key, first, dumped.database))).await;
+            }
+        }
+        match rdb::copied(dumped, field_ttl) {
+            Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
+            Ok(None) => Ok(()),
+            Err(problem) => take(SourceItem::Invalid(problem)).await,
+        }
+    })
+    .await
+}

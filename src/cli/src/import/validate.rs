@@ -1,0 +1,101 @@
+//! Validates keys before they are sent, and reports the invalid ones.
+
+use std::collections::BTreeSet;
+
+use quorate_state::command::Content;
+use quorate_base::key::NUMBERED_NAMESPACES;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_state::map::CopiedKey;
+
+use super::invalid_keys;
+use super::imported_keys::{KeyId, key_id};
+use super::target::ImportTarget;
+use crate::error::Failure;
+use crate::output::stderr;
+use quorate_common::limits::IMPORT_REPORTED_KEYS_MAX;
+
+/// The most bytes of a key's name that a message shows.
+const SHOWN_KEY_BYTES: usize = 100;
+
+/// Checks keys against the limits of the target cluster.
+pub(super) struct KeyChecker {
+    target: ImportTarget,
+    /// The cluster's `--value-max`, requested when the first key is checked.
+    value_bytes_max: Option<usize>,
+    skips_invalid: bool,
+    /// Hashes of the problems so far, so that a key that is read again counts once.
+    problems: BTreeSet<KeyId>,
+    first_problem: Option<String>,
+}
+
+impl KeyChecker {
+    pub(super) fn new(target: ImportTarget, skips_invalid: bool) -> Self {
+        Self { target, value_bytes_max: None, skips_invalid, problems: BTreeSet::new(), first_problem: None }
+    }
+
+    /// Returns the reason why the cluster would reject a key, if there is one.
+    pub(super) async fn problem(
+        &mut self,
+        namespace: &str,
+        key: &CopiedKey,
+    ) -> Result<Option<String>, Failure> {
+        let Some(entry) = &key.entry else { return Ok(None) };
+        let describe = |reason: String| Ok(Some(describe(key.key.user_key(), &reason)));
+        if namespace.parse::<u32>().is_ok_and(|number| number >= NUMBERED_NAMESPACES.into()) {
+            let last = NUMBERED_NAMESPACES - 1;
+            return describe(format!("database {namespace} is above the last one, {last}; use --ns NAME"));
+        }
+        let value_bytes_max = match self.value_bytes_max {
+            Some(bytes) => bytes,
+            None => *self.value_bytes_max.insert(self.target.value_bytes_max(namespace).await?),
+        };
+        let bytes = entry.plain_bytes();
+        let is_collection = matches!(entry.content, Content::Collection(_));
+        if is_collection && bytes > VALUE_BYTES_CEILING {
+            return describe(format!("the collection has {bytes} bytes, the limit is {VALUE_BYTES_CEILING}"));
+        }
+        if !is_collection && bytes > value_bytes_max {
+            return describe(format!(
+                "the value has {bytes} bytes, the limit is {value_bytes_max} (--value-max of the nodes)"
+            ));
+        }
+        match entry.validate() {
+            Ok(()) => Ok(None),
+            Err(error) => describe(error.to_string()),
+        }
+    }
+
+    /// Records an invalid key. The first ones are printed, with or without a terminal.
+    pub(super) fn report(&mut self, problem: String) {
+        if !self.problems.insert(key_id(problem.as_bytes())) {
+            return;
+        }
+        if self.problems.len() <= IMPORT_REPORTED_KEYS_MAX {
+            let label = if self.skips_invalid { "skipped" } else { "invalid" };
+            stderr(&format!("{label}: {problem}\n"));
+        }
+        self.first_problem.get_or_insert(problem);
+    }
+
+    /// Fails if an invalid key was reported, unless such keys are skipped.
+    pub(super) fn require_valid(&self) -> Result<(), Failure> {
+        match &self.first_problem {
+            Some(first) if !self.skips_invalid => Err(invalid_keys(self.invalid_keys(), first)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the number of invalid keys so far.
+    pub(super) fn invalid_keys(&self) -> u64 {
+        self.problems.len() as u64
+    }
+}
+
+/// Returns a message about a key.
+pub(super) fn describe(key: &[u8], reason: &str) -> String {
+    if key.len() <= SHOWN_KEY_BYTES {
+        return format!("key \"{}\": {reason}", key.escape_ascii());
+    }
+    // The hash distinguishes long names that have the same prefix.
+    format!("key \"{}\"... (hash {:016x}): {reason}", key[..SHOWN_KEY_BYTES].escape_ascii(), key_id(key))
+}

@@ -1,0 +1,141 @@
+//! `quorate rebalance`: what moves by itself in a cluster.
+
+use std::time::Duration;
+
+use hyper::Method;
+use quorate_base::NodeId;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::client::CliRequest;
+use crate::error::{About, Exit, Failure};
+use crate::output::Format;
+use crate::session::ApiSession;
+use crate::table::{Table, ids, maybe};
+use quorate_common::api_types::RebalanceView;
+
+const REBALANCE: &str = "/v1/cluster/rebalance";
+/// The pause between two looks at the plan.
+const POLL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RebalanceArgs {
+    /// Only show the plan, as `status` does
+    #[arg(long)]
+    dry_run: bool,
+    #[command(subcommand)]
+    command: Option<RebalanceCommand>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum RebalanceCommand {
+    /// Show the plan: which replicas, slots and leaderships move, and why
+    Status,
+    /// Keep everything where it is, until `resume`
+    Pause,
+    /// Let things move by themselves again
+    Resume,
+}
+
+/// Runs a `quorate rebalance` command.
+pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<(), Failure> {
+    let command = match args.command {
+        _ if args.dry_run => RebalanceCommand::Status,
+        Some(command) => command,
+        None => {
+            await_balance(&session).await?;
+            RebalanceCommand::Status
+        }
+    };
+    let request = match command {
+        RebalanceCommand::Status => plan(),
+        RebalanceCommand::Pause => pause(true),
+        RebalanceCommand::Resume => pause(false),
+    };
+    let answer = session.client.call(request).await?;
+    let text = match command {
+        _ if session.output.format == Format::Json => return Ok(session.output.json(&answer.body)?),
+        RebalanceCommand::Status => render(&answer.read()?),
+        RebalanceCommand::Pause => "replicas, slots and leaderships stay where they are".to_owned(),
+        RebalanceCommand::Resume => "replicas, slots and leaderships move by themselves".to_owned(),
+    };
+    Ok(session.output.line(&text)?)
+}
+
+/// Lets things move, and waits until the plan is empty.
+async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
+    session.client.call(pause(false)).await?;
+    let mut wait = session.change_wait();
+    loop {
+        let RebalanceView { next, settling, .. } = session.client.call(plan()).await?.read()?;
+        let progress = match next.first() {
+            Some(first) => format!("{} moves left; group {}: {}", next.len(), first.group, first.reason),
+            None if settling.is_empty() => return Ok(()),
+            None => not_planned(&settling),
+        };
+        if !wait.goes_on(&progress) {
+            let failure = Failure::new(Exit::Unknown, "The cluster is not balanced in time", progress);
+            return Err(failure.ask("operation list"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn plan() -> CliRequest {
+    CliRequest::new(Method::GET, REBALANCE, About::Cluster)
+}
+
+fn pause(paused: bool) -> CliRequest {
+    CliRequest::new(Method::PUT, REBALANCE, About::Cluster).json(&json!({ "paused": paused }))
+}
+
+fn not_planned(settling: &[NodeId]) -> String {
+    format!("not up for long enough to be in the plan: node {}", ids(settling))
+}
+
+fn render(view: &RebalanceView) -> String {
+    let mut state = if view.paused { "paused" } else { "on" }.to_owned();
+    if !view.settling.is_empty() {
+        state = format!("{state}; {}", not_planned(&view.settling));
+    }
+    if !view.leaderless.is_empty() {
+        state = format!("{state}; without a leader, and so not in the plan: group {}", ids(&view.leaderless));
+    }
+    if view.next.is_empty() {
+        let is_whole = view.settling.is_empty() && view.leaderless.is_empty();
+        return if is_whole { format!("{state}: nothing has to move") } else { state };
+    }
+    let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
+    for next in &view.next {
+        table.row(vec![next.kind.clone(), next.group.to_string(), maybe(next.node), next.reason.clone()]);
+    }
+    format!("{state}\n{}", table.render())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_common::api_types::MoveView;
+
+    #[test]
+    fn moves_are_shown_with_their_reasons() {
+        let mut view = RebalanceView {
+            paused: true,
+            replication: 3,
+            next: Vec::new(),
+            settling: vec![4],
+            leaderless: Vec::new(),
+        };
+        assert_eq!(render(&view), "paused; not up for long enough to be in the plan: node 4");
+        view.settling.clear();
+        let stuck = RebalanceView { leaderless: vec![2], ..view.clone() };
+        assert_eq!(render(&stuck), "paused; without a leader, and so not in the plan: group 2");
+        assert_eq!(render(&view), "paused: nothing has to move");
+        let reason = "node 1 leads 3.0 shares, node 2 0.0 shares".to_owned();
+        view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });
+        view.paused = false;
+        let expected =
+            "on\nMOVE  GROUP  NODE  REASON\nlead  7      2     node 1 leads 3.0 shares, node 2 0.0 shares\n";
+        assert_eq!(render(&view), expected);
+    }
+}

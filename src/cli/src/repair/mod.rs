@@ -1,0 +1,182 @@
+//! `quorate repair`: helps with a node whose log is damaged, with a command or key that stops every replica, or when most nodes
+//! are lost. It works on the data directory of a node, which must not be running.
+//!
+//! A node without its log is replaced, never repaired; `node::lost` explains why. This command moves the folder away.
+//! Then it prints the commands that remove the node from the cluster and add another.
+
+mod removal;
+
+use std::path::PathBuf;
+
+use quorate_base::GroupId;
+
+use crate::confirm::{ask, must_ask};
+use crate::error::{Exit, Failure, quote};
+use crate::output::Output;
+use crate::table::Table;
+use quorate_util::clock::wall_ms;
+use raft_store::recovery::ReplicaEnd;
+use quorate_node::recovery::force_new_cluster::Survivor;
+use quorate_node::recovery::lost_wal::{LostNode, aside_of, examine, set_aside};
+use raft_store::repair::{CommandAddress, KeyAddress};
+use quorate_node::recovery::OfflineNode;
+
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct RepairArgs {
+    /// Folder of the node that does not start
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Most other nodes are lost for good: make this one a cluster of its own. What they had and it has not is gone
+    #[arg(long, group = "action")]
+    force_new_quorum: bool,
+    /// Apply a group's log in memory and print each command first, to find the one that stops the node. Changes nothing
+    #[arg(long, group = "action", value_name = "GROUP")]
+    replay: Option<GroupId>,
+    /// Skip a command that stops every replica. Run this on every node that has a replica of the group
+    #[arg(long, group = "action", value_name = "GROUP:TERM:INDEX:POSITION")]
+    skip_command: Option<CommandAddress>,
+    /// Remove a key whose invalid value stops every replica. Run this on every node that has a replica of the group
+    #[arg(long, group = "action", value_name = "GROUP:NAMESPACE:KEY")]
+    remove_key: Option<KeyAddress>,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Examines the folder and, if the node is lost, sets it aside.
+pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    if args.force_new_quorum {
+        return crate::in_this_thread(force_new_quorum(args, output));
+    }
+    if let Some(group) = args.replay {
+        return crate::in_this_thread(removal::replay(args, group, output));
+    }
+    if let Some(address) = args.skip_command {
+        return crate::in_this_thread(removal::skip_command(args, address, output));
+    }
+    if let Some(address) = &args.remove_key {
+        return crate::in_this_thread(removal::remove_key(args, address, output));
+    }
+    let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
+        output.line(
+            "The log is whole: start the node. A damaged snapshot is replaced from the other nodes by itself.",
+        )?;
+        return crate::in_this_thread(report_snapshots(args, output));
+    };
+    let aside = aside_of(&args.data_dir).map_err(failed)?;
+    if must_ask(args.yes)? {
+        ask(&format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display()))?;
+    }
+    let aside = set_aside(&args.data_dir).map_err(failed)?;
+    output.line(&next_steps(&lost, args, &aside.display().to_string()))?;
+    Ok(())
+}
+
+/// Lists the groups whose snapshot does not load.
+async fn report_snapshots(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    // A node that never joined a cluster has no snapshots.
+    let Ok(node) = OfflineNode::open(&args.data_dir).await else { return Ok(()) };
+    for (group, reason) in node.unloadable_groups().map_err(failed)? {
+        output.line(&format!("Group {group} needs a peer's snapshot: {reason}"))?;
+    }
+    node.close().await.map_err(failed)
+}
+
+/// Shows what the node has, and makes it a cluster of its own.
+async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    let survivor = Survivor::open(&args.data_dir).await.map_err(failed)?;
+    let node = survivor.node();
+    output.line(&render(&survivor.groups, wall_ms()))?;
+    output.line(&render_lost(survivor.lost_groups().await))?;
+    if must_ask(args.yes)? {
+        ask(&format!(
+            "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that restart empty. If another node \
+             that is left has newer entries, use its folder. Node {node} becomes a cluster of its own, and no node of the old one can \
+             come back: they join it as new ones, with empty folders and new ids."
+        ))?;
+    }
+    let cluster_id = survivor.stand_alone(&args.data_dir).await.map_err(failed)?;
+    output.line(&format!(
+        "Node {node} is cluster {cluster_id} now. Start it as before, then other nodes with new ids and empty folders, \
+         with its peer address in --seeds."
+    ))?;
+    Ok(())
+}
+
+fn render(groups: &[(GroupId, ReplicaEnd)], now_ms: u64) -> String {
+    let mut table = Table::new(&["GROUP", "TERM", "LAST ENTRY", "LAST WRITE"]);
+    for (group, ReplicaEnd { last, written_ms }) in groups {
+        let ago = |written_ms: u64| format!("{} s ago", now_ms.saturating_sub(written_ms) / 1000);
+        let written = written_ms.map_or_else(|| "-".to_owned(), ago);
+        table.row(vec![group.to_string(), last.term.to_string(), last.index.to_string(), written]);
+    }
+    table.render()
+}
+
+fn render_lost(lost: anyhow::Result<Vec<(GroupId, String)>>) -> String {
+    match lost {
+        Ok(lost) if lost.is_empty() => "No group will restart empty.".to_owned(),
+        Ok(lost) => {
+            let line =
+                |(group, reason): &(GroupId, String)| format!("Group {group} will restart empty: {reason}.");
+            lost.iter().map(line).collect::<Vec<_>>().join("\n")
+        }
+        Err(error) => {
+            format!("Every group that is not listed above will restart empty. Cannot list them: {error:#}.")
+        }
+    }
+}
+
+fn failed(error: anyhow::Error) -> Failure {
+    Failure::new(Exit::Error, "The folder was not repaired", format!("{error:#}"))
+        .hint("quorate repair --help")
+}
+
+fn verdict(lost: &LostNode) -> String {
+    format!("Node {} cannot come back: {}.", lost.node, lost.lost)
+}
+
+/// Returns the commands that replace the node, in order.
+fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
+    let (node, new) = (lost.node, lost.peers.keys().copied().chain([lost.node]).max().unwrap_or(0) + 1);
+    let seeds: Vec<&str> = lost.peers.values().map(String::as_str).collect();
+    let dir = quote(&args.data_dir.display().to_string());
+    let seeds = if seeds.is_empty() { "HOST:PORT".to_owned() } else { quote(&seeds.join(",")) };
+    format!(
+        "{verdict}\nIts folder is now {aside}.\n\n\
+         1. Take it out, asking any running node:\n\
+         \x20  quorate --endpoint HOST:PORT member remove {node}\n\
+         2. Start its successor, here or on another machine:\n\
+         \x20  quorate serve --id {new} --data-dir {dir} --seeds {seeds}\n\
+         \x20  It gets its replicas by itself.\n\
+         3. Only where `quorate rebalance status` says paused, for each group that node {node} was in:\n\
+         \x20  quorate --endpoint HOST:PORT group add-voter GROUP {new}\n\n\
+         {new} stands for an id that this cluster never used; {node} is never used again.",
+        verdict = verdict(lost),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use quorate_node::recovery::lost_wal::LostLog;
+
+    #[test]
+    fn the_next_steps_name_the_lost_node_an_unused_id_and_the_others() {
+        let peers = BTreeMap::from([(1, "a:7170".to_owned()), (7, "c:7170".to_owned())]);
+        let lost = LostLog { dir: "data/log".into(), why: "3.wal is damaged at byte 512".into() };
+        let lost = LostNode { node: 2, peers, lost };
+        let args = RepairArgs { data_dir: "data".into(), ..RepairArgs::default() };
+        let steps = next_steps(&lost, &args, "data.damaged-1");
+        for expected in [
+            "3.wal is damaged at byte 512",
+            "member remove 2\n",
+            "serve --id 8 --data-dir data --seeds a:7170,c:7170\n",
+            "group add-voter GROUP 8\n",
+        ] {
+            assert!(steps.contains(expected), "{expected} is not in\n{steps}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds and removes a command or a key that stops every replica. The procedure is in `docs/runbook.md`.
+
+use quorate_base::GroupId;
+use quorate_state::command::Command;
+
+use super::{RepairArgs, failed};
+use crate::confirm::{ask, must_ask};
+use crate::error::Failure;
+use crate::output::Output;
+use raft_store::repair::{CommandAddress, KeyAddress};
+use quorate_node::recovery::OfflineNode;
+
+const NEXT_STEP: &str =
+    "Run the same command on every other node with a replica of the group, then start the nodes.";
+
+/// Prints each command before it is applied. If the process runs out of memory or hangs, the last line names the cause.
+pub(super) async fn replay(args: &RepairArgs, group: GroupId, mut output: Output) -> Result<(), Failure> {
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    let last_index = node.last_index(group).await.map_err(failed)?;
+    let mut printed = Ok(());
+    let print = |address, command: &Command| {
+        if printed.is_ok() {
+            printed = output.line(&format!("{address} {}", describe(command)));
+        }
+    };
+    let replayed = node.replay(group, print).await;
+    node.close().await.and(replayed).map_err(failed)?;
+    printed?;
+    Ok(output.line(&format!("Group {group} applies its entire log, which ends at entry {last_index}."))?)
+}
+
+pub(super) async fn skip_command(
+    args: &RepairArgs,
+    address: CommandAddress,
+    mut output: Output,
+) -> Result<(), Failure> {
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    let result = match node.command_to_skip(address).await.map_err(failed)? {
+        Some(command) => {
+            let command = describe(&command);
+            if must_ask(args.yes)? {
+                ask(&format!(
+                    "Command {address} ({command}) will never be applied. Skip it only if no replica can apply it."
+                ))?;
+            }
+            node.skip_command(address).map_err(failed)?;
+            format!("Command {address} ({command}) will be skipped.")
+        }
+        None => format!(
+            "Nothing was changed: this node's log has no entry {} of term {}. The leader will replicate the repaired entry.",
+            address.index, address.term
+        ),
+    };
+    node.close().await.map_err(failed)?;
+    Ok(output.line(&format!("{result} {NEXT_STEP}"))?)
+}
+
+pub(super) async fn remove_key(
+    args: &RepairArgs,
+    address: &KeyAddress,
+    mut output: Output,
+) -> Result<(), Failure> {
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    let plan =
+        format!("Key {address} will be deleted when its group has a leader, if its value is still invalid.");
+    if must_ask(args.yes)? {
+        ask(&plan)?;
+    }
+    node.remove_key(address).await.map_err(failed)?;
+    node.close().await.map_err(failed)?;
+    Ok(output.line(&format!("{plan} {NEXT_STEP}"))?)
+}
+
+/// Returns the name of a command and its first key.
+fn describe(command: &Command) -> String {
+    let name = match command {
+        Command::OnCollection(on) => on.call.command.name,
+        _ => Command::NAMES[command.place()],
+    };
+    command.key().map_or_else(|| name.to_owned(), |key| format!("{name} {key:?}"))
+}

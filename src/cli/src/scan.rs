@@ -1,0 +1,126 @@
+//! `quorate scan`: lists keys.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::client::CliRequest;
+use crate::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use crate::kv::encode;
+use crate::output::{Format, note};
+use crate::session::ApiSession;
+use quorate_common::limits::SCAN_LIMIT_MAX;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ScanArgs {
+    /// Only keys that begin with this
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    prefix: String,
+    /// Their namespace
+    #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
+    ns: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct PrintedPage {
+    entries: Vec<PrintedRow>,
+    cursor: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct PrintedRow {
+    key: Option<String>,
+    key_b64: Option<String>,
+}
+
+/// Prints each key on its own line, in no particular order. `--output json` prints the pages of the API. In
+/// the format for people, a key that could break its line or control the terminal is written as a JSON
+/// string.
+pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), Failure> {
+    let mut cursor = None;
+    loop {
+        let request = CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), About::Cluster);
+        let answer = session.client.call(request).await?;
+        let page: PrintedPage = answer.read()?;
+        match session.output.format {
+            Format::Json => session.output.json(&answer.body)?,
+            format => session.output.bytes(&lines(page.entries, format)?)?,
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+fn path(session: &ApiSession, args: &ScanArgs, cursor: Option<&str>) -> String {
+    let (ns, prefix, consistency) = (encode(&args.ns), encode(&args.prefix), session.consistency_query());
+    let cursor = cursor.map(|cursor| format!("&cursor={}", encode(cursor))).unwrap_or_default();
+    format!("/v1/kv/{ns}?values=false&limit={SCAN_LIMIT_MAX}&prefix={prefix}&{consistency}{cursor}")
+}
+
+fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
+    let mut lines = Vec::new();
+    for row in rows {
+        match (row.key, row.key_b64) {
+            (Some(key), _) if format == Format::Table && needs_quotes(&key) => {
+                lines.extend(Value::from(key).to_string().into_bytes());
+            }
+            (Some(key), _) => lines.extend_from_slice(key.as_bytes()),
+            (None, Some(encoded)) if format == Format::Raw => {
+                lines.extend(STANDARD.decode(&encoded).map_err(nonsense)?)
+            }
+            (None, Some(encoded)) => {
+                note("A key that is no text is shown in base64; --output raw writes it as it is.");
+                lines.extend_from_slice(encoded.as_bytes());
+            }
+            (None, None) => return Err(nonsense("an entry without a key")),
+        }
+        lines.push(b'\n');
+    }
+    Ok(lines)
+}
+
+/// Returns whether a key has control characters, or looks like a quoted one.
+fn needs_quotes(key: &str) -> bool {
+    key.starts_with('"') || key.chars().any(char::is_control)
+}
+
+fn nonsense(what: impl ToString) -> Failure {
+    Failure::new(Exit::Error, "The answer makes no sense", what.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_key_breaks_its_line_or_reaches_the_terminal_as_a_command() {
+        let shown = |key: &str, format| {
+            let row = PrintedRow { key: Some(key.into()), key_b64: None };
+            String::from_utf8(lines(vec![row], format).unwrap()).unwrap()
+        };
+        assert_eq!(shown("a\nb", Format::Table), "\"a\\nb\"\n");
+        assert_eq!(shown("\u{1b}[2J", Format::Table), "\"\\u001b[2J\"\n");
+        assert_eq!(shown("\"a\"", Format::Table), "\"\\\"a\\\"\"\n");
+        assert_eq!(shown("a b\\é", Format::Table), "a b\\é\n");
+        assert_eq!(shown("a\nb", Format::Raw), "a\nb\n");
+    }
+
+    #[test]
+    fn each_key_has_a_line() {
+        let page = || -> PrintedPage {
+            serde_json::from_str(
+                r#"{"ns":"default","entries":[{"key":"a b"},{"key_b64":"/w=="}],"cursor":null}"#,
+            )
+            .unwrap()
+        };
+        assert_eq!(lines(page().entries, Format::Table).unwrap(), b"a b\n/w==\n");
+        assert_eq!(lines(page().entries, Format::Raw).unwrap(), b"a b\n\xff\n");
+        let bad = PrintedRow { key: None, key_b64: Some("?".into()) };
+        assert!(lines(vec![bad], Format::Raw).is_err());
+        assert!(page().cursor.is_none());
+    }
+}

@@ -1,0 +1,99 @@
+//! Sets up the log of a node: its destination, its format, and a filter that can be changed. It also sets up
+//! where spans go.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer as _, Registry, fmt, reload};
+
+use super::log_writer::Lines;
+use crate::error::Failure;
+use crate::output;
+use quorate_common::config::settings::{LogFormat, Settings};
+use quorate_common::trace::log_filter;
+
+#[cfg(feature = "otlp")]
+pub(super) use super::otlp::Exporter as SpanExporter;
+
+/// A layer that receives events and spans.
+pub(super) type Sink = Box<dyn tracing_subscriber::Layer<Registry> + Send + Sync>;
+
+/// An exporter that never exists, because this program was built without the feature `otlp`.
+#[cfg(not(feature = "otlp"))]
+#[derive(Debug)]
+pub(super) enum SpanExporter {}
+
+#[cfg(not(feature = "otlp"))]
+impl SpanExporter {
+    /// Is never called, because there is no exporter.
+    pub(super) async fn stop(self) {
+        match self {}
+    }
+}
+
+/// Starts the log on stderr, and starts to send spans if the settings say so. The caller must stop the
+/// exporter at the end.
+pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<SpanExporter>, Failure> {
+    let filter = parse(&settings.log).map_err(|error| Failure::usage("--log makes no sense", error))?;
+    let (filter, handle) = reload::Layer::new(filter);
+    let (exporter, spans) = export(settings, runtime)?.unzip();
+    let lines = lines(settings.log_format).with_filter(filter).boxed();
+    let sinks: Vec<Sink> = spans.into_iter().chain([lines]).collect();
+    tracing_subscriber::registry().with(sinks).init();
+    log_filter::started(&settings.log, move |text| {
+        let filter = parse(text)?;
+        handle.reload(filter).map_err(|error| error.to_string())
+    });
+    Ok(exporter)
+}
+
+#[cfg(feature = "otlp")]
+fn export(settings: &Settings, runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
+    let started = |endpoint: &String| super::otlp::start(endpoint, settings.node.id, runtime);
+    settings.otlp_endpoint.as_ref().map(started).transpose()
+}
+
+#[cfg(not(feature = "otlp"))]
+fn export(settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
+    match settings.otlp_endpoint {
+        None => Ok(None),
+        Some(_) => Err(Failure::usage(
+            "--otlp-endpoint is not in this program",
+            "it was built without OpenTelemetry: cargo build --features otlp".to_owned(),
+        )),
+    }
+}
+
+fn parse(filter: &str) -> Result<Targets, String> {
+    let targets: Targets = filter.parse().map_err(|error: ParseError| error.to_string())?;
+    let is_path = |target: &str| target.chars().all(|c| c.is_ascii_alphanumeric() || "_:-.".contains(c));
+    match targets.iter().find(|(target, _)| !is_path(target)) {
+        Some((odd, _)) => Err(format!("{odd:?} is no part of a program")),
+        None => Ok(targets),
+    }
+}
+
+fn lines(format: LogFormat) -> Sink {
+    let colour = output::on_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+    let lines = fmt::layer().with_writer(Arc::new(Lines::new(std::io::stderr())));
+    match format {
+        LogFormat::Human => lines.with_ansi(colour).boxed(),
+        LogFormat::Json => lines.json().boxed(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_names_levels_and_parts() {
+        assert!(parse("quorate::request=debug,info").is_ok());
+        for odd in ["quorate=loud", "a=b=c", "quorate[=debug"] {
+            assert!(parse(odd).is_err(), "{odd}");
+        }
+    }
+}

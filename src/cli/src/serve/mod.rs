@@ -1,0 +1,128 @@
+//! `quorate serve`: runs one node in this process, until a signal stops it.
+
+mod certificates;
+mod rlimit;
+mod parent_death;
+mod log_writer;
+mod log;
+#[cfg(feature = "otlp")]
+mod otlp;
+mod resp;
+mod shutdown;
+mod threads;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use quorate_alloc;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use crate::config::Sources;
+use crate::error::{Exit, Failure, quote};
+use crate::signals::Signals;
+use quorate_common::config::Config;
+use quorate_common::limits::BLOCKED_WORK_TIMEOUT;
+use quorate_node::Starting;
+use quorate_node::recovery::lost_wal::LostLog;
+use quorate_net::tls::{ClientListener, Security};
+use resp::RespListeners;
+use shutdown::{StopTimes, StoppedClients};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ServeArgs {
+    /// Die when this process, the parent, does
+    #[arg(long, value_name = "PID", hide = true)]
+    die_with_parent: Option<i32>,
+    #[command(flatten)]
+    sources: Sources,
+}
+
+/// Runs the node. Returns once the node was stopped in good order.
+pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
+    if let Some(parent) = args.die_with_parent {
+        parent_death::die_with(parent)?;
+    }
+    let (settings, _) = args.sources.settings()?;
+    let security = crate::config::security(&settings)?;
+    quorate_alloc::keep_large_blocks_apart();
+    let runtime = threads::runtime(settings.threads)?;
+    let exporter = log::start(&settings, runtime.handle())?;
+    rlimit::open_many(settings.node.resp_connections);
+    let data_dir = settings.node.data_dir.clone();
+    let times = StopTimes::within(Duration::from_millis(settings.drain_timeout));
+    let whole = async {
+        let served = serve(settings.node, security, times).await;
+        if let Some(exporter) = exporter {
+            exporter.stop().await;
+        }
+        served
+    };
+    let served = runtime.block_on(whole);
+    // Dropping the runtime would wait for blocking work, and wait for ever if a disk hangs.
+    runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
+    served.map_err(|error| {
+        let hint = match error.chain().any(|cause| cause.is::<LostLog>()) {
+            true => format!("quorate repair --data-dir {}", quote(&data_dir.display().to_string())),
+            false => "quorate serve --help".to_owned(),
+        };
+        Failure::new(Exit::Error, "The node stopped", format!("{error:#}")).hint(hint)
+    })
+}
+
+async fn serve(mut config: Config, security: Security, times: StopTimes) -> anyhow::Result<()> {
+    let mut signals = Signals::new().context("cannot listen for signals")?;
+    let _watch = certificates::Watch::new(security.clone()).context("cannot listen for SIGHUP")?;
+    let listener = bind(config.http).await?;
+    let http = listener.local_addr()?;
+    let resp = RespListeners::bind(&mut config).await?;
+    warn_exposed(&config);
+    let id = config.id;
+    let starting = Starting::secured(security.clone());
+    let (stop, stopped) = oneshot::channel();
+    let stopped = async { stopped.await.unwrap_or_default() };
+    // The node serves before it opens its stores, which may take a while. So clients can see the progress of
+    // the start.
+    let listener = ClientListener::new(listener, security.clients());
+    let serving = quorate_http::serve_within(listener, starting.clone(), stopped, times.clients());
+    let serving = tokio::spawn(serving);
+    let resp = resp.serve(&config, &security, &starting, times.clients());
+    info!(node = id, %http, "starting");
+    let node = tokio::select! {
+        node = starting.start(config, http) => node?,
+        () = signals.next() => return Ok(()),
+    };
+    resp.join(&node);
+    info!(node = id, %http, "serving");
+    let clients = StoppedClients { http: serving, stop_http: stop, resp };
+    shutdown::serve_until_stopped(clients, &node, signals, times).await
+}
+
+async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
+    let port = http.port();
+    TcpListener::bind(http).await.with_context(|| {
+        format!("cannot listen on {http}; is port {port} taken? --http chooses another address")
+    })
+}
+
+/// Warns about open ports at each start, because the user who allowed them may have forgotten it.
+fn warn_exposed(config: &Config) {
+    let addresses = |open: Vec<(&str, SocketAddr)>| {
+        let open: Vec<String> = open.iter().map(|(_, address)| address.to_string()).collect();
+        (!open.is_empty()).then(|| open.join(", "))
+    };
+    if let Some(addresses) = addresses(config.exposed()) {
+        warn!(
+            addresses,
+            "open to other machines without encryption: let only trusted networks reach these ports"
+        );
+    }
+    if let Some(addresses) = addresses(config.anonymous()) {
+        warn!(
+            addresses,
+            "open to other machines without a token: whoever reaches these ports may do everything"
+        );
+    }
+}

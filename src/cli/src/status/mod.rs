@@ -1,0 +1,201 @@
+//! `quorate status`: an overview of the cluster.
+
+mod watch;
+
+use hyper::Method;
+use quorate_base::slot::SLOTS;
+
+use crate::client::CliRequest;
+use crate::error::{About, Failure};
+use crate::output::Format;
+use crate::session::ApiSession;
+use crate::table::{Table, human, human_of, ids, maybe};
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
+
+/// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
+const ADDRESS_WIDTH: usize = 15;
+/// The width of the column for memory. It fits `3.1/8.0G` and one more digit.
+const MEMORY_WIDTH: usize = 9;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusArgs {
+    /// Keep showing it: redrawn on a terminal, otherwise a line for each change
+    #[arg(long)]
+    watch: bool,
+}
+
+/// Prints the health line, the nodes and the groups.
+pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(), Failure> {
+    if args.watch {
+        return watch::run(session).await;
+    }
+    let answer = session.client.call(request()).await?;
+    match session.output.format {
+        Format::Json => session.output.json(&answer.body)?,
+        Format::Table | Format::Raw => session.output.line(&render(&answer.read()?))?,
+    }
+    Ok(())
+}
+
+/// Returns the request for the state of the cluster.
+pub(crate) fn request() -> CliRequest {
+    CliRequest::new(Method::GET, "/v1/cluster", About::Cluster)
+}
+
+fn render(cluster: &ClusterView) -> String {
+    let health = &cluster.health;
+    let head = format!(
+        "CLUSTER  {}  epoch {}   {} up   {} ok   {}/{SLOTS} slots served\n",
+        cluster.cluster_id,
+        cluster.epoch,
+        count(health.nodes_up, "node"),
+        count(health.groups_ok, "group"),
+        health.slots_served,
+    );
+    head + &nodes(&cluster.nodes) + "\n" + &groups(&cluster.groups)
+}
+
+fn count(number: u32, what: &str) -> String {
+    let end = if number == 1 { "" } else { "s" };
+    format!("{number} {what}{end}")
+}
+
+/// Returns the table of nodes.
+pub(crate) fn nodes(nodes: &[NodeView]) -> String {
+    let headings = ["NODE", "ADDR", "ZONE", "STATE", "VERSION", "LEADS", "REPLICAS", "MEM", "DISK"];
+    let mut table = Table::new(&headings).at_least(1, ADDRESS_WIDTH).at_least(7, MEMORY_WIDTH);
+    for node in nodes {
+        table.row(vec![
+            node.id.to_string(),
+            node.http.clone(),
+            node.zone.clone(),
+            state(node),
+            node.version.clone(),
+            or_unknown(node.leads, |groups| groups.to_string()),
+            or_unknown(node.replicas, |groups| groups.to_string()),
+            or_unknown(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| human_of(used, most)),
+            or_unknown(node.disk_bytes, human),
+        ]);
+    }
+    table.render()
+}
+
+/// Returns a known value in the words of `tell`, or else an empty cell.
+pub(crate) fn or_unknown<T>(known: Option<T>, tell: impl FnOnce(T) -> String) -> String {
+    known.map(tell).unwrap_or_default()
+}
+
+/// The state of a node that has sent nothing to another for a moment, as views name it.
+const SUSPECT: &str = "suspect";
+
+/// Returns what a person needs to know first about a node.
+fn state(node: &NodeView) -> String {
+    match (&node.disk_full, node.repairing.as_slice()) {
+        (Some(_), _) => "disk full".into(),
+        (None, []) => seen(node).unwrap_or(&node.state).into(),
+        (None, _) => "repairing".into(),
+    }
+}
+
+/// Returns `suspect` if the node that answers has received nothing from this one for a moment, but this one
+/// does not count as down yet.
+fn seen(node: &NodeView) -> Option<&str> {
+    let suspect = node.seen.as_ref().filter(|seen| seen.state == SUSPECT)?;
+    (node.state == "active").then_some(&suspect.state)
+}
+
+fn groups(groups: &[GroupSummary]) -> String {
+    let mut table = Table::new(&["GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "SLOTS"]);
+    for group in groups {
+        table.row(summary(group));
+    }
+    table.render()
+}
+
+/// Returns the cells of a group: number, leader, term, voters, learners, slots.
+pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
+    vec![
+        group.id.to_string(),
+        maybe(group.leader),
+        or_unknown(group.term, |term| term.to_string()),
+        ids(&group.voters),
+        ids(&group.learners),
+        if group.id == 0 { "meta".into() } else { group.slots.to_string() },
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_common::api_types::{HealthView, MemberSpec};
+
+    fn down(id: u64, http: &str, zone: &str) -> NodeView {
+        let (http, peer, zone) = (http.into(), "127.0.0.1:7170".into(), zone.into());
+        NodeView::unheard(MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
+    }
+
+    fn active(id: u64, http: &str, zone: &str) -> NodeView {
+        NodeView {
+            state: "active".into(),
+            version: "0.1.0".into(),
+            leads: Some(1),
+            replicas: Some(3),
+            memory_bytes: Some(3_328_599_654),
+            memory_bytes_max: Some(8 << 30),
+            disk_bytes: Some(1_288_490_188),
+            ..down(id, http, zone)
+        }
+    }
+
+    fn group(id: u32, leader: Option<u64>, slots: u32) -> GroupSummary {
+        GroupSummary { id, leader, term: Some(2), voters: vec![1, 2, 3], learners: Vec::new(), slots }
+    }
+
+    /// A cluster whose second node is down.
+    pub(super) fn cluster() -> ClusterView {
+        ClusterView {
+            cluster_id: "demo".into(),
+            epoch: 4,
+            nodes: vec![active(1, "127.0.0.1:7070", "a"), down(2, "127.0.0.1:7071", "")],
+            groups: vec![group(0, Some(1), 0), group(1, None, 16_384)],
+            slots: Vec::new(),
+            health: HealthView { nodes_up: 3, groups_ok: 3, slots_served: 16_384 },
+        }
+    }
+
+    #[test]
+    fn the_shape_of_the_interface_document() {
+        let expected = "\
+CLUSTER  demo  epoch 4   3 nodes up   3 groups ok   16384/16384 slots served
+NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
+1     127.0.0.1:7070   a     active  0.1.0    1      3         3.1/8.0G   1.2G
+2     127.0.0.1:7071   -     down    -        -      -         -          -
+
+GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
+0      1       2     1,2,3   -         meta
+1      -       2     1,2,3   -         16384
+";
+        assert_eq!(render(&cluster()), expected);
+    }
+
+    /// `--output json` prints the answer of the API, and scripts rely on these names.
+    #[test]
+    fn the_json_that_scripts_read() {
+        let down = serde_json::to_value(&cluster().nodes[1]).unwrap();
+        let expected = serde_json::json!({
+            "id": 2, "http": "127.0.0.1:7071", "peer": "127.0.0.1:7170", "zone": "", "state": "down", "version": "",
+            "leads": null, "replicas": null, "memory_bytes": null, "memory_bytes_max": null, "evicts": false,
+            "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
+            "certificate_expires_ms": null, "seen": null,
+        });
+        assert_eq!(down, expected);
+        let all = serde_json::to_value(cluster()).unwrap();
+        assert_eq!((&all["cluster_id"], &all["epoch"]), (&"demo".into(), &4.into()));
+        let health = serde_json::json!({ "nodes_up": 3, "groups_ok": 3, "slots_served": 16_384 });
+        assert_eq!(all["health"], health);
+        let group = serde_json::json!({
+            "id": 1, "leader": null, "term": 2, "voters": [1, 2, 3], "learners": [], "slots": 16_384,
+        });
+        assert_eq!(all["groups"][1], group);
+    }
+}

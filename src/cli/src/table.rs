@@ -1,0 +1,119 @@
+//! Formats columns of text, and numbers for people.
+
+/// The number of blanks between two columns.
+const GAP: usize = 2;
+
+/// A table under construction.
+#[derive(Debug)]
+pub(crate) struct Table {
+    widths: Vec<usize>,
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// Creates a table with these headings.
+    pub(crate) fn new(headings: &[&str]) -> Self {
+        let mut table = Self { widths: vec![0; headings.len()], rows: Vec::new() };
+        table.row(headings.iter().map(ToString::to_string).collect());
+        table
+    }
+
+    /// Makes a column at least this wide, so that it stays in place while its numbers change.
+    pub(crate) fn at_least(mut self, column: usize, width: usize) -> Self {
+        self.widths[column] = self.widths[column].max(width);
+        self
+    }
+
+    /// Adds a row; an empty cell shows as `-`.
+    pub(crate) fn row(&mut self, cells: Vec<String>) {
+        let cells: Vec<String> =
+            cells.into_iter().map(|c| if c.is_empty() { "-".into() } else { c }).collect();
+        for (width, cell) in self.widths.iter_mut().zip(&cells) {
+            *width = (*width).max(cell.chars().count());
+        }
+        self.rows.push(cells);
+    }
+
+    /// Returns the table as text, with one line for each row and no blanks at line ends.
+    pub(crate) fn render(&self) -> String {
+        self.rows.iter().map(|row| self.line(row)).collect()
+    }
+
+    fn line(&self, row: &[String]) -> String {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&self.widths) {
+            line += &format!("{cell:<w$}", w = width + GAP);
+        }
+        line.trim_end().to_owned() + "\n"
+    }
+}
+
+/// Formats a number of bytes with a unit and about three digits: `512B`, `3.1G`.
+pub(crate) fn human(bytes: u64) -> String {
+    let (number, unit) = scaled(bytes);
+    format!("{number}{unit}")
+}
+
+/// Formats a number of bytes with its bound: `3.1/8.0G`, or `12.0M/8.0G` if the units differ.
+pub(crate) fn human_of(bytes: u64, max: u64) -> String {
+    let ((number, unit), (number_max, unit_max)) = (scaled(bytes), scaled(max));
+    let unit = if unit == unit_max { "" } else { unit };
+    format!("{number}{unit}/{number_max}{unit_max}")
+}
+
+fn scaled(bytes: u64) -> (String, &'static str) {
+    const UNITS: [&str; 6] = ["B", "K", "M", "G", "T", "P"];
+    if bytes < 1024 {
+        return (bytes.to_string(), UNITS[0]);
+    }
+    let (mut tenths, mut unit) = (u128::from(bytes) * 10, 0);
+    // Takes larger units until the number, rounded to a tenth, is below 1024.
+    while tenths >= 10_235 && unit + 1 < UNITS.len() {
+        tenths = (tenths + 512) / 1024;
+        unit += 1;
+    }
+    (format!("{}.{}", tenths / 10, tenths % 10), UNITS[unit])
+}
+
+/// Formats a list of ids: `1,2,3`.
+pub(crate) fn ids(ids: &[impl ToString]) -> String {
+    let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
+    ids.join(",")
+}
+
+/// Formats a number. The text is empty if there is none.
+pub(crate) fn maybe(number: Option<u64>) -> String {
+    number.map(|n| n.to_string()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_line_up_and_lines_end_clean() {
+        let mut table = Table::new(&["ID", "NAME", "ZONE"]).at_least(1, 6);
+        table.row(vec!["1".into(), "a".into(), String::new()]);
+        table.row(vec!["1000".into(), "b".into(), "eu".into()]);
+        let expected = "ID    NAME    ZONE\n1     a       -\n1000  b       eu\n";
+        assert_eq!(table.render(), expected);
+    }
+
+    #[test]
+    fn bytes_are_readable() {
+        let table = [
+            (0, "0B"),
+            (1023, "1023B"),
+            (1024, "1.0K"),
+            (1536, "1.5K"),
+            ((1 << 20) - 1, "1.0M"),
+            (4 << 30, "4.0G"),
+            (u64::MAX, "16384.0P"),
+        ];
+        for (bytes, text) in table {
+            assert_eq!(human(bytes), text);
+        }
+        assert_eq!(human_of(3_328_599_654, 8 << 30), "3.1/8.0G");
+        assert_eq!(human_of(12 << 20, 8 << 30), "12.0M/8.0G");
+    }
+}

@@ -1,0 +1,54 @@
+//! An application that keeps what it reads, and is told of changes. With `quorate demo` running:
+//!
+//! ```text
+//! cargo run --release --example near-cache
+//! ```
+
+#![allow(clippy::print_stdout, reason = "it is a program for people")]
+
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, ClientError, NearCache, NearOptions, Put};
+
+/// How many users there are.
+const USERS: usize = 1000;
+/// How long reads are counted for.
+const MEASURED: Duration = Duration::from_secs(3);
+
+fn name_of(user: usize) -> String {
+    format!("user:{user}")
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), ClientError> {
+    // Any of these nodes is enough.
+    let client = Client::connect(["127.0.0.1:7070", "127.0.0.1:7071", "127.0.0.1:7072"])?;
+    for user in 0..USERS {
+        client.put(name_of(user), Put::new("Ann").expires_in(Duration::from_secs(600))).await?;
+    }
+
+    let options =
+        NearOptions { prefix: "user:".into(), max_age: Duration::from_secs(3), ..NearOptions::default() };
+    let cache = NearCache::new(client.clone(), options);
+    let keys: Vec<String> = (0..USERS).map(name_of).collect();
+    let (began, mut reads, mut oldest) = (Instant::now(), 0, Duration::ZERO);
+    while began.elapsed() < MEASURED {
+        for key in &keys {
+            oldest = oldest.max(cache.get(key).await?.age);
+        }
+        reads += keys.len();
+        // The task that hears of changes runs on this thread too.
+        tokio::task::yield_now().await;
+    }
+    let each_second = reads as f64 / began.elapsed().as_secs_f64() / 1e6;
+    println!("{each_second:.1} million reads a second, none older than {} ms", oldest.as_millis());
+
+    // Somebody else changes a key.
+    let written = client.put(&keys[7], "Bob").await?;
+    let changed = Instant::now();
+    while cache.get(&keys[7]).await?.entry.map(|entry| entry.version) != Some(written.version) {
+        tokio::task::yield_now().await;
+    }
+    println!("a change was seen after {:.1} ms", changed.elapsed().as_secs_f64() * 1000.0);
+    Ok(())
+}

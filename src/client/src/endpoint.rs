@@ -1,0 +1,80 @@
+//! Parses the addresses of a node's HTTP API, as users write them.
+
+use quorate_util::redact::redact_url;
+
+/// The address where a node listens by default.
+pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";
+const PORT_DEFAULT: u16 = 7070;
+
+/// Converts `http://HOST[:PORT]`, `HOST:PORT` or `HOST` to `http://HOST:PORT`. `https://` stays.
+///
+/// # Errors
+/// Returns a sentence for the user if the text is not such an address.
+pub fn parse(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let (scheme, authority) = match text.strip_prefix("https://") {
+        Some(authority) => ("https", authority),
+        None => ("http", text.strip_prefix("http://").unwrap_or(text)),
+    };
+    let authority = authority.strip_suffix('/').unwrap_or(authority);
+    let wrong =
+        || format!("`{}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070", redact_url(text));
+    let parsed: hyper::http::uri::Authority = authority.parse().map_err(|_| wrong())?;
+    let bad_port = parsed.port().is_none() && has_port(authority);
+    if parsed.host().is_empty() || authority.contains('@') || bad_port || parsed.port_u16() == Some(0) {
+        return Err(wrong());
+    }
+    Ok(format!("{scheme}://{}:{}", parsed.host(), parsed.port_u16().unwrap_or(PORT_DEFAULT)))
+}
+
+/// Returns whether there is a colon outside `[…]`.
+fn has_port(authority: &str) -> bool {
+    let after_v6 = authority.rsplit_once(']').map_or(authority, |(_, rest)| rest);
+    after_v6.contains(':')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_spelling_becomes_one_form() {
+        let good = [
+            ("http://127.0.0.1:7070", "http://127.0.0.1:7070"),
+            ("http://node-1:80/", "http://node-1:80"),
+            ("127.0.0.1:7071", "http://127.0.0.1:7071"),
+            ("node-1", "http://node-1:7070"),
+            ("[::1]:7070", "http://[::1]:7070"),
+            ("[::1]", "http://[::1]:7070"),
+            ("https://node-1", "https://node-1:7070"),
+            ("https://10.0.0.1:1/", "https://10.0.0.1:1"),
+        ];
+        for (text, endpoint) in good {
+            assert_eq!(parse(text).as_deref(), Ok(endpoint), "{text}");
+        }
+    }
+
+    #[test]
+    fn nonsense_is_refused() {
+        for bad in [
+            "",
+            "ftp://a:1",
+            "https://",
+            "a:b",
+            "a:0",
+            "a:70000",
+            "a:",
+            "http://a:1/v1",
+            "u@a:1",
+            ":7070",
+            "a b",
+        ] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_default_is_in_that_form() {
+        assert_eq!(parse(ENDPOINT_DEFAULT).as_deref(), Ok(ENDPOINT_DEFAULT));
+    }
+}

@@ -1,0 +1,290 @@
+//! Entries as clients see them: read, and written.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{ClientError, OwnedLock};
+
+/// The value of a key.
+#[derive(Debug, Clone)]
+pub enum EntryValue {
+    /// Text.
+    Text(String),
+    /// JSON other than a string, as it was written: no digit of a number is lost. A list, set, sorted set or hash is an array or an
+    /// object.
+    Json(Box<RawValue>),
+    /// Bytes.
+    Bytes(Bytes),
+}
+
+impl EntryValue {
+    /// Returns the value if it is text.
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            Self::Json(_) | Self::Bytes(_) => None,
+        }
+    }
+
+    /// Returns the bytes of the value, which for JSON are those of its text.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text.as_bytes(),
+            Self::Json(json) => json.get().as_bytes(),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+
+    /// Reads the value as JSON.
+    ///
+    /// # Errors
+    /// If it is none, or not a `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        match self {
+            Self::Text(text) => serde_json::from_value(text.as_str().into()),
+            Self::Json(_) | Self::Bytes(_) => serde_json::from_slice(self.bytes()),
+        }
+    }
+}
+
+impl From<&str> for EntryValue {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+impl From<String> for EntryValue {
+    fn from(text: String) -> Self {
+        Self::Text(text)
+    }
+}
+
+impl From<Bytes> for EntryValue {
+    fn from(bytes: Bytes) -> Self {
+        Self::Bytes(bytes)
+    }
+}
+
+impl From<Vec<u8>> for EntryValue {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::Bytes(bytes.into())
+    }
+}
+
+/// An entry that was read.
+#[derive(Debug, Clone)]
+pub struct FetchedEntry {
+    /// Its value.
+    pub value: EntryValue,
+    /// Its version, which grows with each change.
+    pub version: u64,
+    /// The time that the key had left when it was read. `None`: it does not expire.
+    pub expires_in: Option<Duration>,
+}
+
+/// The JSON form of an entry.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReceivedEntry {
+    value: Option<Box<RawValue>>,
+    value_b64: Option<Box<RawValue>>,
+    version: u64,
+    created_ms: Option<u64>,
+    expires_in_ms: Option<u64>,
+}
+
+/// Returns a key that came as text, or in base64 if it is none.
+pub fn key_of(key: Option<String>, key_b64: Option<String>) -> Option<Bytes> {
+    key.map(Bytes::from).or_else(|| BASE64.decode(key_b64?).ok().map(Bytes::from))
+}
+
+impl FetchedEntry {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, ClientError> {
+        let received: ReceivedEntry =
+            serde_json::from_slice(body).map_err(|error| senseless(&error.to_string()))?;
+        received.entry()
+    }
+}
+
+impl ReceivedEntry {
+    /// Returns the version, which also comes with keys that are gone.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns whether there is more than the version.
+    pub(crate) fn has_value(&self) -> bool {
+        self.created_ms.is_some()
+    }
+
+    /// Returns the entry.
+    pub(crate) fn entry(self) -> Result<FetchedEntry, ClientError> {
+        let value = match (self.value, self.value_b64) {
+            (_, Some(encoded)) => EntryValue::Bytes(decoded(&encoded)?),
+            (Some(value), None) if value.get().starts_with('"') => EntryValue::Text(
+                serde_json::from_str(value.get()).map_err(|error| senseless(&error.to_string()))?,
+            ),
+            (Some(value), None) => EntryValue::Json(value),
+            // `null` is JSON, too.
+            (None, None) => EntryValue::Json(RawValue::NULL.to_owned()),
+        };
+        let expires_in = self.expires_in_ms.map(Duration::from_millis);
+        Ok(FetchedEntry { value, version: self.version, expires_in })
+    }
+}
+
+fn decoded(encoded: &RawValue) -> Result<Bytes, ClientError> {
+    let text: String = serde_json::from_str(encoded.get()).map_err(|_| {
+        senseless("a collection with members that are no text; read it over the Redis protocol")
+    })?;
+    Ok(BASE64.decode(text).map_err(|error| senseless(&error.to_string()))?.into())
+}
+
+fn senseless(detail: &str) -> ClientError {
+    ClientError::Invalid(format!("the entry cannot be read: {detail}"))
+}
+
+/// A value to set, for how long, and under which condition.
+#[derive(Debug, Clone)]
+pub struct Put {
+    value: EntryValue,
+    expires_in: Option<Duration>,
+    tags: Vec<String>,
+    pub(crate) if_version: Option<u64>,
+    pub(crate) if_absent: bool,
+    pub(crate) fence: Option<String>,
+    pub(crate) fill: Option<String>,
+}
+
+impl Put {
+    /// Sets this value. The key expires by the settings of its namespace, or never if there are none.
+    pub fn new(value: impl Into<EntryValue>) -> Self {
+        Self {
+            value: value.into(),
+            expires_in: None,
+            tags: Vec::new(),
+            if_version: None,
+            if_absent: false,
+            fence: None,
+            fill: None,
+        }
+    }
+
+    /// Sets the key only if it has not changed since this token was given.
+    pub(crate) fn filled(self, token: String) -> Self {
+        Self { fill: Some(token), ..self }
+    }
+
+    /// Returns the value.
+    pub(crate) fn value(&self) -> &EntryValue {
+        &self.value
+    }
+
+    /// Sets this value as JSON.
+    ///
+    /// # Errors
+    /// If it has no JSON form.
+    pub fn json(value: &impl Serialize) -> serde_json::Result<Self> {
+        Ok(Self::new(EntryValue::Json(serde_json::value::to_raw_value(value)?)))
+    }
+
+    /// Lets the key expire after this time.
+    pub fn expires_in(self, time: Duration) -> Self {
+        Self { expires_in: Some(time), ..self }
+    }
+
+    /// Lets the value disappear as soon as somebody invalidates one of these tags.
+    pub fn tags<T: Into<String>>(self, tags: impl IntoIterator<Item = T>) -> Self {
+        Self { tags: tags.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Replaces only this version of the key.
+    pub fn if_version(self, version: u64) -> Self {
+        Self { if_version: Some(version), ..self }
+    }
+
+    /// Sets the key only if it is absent.
+    pub fn if_absent(self) -> Self {
+        Self { if_absent: true, ..self }
+    }
+
+    /// Sets the key only while this lock is held.
+    pub fn under(self, lock: &OwnedLock) -> Self {
+        Self { fence: Some(lock.header()), ..self }
+    }
+
+    /// Returns the body of the request.
+    pub(crate) fn body(&self) -> Result<String, ClientError> {
+        #[derive(Serialize)]
+        struct Body<'a> {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            value: Option<&'a RawValue>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            value_b64: Option<String>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            ttl_ms: Option<u64>,
+            #[serde(skip_serializing_if = "<[String]>::is_empty")]
+            tags: &'a [String],
+        }
+        let invalid = |error: serde_json::Error| ClientError::Invalid(error.to_string());
+        let text = self.value.text().map(serde_json::value::to_raw_value).transpose().map_err(invalid)?;
+        let (value, value_b64) = match &self.value {
+            EntryValue::Text(_) => (text.as_deref(), None),
+            EntryValue::Json(json) => (Some(&**json), None),
+            EntryValue::Bytes(bytes) => (None, Some(BASE64.encode(bytes))),
+        };
+        // Less than a millisecond is not no time.
+        let ttl_ms = self.expires_in.map(|time| time.as_micros().div_ceil(1000) as u64);
+        serde_json::to_string(&Body { value, value_b64, ttl_ms, tags: &self.tags }).map_err(invalid)
+    }
+}
+
+impl<V: Into<EntryValue>> From<V> for Put {
+    fn from(value: V) -> Self {
+        Self::new(value)
+    }
+}
+
+/// What a write did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct WrittenKey {
+    /// The key's version from now on.
+    pub version: u64,
+    /// Whether the key was absent before.
+    pub created: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(json: &str) -> EntryValue {
+        FetchedEntry::parse(json.as_bytes()).unwrap().value
+    }
+
+    #[test]
+    fn a_value_is_read_as_what_it_is() {
+        assert_eq!(value(r#"{"value":"a\nb","version":1}"#).text(), Some("a\nb"));
+        assert_eq!(value(r#"{"value":{"n":1.10},"version":1}"#).bytes(), br#"{"n":1.10}"#);
+        assert_eq!(value(r#"{"value":null,"version":1}"#).bytes(), b"null");
+        assert_eq!(value(r#"{"value_b64":"AP8=","version":1}"#).bytes(), b"\0\xff");
+        assert_eq!(value(r#"{"value":[1,2],"version":1}"#).json::<Vec<u8>>().unwrap(), [1, 2]);
+        assert_eq!(value(r#"{"value":"x","version":1}"#).json::<String>().unwrap(), "x");
+        assert!(FetchedEntry::parse(br#"{"value_b64":["AP8="],"version":1}"#).is_err());
+    }
+
+    #[test]
+    fn a_put_says_what_it_sets() {
+        let body = |put: Put| put.body().unwrap();
+        assert_eq!(body("a\"b".into()), r#"{"value":"a\"b"}"#);
+        assert_eq!(body(Put::json(&[1.5]).unwrap()), r#"{"value":[1.5]}"#);
+        let bytes = Put::new(vec![0, 255]).expires_in(Duration::from_micros(1500));
+        assert_eq!(body(bytes), r#"{"value_b64":"AP8=","ttl_ms":2}"#);
+    }
+}

@@ -1,0 +1,150 @@
+//! The common error of the server's inner layers: what went wrong, and whether a write was applied.
+
+use quorate_base::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+pub use quorate_util::outcome::Outcome;
+
+/// What went wrong; the names are the API's problem types.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum ErrorKind {
+    /// The request makes no sense.
+    BadRequest,
+    /// The key is empty, too long or badly encoded.
+    BadKey,
+    /// The key is absent or expired.
+    Miss,
+    /// No such namespace.
+    UnknownNamespace,
+    /// No such node.
+    UnknownMember,
+    /// No such group.
+    UnknownGroup,
+    /// No such operation.
+    UnknownOperation,
+    /// No such token.
+    UnknownToken,
+    /// No token, or none that holds.
+    Unauthenticated,
+    /// The token does not allow this.
+    Forbidden,
+    /// The request is for a name that is none of this node's.
+    Misdirected,
+    /// More operations a second came than a namespace or a token may have, or too many wrong tokens from one address.
+    RateLimited,
+    /// Nothing is served at this path.
+    NotFound,
+    /// The path does not take this method.
+    MethodNotAllowed,
+    /// Too few healthy voters would be left.
+    WouldLoseQuorum,
+    /// Another change of the same group is under way.
+    OperationRunning,
+    /// The node id or the cluster is already in use by another.
+    Conflict,
+    /// Somebody else holds the lock.
+    Locked,
+    /// The condition of a write did not hold.
+    VersionMismatch,
+    /// Key, value, body or batch is too large.
+    TooLarge,
+    /// The body's media type is not understood.
+    MediaType,
+    /// The value does not fit the operation.
+    InvalidValue,
+    /// The value is not an integer.
+    NotANumber,
+    /// A queue is full.
+    QueueFull,
+    /// A bug or a failing disk.
+    Internal,
+    /// The group has no leader that could be reached.
+    NoLeader,
+    /// The node is not part of a cluster yet, starting or stopping.
+    NotReady,
+    /// The local copy is older than the reader allows.
+    TooStale,
+    /// The slot is moving to another group.
+    Moving,
+    /// No answer in time.
+    Timeout,
+    /// The memory bound is reached.
+    QuotaExceeded,
+    /// The disk of the node that would have to write is full.
+    DiskFull,
+    /// A missing key could not be fetched from where it comes from.
+    OriginFailed,
+}
+
+/// An error with everything a client needs to decide what to do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[error("{kind:?}: {detail}")]
+pub struct Error {
+    /// What went wrong.
+    pub kind: ErrorKind,
+    /// One sentence for a person.
+    pub detail: String,
+    /// What became of the write; `None` for reads and look-ups.
+    pub outcome: Option<Outcome>,
+    /// The group concerned.
+    pub group: Option<GroupId>,
+    /// That group's leader, if known.
+    pub leader: Option<NodeId>,
+    /// When to try again, ms.
+    pub retry_after_ms: Option<u64>,
+    /// The version the key has, for `VersionMismatch`.
+    pub current_version: Option<u64>,
+}
+
+/// The result type of the server's inner layers.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl Error {
+    /// Returns an error after which it is certain that nothing was applied.
+    pub fn not_applied(kind: ErrorKind, detail: impl Into<String>) -> Self {
+        Self::new(kind, detail, Some(Outcome::NotApplied))
+    }
+
+    /// Returns an error after which the write may have been applied.
+    pub fn unknown(kind: ErrorKind, detail: impl Into<String>) -> Self {
+        Self::new(kind, detail, Some(Outcome::Unknown))
+    }
+
+    /// Returns the error of a request that is not a write.
+    pub fn of_read(kind: ErrorKind, detail: impl Into<String>) -> Self {
+        Self::new(kind, detail, None)
+    }
+
+    /// Adds the group to the error.
+    pub fn group(mut self, group: GroupId) -> Self {
+        self.group = Some(group);
+        self
+    }
+
+    /// Adds the time after which to try again.
+    pub fn retry_after_ms(mut self, ms: u64) -> Self {
+        self.retry_after_ms = Some(ms);
+        self
+    }
+
+    /// Removes the outcome, for a request that writes nothing.
+    pub fn without_outcome(mut self) -> Self {
+        self.outcome = None;
+        self
+    }
+
+    fn new(kind: ErrorKind, detail: impl Into<String>, outcome: Option<Outcome>) -> Self {
+        Self {
+            kind,
+            detail: detail.into(),
+            outcome,
+            group: None,
+            leader: None,
+            retry_after_ms: None,
+            current_version: None,
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! TODO
+
+pub mod client_memory;
+pub mod config;
+pub mod error;
+pub mod limits;
+pub mod content_type;
+pub mod namespace;
+pub mod rate_limit;
+pub mod tasks;
+pub mod trace;
+pub mod yield_budget;
+pub mod api_types;
+
+/// A list that mostly has one item, which needs no allocation.
+pub type Few<T> = smallvec::SmallVec<[T; 1]>;

@@ -1,0 +1,68 @@
+//! Supervision of long-lived tasks, and the count of panics.
+//!
+//! A panic in a task that serves one request fails only that request. A panic in an essential task leaves the node
+//! without one of its functions, so the node reports that it is not ready until it is restarted.
+
+use std::collections::BTreeSet;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Once};
+
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+
+static PANICS: AtomicU64 = AtomicU64::new(0);
+
+/// Counts every later panic of this process, on any thread. The previous panic hook still runs.
+pub fn count_panics() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            PANICS.fetch_add(1, Ordering::Relaxed);
+            previous(info);
+        }));
+    });
+}
+
+/// Returns the number of panics since [`count_panics`] was first called.
+pub fn panics() -> u64 {
+    PANICS.load(Ordering::Relaxed)
+}
+
+/// Records which essential tasks of a node have died. Clones share the record.
+#[derive(Debug, Clone, Default)]
+pub struct TaskMonitor {
+    dead: Arc<Mutex<BTreeSet<&'static str>>>,
+}
+
+impl TaskMonitor {
+    /// Wraps a task that the node needs. The task counts as dead if it panics; it may return or be aborted.
+    pub fn essential<F: Future<Output = ()>>(
+        &self,
+        name: &'static str,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        let monitor = self.clone();
+        AssertUnwindSafe(task).catch_unwind().map(move |result| {
+            if result.is_err() {
+                monitor.report_dead(name);
+            }
+        })
+    }
+
+    /// Records that an essential task has died.
+    pub fn report_dead(&self, name: &'static str) {
+        if self.dead.lock().insert(name) {
+            tracing::error!(
+                task = name,
+                "an essential task has died; the node is not ready until it is restarted"
+            );
+        }
+    }
+
+    /// Returns the names of the tasks that have died.
+    pub fn dead(&self) -> Vec<&'static str> {
+        self.dead.lock().iter().copied().collect()
+    }
+}

@@ -1,0 +1,188 @@
+//! What the rest of the group learns from the state machine after each applied entry.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use quorate_state::map::{KeyEvent, TtlMap, WatchedChange};
+use raft_store::ApplyObserver;
+use raft_store::types::{LeaderId, LogId};
+use quorate_base::{GroupId, NodeId};
+use tokio::sync::{Notify, watch};
+
+use crate::GroupDeps;
+use crate::watch::blocked_keys::AwaitedKeys;
+use crate::watch::{ChangePlace, RecentChanges};
+use crate::group_time::GroupClock;
+use crate::eviction::Evictor;
+use crate::election::log_floor::Floor;
+use crate::watch::keyspace_events::KeyEventFeed;
+
+const NO_DEADLINE: u64 = u64::MAX;
+
+/// Updates the group's clock, and wakes the tasks that wait for a change of the map.
+#[derive(Debug)]
+pub(crate) struct AppliedState {
+    pub(crate) group: GroupId,
+    key_events: Arc<KeyEventFeed>,
+    pub(crate) clock: GroupClock,
+    /// Keeps the map within its bounds.
+    pub(crate) evictor: Evictor,
+    /// The latest changes.
+    pub(crate) changes: RecentChanges,
+    /// The keys for which clients wait.
+    pub(crate) awaited: AwaitedKeys,
+    deadline: AtomicU64,
+    /// The map's version, which counts its changes.
+    version: AtomicU64,
+    /// The newest version that the snapshot is known to cover.
+    covered: AtomicU64,
+    /// Whether transactions over several groups hold any keys.
+    holds_keys: AtomicBool,
+    /// Wakes the ticker when the earliest deadline has come closer.
+    pub(crate) deadline_closer: Notify,
+    /// Wakes the task that follows the map's content.
+    pub(crate) content_changed: Notify,
+}
+
+impl AppliedState {
+    pub(crate) fn new(group: GroupId, deps: &GroupDeps) -> Arc<Self> {
+        Arc::new(Self {
+            group,
+            key_events: deps.key_events.clone(),
+            clock: GroupClock::new(),
+            evictor: Evictor::default(),
+            changes: RecentChanges::new(deps.changes.clone()),
+            awaited: AwaitedKeys::default(),
+            deadline: AtomicU64::new(NO_DEADLINE),
+            version: AtomicU64::new(0),
+            covered: AtomicU64::new(0),
+            holds_keys: AtomicBool::new(false),
+            deadline_closer: Notify::new(),
+            content_changed: Notify::new(),
+        })
+    }
+
+    /// Returns the earliest deadline of all keys in the map, in group time.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        Some(self.deadline.load(Ordering::Acquire)).filter(|&deadline| deadline != NO_DEADLINE)
+    }
+
+    /// Returns the map's version. It grows by one with each change.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Returns whether transactions over several groups hold any keys.
+    pub(crate) fn holds_keys(&self) -> bool {
+        self.holds_keys.load(Ordering::Acquire)
+    }
+
+    /// Notes that the snapshot covers everything up to `version`.
+    pub(crate) fn cover(&self, version: u64) {
+        self.covered.fetch_max(version, Ordering::AcqRel);
+    }
+
+    /// Returns the number of changes that the snapshot does not cover. The number is a little too high if
+    /// changes were applied while the snapshot was taken.
+    pub(crate) fn changes_since_snapshot(&self) -> u64 {
+        self.version().saturating_sub(self.covered.load(Ordering::Acquire))
+    }
+
+    fn note_deadline(&self, map: &TtlMap) {
+        let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
+        if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
+            self.deadline_closer.notify_one();
+        }
+    }
+}
+
+impl ApplyObserver for AppliedState {
+    fn applied(&self, log_id: &LogId, map: &TtlMap) {
+        self.clock.hear(&log_id.leader_id, map.time_ms());
+        self.version.store(map.version(), Ordering::Release);
+        self.holds_keys.store(map.holds_keys(), Ordering::Release);
+        self.evictor.look(map);
+        self.awaited.look_again();
+        self.note_deadline(map);
+        self.content_changed.notify_one();
+    }
+
+    fn wants_events(&self) -> bool {
+        self.key_events.is_wanted()
+    }
+
+    fn happened(&self, events: Vec<KeyEvent>) {
+        self.key_events.add(self.group, events);
+    }
+
+    fn watches(&self) -> bool {
+        true
+    }
+
+    fn changed(&self, log_id: &LogId, version: u64, changes: Vec<WatchedChange>) {
+        self.changes.add(ChangePlace::index_of(log_id.index, version), changes);
+    }
+
+    fn restored(&self, map: &TtlMap) {
+        self.version.store(map.version(), Ordering::Release);
+        self.cover(map.version());
+        self.evictor.look(map);
+    }
+}
+
+/// How far the state machine has applied the log.
+#[derive(Debug, Clone)]
+pub(crate) struct Progress(pub(crate) watch::Receiver<Option<LogId>>);
+
+impl Progress {
+    /// Returns the id of the last applied entry.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        *self.0.borrow()
+    }
+
+    /// Returns the last applied index.
+    pub(crate) fn index(&self) -> Option<u64> {
+        self.last().map(|id| id.index)
+    }
+
+    /// Returns the node that led when the last applied entry was made.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.0.borrow().map(|id| id.leader_id.node_id)
+    }
+
+    /// Waits until this replica has applied `index`. Returns `false` if the group stops first.
+    pub(crate) async fn reached(&self, index: u64) -> bool {
+        self.until(|last| last.index >= index).await
+    }
+
+    /// Waits until this replica has applied an entry of this leadership or a later one. Returns `false` if
+    /// the group stops first.
+    pub(crate) async fn reached_leadership(&self, leader: &LeaderId) -> bool {
+        self.until(|last| last.leader_id >= *leader).await
+    }
+
+    /// Returns whether the last applied entry is at `floor` or after it.
+    pub(crate) fn is_at(&self, floor: Floor) -> bool {
+        self.0.borrow().is_some_and(|last| Floor::from(last) >= floor)
+    }
+
+    /// Waits until [`Self::is_at`] holds. Returns `false` if the group stops first.
+    pub(crate) async fn reached_floor(&self, floor: Floor) -> bool {
+        self.until(|last| Floor::from(*last) >= floor).await
+    }
+
+    /// Returns whether the task that applies entries has ended.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.0.has_changed().is_err()
+    }
+
+    /// Waits until the group stops.
+    pub(crate) async fn stopped(&self) {
+        self.until(|_| false).await;
+    }
+
+    async fn until(&self, holds: impl Fn(&LogId) -> bool) -> bool {
+        let mut last = self.0.clone();
+        last.wait_for(|last| last.as_ref().is_some_and(&holds)).await.is_ok()
+    }
+}

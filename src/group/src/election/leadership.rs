@@ -1,0 +1,126 @@
+//! Knows whether this node leads the group, and whether its clock is the group's yet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Instant as _, ServerState};
+use quorate_base::NodeId;
+use raft_store::types::{LeaderId, TypeConfig, Vote};
+use raft_store::SharedMap;
+
+use crate::apply_observer::{AppliedState, Progress};
+use super::power_loss::Recovery;
+use crate::quiesce::Rest;
+use crate::{GroupMetrics, Raft};
+use quorate_common::limits::LEADERSHIP_POLL;
+
+/// The error that this node does not lead. Contains the node that does, if known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NotLeader(pub(crate) Option<NodeId>);
+
+/// One group's leadership as seen from this node.
+#[derive(Clone)]
+pub(crate) struct Leadership {
+    pub(crate) raft: Raft,
+    pub(crate) applied: Arc<AppliedState>,
+    pub(crate) progress: Progress,
+    pub(crate) map: SharedMap,
+    pub(crate) rest: Arc<Rest>,
+    pub(crate) recovery: Arc<Recovery>,
+    /// openraft's metrics. This receiver is kept, so that not every look at them has to create and drop one.
+    raft_state: WatchReceiverOf<TypeConfig, GroupMetrics>,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        raft: Raft,
+        (applied, progress): (Arc<AppliedState>, Progress),
+        map: SharedMap,
+        rest: Arc<Rest>,
+        recovery: Arc<Recovery>,
+    ) -> Self {
+        let raft_state = raft.metrics();
+        Self { raft, applied, progress, map, rest, recovery, raft_state }
+    }
+
+    /// Returns whether openraft's core task has ended.
+    pub(crate) fn has_core_stopped(&self) -> bool {
+        // A wait for the next change fails at once if the sender is gone. The first wait may report an unseen change.
+        let mut metrics = self.raft_state.clone();
+        (0..2).any(|_| matches!(metrics.changed().now_or_never(), Some(Err(_))))
+    }
+
+    /// Calls `look` with openraft's current metrics, without copying them.
+    pub(crate) fn seen<T>(&self, look: impl FnOnce(&GroupMetrics) -> T) -> T {
+        look(&self.raft_state.borrow_watched())
+    }
+
+    /// Returns this node's leadership as openraft knows it now. A deposed leader may not know that it is
+    /// deposed yet. Unlike `Raft::as_leader`, this does not copy the handle, since every request calls it. It
+    /// also does not rely on the vote alone (see [`led_by`]).
+    pub(crate) fn current(&self) -> Result<LeaderId, NotLeader> {
+        let raft_state = self.raft_state.borrow_watched();
+        let vote = &raft_state.vote;
+        match (vote.committed, vote.leader_id.node_id) {
+            (true, node) if node == raft_state.id && raft_state.state == ServerState::Leader => {
+                Ok(vote.leader_id)
+            }
+            (true, node) if node != raft_state.id => Err(NotLeader(Some(node))),
+            _ => Err(NotLeader(None)),
+        }
+    }
+
+    /// Returns this node's leadership, and how long ago the newest append was sent that a quorum has
+    /// acknowledged under it. Both are as openraft last published them.
+    pub(crate) fn acknowledged(&self) -> Option<(LeaderId, Duration)> {
+        let raft_state = self.raft_state.borrow_watched();
+        let Vote { leader_id, committed } = raft_state.vote;
+        let leads =
+            committed && leader_id.node_id == raft_state.id && raft_state.state == ServerState::Leader;
+        // openraft publishes a vote only once it is on disk. The acknowledgements may already belong to a
+        // later one.
+        let leads = leads && leader_id.term == raft_state.current_term;
+        Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
+    }
+
+    /// Returns whether this node is a voter, and no change of the voters is under way.
+    pub(crate) fn has_steady_voters(&self) -> bool {
+        self.seen(|metrics| {
+            let voters = metrics.membership_config.membership().get_joint_config();
+            matches!(&voters[..], [voters] if voters.contains(&metrics.id))
+        })
+    }
+
+    /// Returns the leader that this replica's vote names, however long ago the last message came from it.
+    pub(crate) fn last_leader(&self) -> Option<NodeId> {
+        let raft_state = self.raft_state.borrow_watched();
+        led_by(raft_state.id, raft_state.state, raft_state.current_leader)
+    }
+
+    /// Returns this node's leadership once every entry before it is applied. From then on this node's clock
+    /// is the group's.
+    pub(crate) async fn established(&self) -> Result<LeaderId, NotLeader> {
+        loop {
+            let leader = self.current()?;
+            if self.applied.clock.leads(&leader) {
+                return Ok(leader);
+            }
+            let reached = self.progress.reached_leadership(&leader);
+            match tokio::time::timeout(LEADERSHIP_POLL, reached).await {
+                Ok(true) => self.applied.clock.lead(&leader, &self.map.read()),
+                Ok(false) => return Err(NotLeader(None)),
+                Err(_still_waiting) => {}
+            }
+        }
+    }
+}
+
+/// Returns the leader that the vote of `node` names. `state` is the state of that node in openraft. A leader
+/// that was removed steps down and keeps its vote. If nobody takes over, that vote names the node for ever,
+/// although it no longer leads.
+pub(crate) fn led_by(node: NodeId, state: ServerState, voted: Option<NodeId>) -> Option<NodeId> {
+    voted.filter(|&leader| leader != node || state == ServerState::Leader)
+}

@@ -1,0 +1,113 @@
+//! Applies the repairs that an operator recorded offline with `quorate repair`. See `docs/decisions/manual-repair.md`.
+//!
+//! A skipped command is replaced whenever its log entry is read. A key is not dropped locally, because the replicas' snapshots end
+//! at different entries. Each replica loads the invalid value, and the next leader deletes it through the log.
+
+use openraft::ServerState;
+use quorate_base::GroupId;
+use quorate_state::command::{Command, Condition, Delete};
+use quorate_base::key::Key;
+use quorate_state::map::{Lookup, TtlMap};
+use raft_store::repair::{CommandAddress, KeyAddress};
+use quorate_snapshots::SnapshotStore;
+use serde::{Deserialize, Serialize};
+
+use crate::propose::{Batch, Batcher};
+use crate::election::leadership::Leadership;
+use quorate_common::limits::LEADERSHIP_POLL;
+
+/// The repairs of one node. They are stored in its identity file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManualRepairs {
+    pub skipped_commands: Vec<SkippedCommand>,
+    pub removed_keys: Vec<RemovedKey>,
+}
+
+/// A command that is replaced with a no-op.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SkippedCommand(#[serde(with = "as_text")] pub CommandAddress);
+
+/// A key that is deleted if its value is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedKey {
+    #[serde(with = "as_text")]
+    pub address: KeyAddress,
+    /// The replica's last log index at the time of the repair. Any later snapshot was validated, so it completes the repair.
+    pub last_index: u64,
+}
+
+impl ManualRepairs {
+    pub fn is_empty(&self) -> bool {
+        self.skipped_commands.is_empty() && self.removed_keys.is_empty()
+    }
+
+    pub fn commands_to_skip(&self) -> Vec<CommandAddress> {
+        self.skipped_commands.iter().map(|skipped| skipped.0).collect()
+    }
+
+    /// Returns the keys of a group whose removal may be incomplete.
+    pub fn keys_to_remove(&self, group: GroupId, snapshots: &SnapshotStore) -> Vec<Key> {
+        let covered = snapshots.current(group).and_then(|snapshot| snapshot.covers().last);
+        let is_pending = |removed: &&RemovedKey| {
+            removed.address.group == group && covered.is_none_or(|last| last.index <= removed.last_index)
+        };
+        self.removed_keys.iter().filter(is_pending).map(|removed| removed.address.key.clone()).collect()
+    }
+}
+
+/// Returns a delete for each of the keys whose value is invalid. A key that was overwritten with a valid value stays.
+pub(crate) fn pending_deletes(map: &TtlMap, keys: &[Key]) -> Vec<Command> {
+    let mut deletes = Vec::new();
+    for key in keys {
+        if let Lookup::Hit(entry) = map.get(key)
+            && entry.validate().is_err()
+        {
+            deletes.push(Command::Delete(Delete {
+                key: key.clone(),
+                condition: Condition::Version(entry.version),
+            }));
+        }
+    }
+    deletes
+}
+
+/// Waits until this replica is the leader, and deletes the keys that are still invalid.
+pub(crate) async fn remove_keys(leadership: Leadership, batcher: Batcher, keys: Vec<Key>) {
+    let waiter = leadership.raft.wait(None);
+    while waiter.state(ServerState::Leader, "removing invalid keys").await.is_ok() {
+        if leadership.established().await.is_ok() {
+            let deletes = pending_deletes(&leadership.map.read(), &keys);
+            if deletes.is_empty() {
+                return;
+            }
+            // The deletes are conditional, so repeating them after an unknown outcome is safe.
+            let outcome = batcher.propose(Batch::new(&deletes)).await;
+            tracing::warn!(
+                group = leadership.applied.group,
+                ?keys,
+                ?outcome,
+                "deleting invalid keys as requested by `quorate repair`"
+            );
+        }
+        tokio::time::sleep(LEADERSHIP_POLL).await;
+    }
+}
+
+/// Stores an address in the form that the command line uses.
+mod as_text {
+    use std::fmt::Display;
+    use std::str::FromStr;
+
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(value)
+    }
+
+    pub(super) fn deserialize<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,150 @@
+//! What a simulator sees of a replica: everything that Raft's invariants are about. Only reads, and waits for
+//! nothing.
+
+use std::collections::BTreeSet;
+
+use openraft::ServerState;
+use quorate_base::codec::Decoder;
+use quorate_state::map::SlotSet;
+use raft_store::types::{LogId, Vote};
+use raft_store::messages;
+use quorate_wal::EntryId;
+use quorate_base::{GroupId, NodeId};
+
+use crate::{Group, GroupMetrics};
+
+/// The role that a replica itself thinks it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// The replica has no vote.
+    Learner,
+    /// The replica has a vote, and neither leads nor wants to.
+    Follower,
+    /// The replica wants to lead.
+    Candidate,
+    /// The replica leads.
+    Leader,
+    /// The replica is stopping.
+    Stopping,
+}
+
+/// A vote, or the leadership it became.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VoteProbe {
+    /// The term.
+    pub term: u64,
+    /// The node that got the vote.
+    pub node: NodeId,
+    /// Whether a quorum granted it.
+    pub committed: bool,
+}
+
+/// A configuration of a group's members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MembersProbe {
+    /// The entry that set the configuration, or `None` if no entry has yet.
+    pub set_by: Option<EntryId>,
+    /// The voters: two sets of them while they change.
+    pub voters: Vec<BTreeSet<NodeId>>,
+    /// The members without a vote.
+    pub learners: BTreeSet<NodeId>,
+}
+
+/// The present state of a replica. What its Raft core knows is from the end of the core's last turn.
+#[derive(Debug, Clone)]
+pub struct GroupProbe {
+    /// The number of the group.
+    pub group: GroupId,
+    /// The role of the replica.
+    pub role: Role,
+    /// The vote of the replica, as its Raft core knows it.
+    pub vote: VoteProbe,
+    /// The vote on disk. It never goes back, not even over restarts.
+    pub stored_vote: Option<VoteProbe>,
+    /// The leader that the replica follows, however long ago the last message came from it.
+    pub leader: Option<NodeId>,
+    /// The last entry that was purged from the log.
+    pub purged: Option<EntryId>,
+    /// The last entry in the log, durable or not. If the log is empty, the last purged entry.
+    pub last: Option<EntryId>,
+    /// The last entry in the log that the replica knows to be committed.
+    pub committed: Option<EntryId>,
+    /// The last entry that was applied to the state.
+    pub applied: Option<EntryId>,
+    /// The last entry that the current snapshot covers.
+    pub snapshot: Option<EntryId>,
+    /// The newest configuration in the log, committed or not.
+    pub members: MembersProbe,
+    /// The group time of the state, in ms.
+    pub time_ms: u64,
+    /// The version of the last change to the state.
+    pub version: u64,
+    /// The epoch of the slot table that the state knows, and the slots that the group owns.
+    pub slots: (u64, SlotSet),
+    /// A checksum of the state, if requested. It is equal on all replicas with equal `applied`.
+    pub digest: Option<u64>,
+    /// The reason why the replica has stopped for good, if it has.
+    pub failure: Option<String>,
+}
+
+impl Group {
+    /// Returns everything about this replica. With `digest` that includes a checksum of the whole state,
+    /// which has to be read for it. Between turns of the runtime, all parts that concern the state are from
+    /// the same moment.
+    pub fn probe(&self, digest: bool) -> GroupProbe {
+        let metrics = self.metrics();
+        let (purged, last) = self.log.bounds(self.id).unwrap_or_default();
+        let map = self.map.read();
+        let (epoch, slots) = map.owned();
+        GroupProbe {
+            group: self.id,
+            role: role(metrics.state),
+            vote: vote(&metrics.vote),
+            stored_vote: self.stored_vote(),
+            leader: metrics.current_leader,
+            purged,
+            last,
+            committed: metrics.local_committed.map(entry_id),
+            applied: self.leadership.progress.last().map(entry_id),
+            snapshot: metrics.snapshot.map(entry_id),
+            members: members(&metrics),
+            time_ms: map.time_ms(),
+            version: map.version(),
+            slots: (epoch, slots.clone()),
+            digest: digest.then(|| map.freeze().digest()),
+            failure: self.failure(),
+        }
+    }
+
+    fn stored_vote(&self) -> Option<VoteProbe> {
+        let stored = self.log.vote(self.id).ok()??;
+        messages::vote(&mut Decoder::new(stored)).ok().as_ref().map(vote)
+    }
+}
+
+fn role(state: ServerState) -> Role {
+    match state {
+        ServerState::Learner => Role::Learner,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Leader => Role::Leader,
+        ServerState::Shutdown => Role::Stopping,
+    }
+}
+
+fn vote(vote: &Vote) -> VoteProbe {
+    VoteProbe { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
+}
+
+fn entry_id(id: LogId) -> EntryId {
+    EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+}
+
+fn members(metrics: &GroupMetrics) -> MembersProbe {
+    let members = &metrics.membership_config;
+    MembersProbe {
+        set_by: members.log_id().map(entry_id),
+        voters: members.get_joint_config().clone(),
+        learners: members.membership().learner_ids().collect(),
+    }
+}

@@ -1,0 +1,343 @@
+//! openraft's network for one group, on the connections that all groups of a node share.
+//!
+//! Appends are pipelined: each request is sent as soon as openraft makes it, and the answers come back in order. What openraft
+//! does not do by itself is in [`super`].
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::storage::Snapshot;
+use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
+use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
+use raft_store::types::{LeaderId, TypeConfig, Vote};
+use raft_store::messages;
+use quorate_snapshots::StoredSnapshot;
+use quorate_wal::Durations;
+use quorate_base::{GroupId, NodeId};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::Instant;
+
+use super::acknowledgements;
+use super::acknowledgements::{AppendStream, Requested};
+use super::backoff::until_back;
+use super::commit_index;
+use crate::election::OwnCandidacies;
+use crate::read::lease::Demand;
+use crate::election::power_loss::Recovery;
+use crate::quiesce::Rest;
+use crate::snapshot::outgoing::Outgoing;
+use crate::snapshot::send::{Pace, SendError, SnapshotSender};
+use super::wire::{self, AppendFlags};
+use quorate_common::limits::{APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF, SNAPSHOT_RETRY_PAUSE};
+use quorate_net::transport::{CallError, Lane, Service, Transport};
+
+pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
+
+/// How long followers take to store entries: from when this node sends them until the follower says that they
+/// are on disk. The times are kept for each node that follows a group led here, for all groups together.
+#[derive(Debug, Default)]
+pub struct AppendTimes(Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>);
+
+/// The appends to one follower, of all groups that are led here.
+#[derive(Debug)]
+struct FollowerAppends {
+    counts: Mutex<PeerAppends>,
+    /// The bytes of entries that may be on their way. A node that comes back is behind in all its groups at once.
+    room: Arc<Semaphore>,
+}
+
+impl Default for FollowerAppends {
+    fn default() -> Self {
+        Self { counts: Mutex::default(), room: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
+    }
+}
+
+impl FollowerAppends {
+    /// Waits until a request may go. What it carries counts until the returned value is dropped.
+    async fn room_for(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
+        let bytes = messages::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
+        if bytes == 0 {
+            return None;
+        }
+        // Nobody closes the semaphore.
+        self.room.clone().acquire_many_owned(bytes as u32).await.ok()
+    }
+}
+
+/// The appends to one follower.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PeerAppends {
+    /// The times of the appends that were answered. Appends without entries are left out, since they wait for
+    /// no disk.
+    pub times: Durations,
+    /// The number of appends without a usable answer: not sent, lost, refused or malformed.
+    pub failed: u64,
+}
+
+impl AppendTimes {
+    fn of(&self, node: NodeId) -> Arc<FollowerAppends> {
+        self.0.lock().entry(node).or_default().clone()
+    }
+
+    /// Returns the appends to every follower.
+    pub fn all(&self) -> BTreeMap<NodeId, PeerAppends> {
+        self.0.lock().iter().map(|(node, appends)| (*node, *appends.counts.lock())).collect()
+    }
+}
+
+impl PeerAppends {
+    /// Counts one append: whether it carried entries, whether it was answered, and how long that took.
+    fn count(&mut self, entries: bool, answered: bool, took: Duration) {
+        match (answered, entries) {
+            (false, _) => self.failed += 1,
+            (true, true) => self.times.record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)),
+            (true, false) => {}
+        }
+    }
+}
+
+/// Creates openraft's clients for one group.
+#[derive(Debug, Clone)]
+pub(crate) struct GroupNetwork {
+    pub(crate) group: GroupId,
+    /// This node.
+    pub(crate) node: NodeId,
+    pub(crate) transport: Transport,
+    pub(crate) outgoing: Arc<Outgoing>,
+    pub(crate) pace: Arc<Pace>,
+    pub(crate) appends: Arc<AppendTimes>,
+    pub(crate) demand: Arc<Demand>,
+    pub(crate) rest: Arc<Rest>,
+    pub(crate) recovery: Arc<Recovery>,
+    pub(crate) own_candidacies: Arc<OwnCandidacies>,
+    /// The index of the newest entry in this replica's log.
+    pub(crate) submitted: watch::Receiver<u64>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
+    type Network = GroupClient;
+
+    async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> GroupClient {
+        let appends = self.appends.of(target);
+        GroupClient { network: Arc::new(self.clone()), target, appends, heartbeats: false }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &EmptyNode) -> GroupClient {
+        GroupClient { heartbeats: true, ..self.new_client(target, node).await }
+    }
+}
+
+/// Sends openraft's requests to one replica of the group.
+#[derive(Debug, Clone)]
+pub(crate) struct GroupClient {
+    network: Arc<GroupNetwork>,
+    target: NodeId,
+    appends: Arc<FollowerAppends>,
+    /// Whether it sends heartbeats, which must not wait for anything.
+    heartbeats: bool,
+}
+
+impl GroupClient {
+    async fn call(&self, service: Service, body: Bytes, timeout: Duration) -> Rpc<Bytes> {
+        let call = self.network.transport.call(self.target, Lane::Control, service, body, timeout);
+        call.await.map_err(rpc_error)
+    }
+
+    async fn ask<T>(
+        &self,
+        service: Service,
+        option: &RPCOption,
+        put: impl FnOnce(&mut Vec<u8>),
+        read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,
+    ) -> Rpc<T> {
+        let body = wire::body(self.network.group, put);
+        wire::decode(self.call(service, body, option.hard_ttl()).await?, read).map_err(malformed)
+    }
+
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        // The flags are read after openraft has noted when the request was sent: leases depend on that order.
+        let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
+        let flags =
+            AppendFlags { lease: self.network.demand.asks(), keepalive: self.announces_rest(&request) };
+        let body = wire::body(self.network.group, |out| {
+            flags.put(out);
+            messages::put_append(out, &request);
+        });
+        let began = Instant::now();
+        let answer = self.call(wire::APPEND, body, APPEND_TIMEOUT).await;
+        self.appends.counts.lock().count(entries, answer.is_ok(), began.elapsed());
+        let response = wire::decode(answer?, messages::append_response).map_err(malformed)?;
+        if flags.keepalive && response.is_success() {
+            self.network.rest.note_informed(leader, self.target);
+        }
+        Ok(response)
+    }
+
+    /// Returns whether the request announces that keepalives will replace the heartbeats. It does so only if
+    /// it also commits its last entry, since the replica then knows everything.
+    fn announces_rest(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.network.rest.promises(request.vote.leader_id) && request.leader_commit == last
+    }
+
+    /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it. After an attempt
+    /// without any progress it pauses before it returns, since openraft tries again at once.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: &StoredSnapshot,
+    ) -> Rpc<SnapshotResponse<TypeConfig>> {
+        let GroupNetwork { group, node, transport, outgoing, pace, .. } = (*self.network).clone();
+        let sender = SnapshotSender { group, node, target: self.target, transport, outgoing, pace };
+        let mut arrived = 0;
+        let error = match sender.send(&vote, snapshot, &mut arrived).await {
+            Ok(vote) => return Ok(SnapshotResponse::new(vote)),
+            Err(SendError::Call(error)) => rpc_error(error),
+            Err(error) => RPCError::Network(NetworkError::new(&error)),
+        };
+        if arrived == 0 {
+            tokio::time::sleep(SNAPSHOT_RETRY_PAUSE).await;
+            until_back(&self.network.transport, self.target).await;
+        }
+        Err(error)
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for GroupClient {
+    type SnapshotData = StoredSnapshot;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        self.append(request).await
+    }
+
+    fn stream_append<'s, S>(&'s mut self, input: S, _option: RPCOption) -> Pinned<'s, Rpc<AppendStream<'s>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (client, mut requested) = (self.clone(), Requested::default());
+        let appends = self.appends.clone();
+        let answers = commit_index::with_entries(input, self.network.submitted.clone())
+            .then(move |request| {
+                let appends = appends.clone();
+                async move { (appends.room_for(&request).await, request) }
+            })
+            .map(move |(room, request)| {
+                let range = requested.range(&request);
+                let client = client.clone();
+                async move {
+                    let answer = client.append(request).await;
+                    drop(room);
+                    if matches!(answer, Err(RPCError::Unreachable(_))) && !client.heartbeats {
+                        until_back(&client.network.transport, client.target).await;
+                    }
+                    answer.map(|response| (response, range))
+                }
+            })
+            .buffered(APPENDS_IN_FLIGHT_MAX);
+        futures_util::future::ready(Ok(acknowledgements::of(answers))).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
+        let request = self.network.own_candidacies.plain(request);
+        let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
+        let read = |input: &mut Decoder| {
+            Ok((messages::vote_response(input)?, input.remaining() > 0 && input.bool()?))
+        };
+        let (response, majority_forgot) = self.ask(wire::VOTE, &option, put, read).await?;
+        if majority_forgot {
+            self.network.recovery.note_loss(request.vote.leader_id.term);
+        }
+        Ok(response)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
+        let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
+        self.ask(wire::PRE_VOTE, &option, put, messages::vote_response).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<LeaderId, NodeId, EmptyNode, StoredSnapshot>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = self.send_snapshot(vote, &snapshot.snapshot) => Ok(sent?),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        // This comes first: a voter that receives the request may elect another leader at once, whatever it has promised.
+        self.network.demand.hand_over(request.from_leader().leader_id);
+        let put = |out: &mut Vec<u8>| {
+            messages::put_vote(out, request.from_leader());
+            put_u64(out, *request.to_node_id());
+            put_option(out, request.last_log_id(), messages::put_log_id);
+        };
+        self.ask(wire::TRANSFER, &option, put, |_| Ok(())).await.map(Ok)
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RECONNECT_BACKOFF)))
+    }
+}
+
+fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
+    match error {
+        CallError::Lost(_) => RPCError::Network(NetworkError::new(&error)),
+        CallError::NotSent(_) | CallError::Refused(_) => RPCError::Unreachable(Unreachable::new(&error)),
+    }
+}
+
+pub(crate) fn malformed(error: DecodeError) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::new(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeats_are_not_timed_and_failures_are_counted() {
+        let all = AppendTimes::default();
+        let took = Duration::from_millis(3);
+        for (entries, answered) in [(true, true), (false, true), (true, false), (false, false)] {
+            all.of(2).counts.lock().count(entries, answered, took);
+        }
+        let counted = all.all()[&2];
+        assert_eq!((counted.times.count(), counted.times.max(), counted.failed), (1, 3_000_000, 2));
+    }
+}

@@ -1,0 +1,164 @@
+//! The messages between the replicas of a group: the number of each service, the group number at the start of
+//! a body, and the messages that carry a snapshot to a follower.
+//!
+//! ```text
+//! begin   sender u64 | sequence u64 | chunks u32 | bytes u64 | what the snapshot covers
+//!         answer: stream u32 | next chunk u32
+//! chunk   stream u32 | chunk u32 | frame
+//!         answer: nothing
+//! end     stream u32 | vote
+//!         answer: vote
+//! ```
+//! The next chunk is not 0 if the receiver goes on with a stream that broke off. It is the number of all
+//! chunks if the receiver has them all.
+
+use std::io;
+
+use bytes::Bytes;
+use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
+use raft_store::types::SnapshotMeta;
+use raft_store::{messages, snapshot_meta};
+use quorate_snapshots::StoredSnapshot;
+use quorate_base::{GroupId, NodeId};
+
+use quorate_net::transport::Service;
+
+/// Append entries.
+pub const APPEND: Service = 1;
+/// Request a vote.
+pub(crate) const VOTE: Service = 2;
+/// Ask whether a vote would be granted.
+pub(crate) const PRE_VOTE: Service = 3;
+/// Ask a voter to take over leadership.
+pub(crate) const TRANSFER: Service = 4;
+/// Begin to send a snapshot, or go on with it.
+pub const SNAPSHOT_BEGIN: Service = 5;
+/// One chunk of a snapshot.
+pub(crate) const SNAPSHOT_CHUNK: Service = 6;
+/// Install the snapshot that was sent.
+pub(crate) const SNAPSHOT_END: Service = 7;
+
+/// Ask a voter whether it sees that the leader is gone and would vote for this node.
+pub(crate) const POLL: Service = 8;
+
+/// Tell a node which groups this one leads at rest (`gaps::keepalive`).
+pub const KEEPALIVE: Service = 9;
+
+/// Ask a voter for what a replica needs to know after a power loss (`gaps::power_loss`).
+pub(crate) const RECOVER: Service = 10;
+
+/// Returns whether a service is one of a group's own.
+pub fn is_raft(service: Service) -> bool {
+    (APPEND..=POLL).contains(&service) || service == RECOVER
+}
+
+/// Returns whether a service is part of a snapshot's stream.
+pub fn is_snapshot(service: Service) -> bool {
+    (SNAPSHOT_BEGIN..=SNAPSHOT_END).contains(&service)
+}
+
+/// The description of a snapshot that its sender offers. Two streams with equal offers carry the same chunks,
+/// because a store never changes a snapshot. A store uses a sequence number again only after it has forgotten
+/// the group, which it does only once this node has left the group. The node can come back only through a new
+/// log entry, so the snapshot then covers something else.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Offer {
+    /// The node that sends the snapshot. Its store assigned the sequence number.
+    pub(crate) sender: NodeId,
+    /// The snapshot's sequence number in that store.
+    pub(crate) sequence: u64,
+    /// The number of chunks.
+    pub(crate) chunks: u32,
+    /// The size of all chunks together, in bytes.
+    pub(crate) bytes: u64,
+    /// What the snapshot covers.
+    pub(crate) meta: SnapshotMeta,
+}
+
+impl Offer {
+    /// Returns the offer of `snapshot` by the node `sender`, whose store contains it.
+    pub(crate) fn of(sender: NodeId, snapshot: &StoredSnapshot) -> io::Result<Self> {
+        Ok(Self {
+            sender,
+            sequence: snapshot.id().sequence,
+            chunks: snapshot.chunks(),
+            bytes: snapshot.bytes(),
+            meta: snapshot_meta(snapshot)?,
+        })
+    }
+
+    /// Appends the offer to `out`.
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.sender);
+        put_u64(out, self.sequence);
+        put_u32(out, self.chunks);
+        put_u64(out, self.bytes);
+        messages::put_snapshot_meta(out, &self.meta);
+    }
+
+    /// Reads what [`Self::put`] wrote.
+    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self {
+            sender: input.u64()?,
+            sequence: input.u64()?,
+            chunks: input.u32()?,
+            bytes: input.u64()?,
+            meta: messages::snapshot_meta(input)?,
+        })
+    }
+}
+
+/// The flags of an append, in addition to Raft's own fields: one byte in front of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct AppendFlags {
+    /// Whether the leader asks for a lease (`gaps::lease`).
+    pub(crate) lease: bool,
+    /// Whether keepalives will replace the leader's heartbeats (`gaps::rest`).
+    pub(crate) keepalive: bool,
+}
+
+impl AppendFlags {
+    const LEASE: u8 = 1;
+    const KEEPALIVE: u8 = 2;
+
+    /// Appends the byte to `out`.
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.lease) * Self::LEASE + u8::from(self.keepalive) * Self::KEEPALIVE);
+    }
+
+    /// Reads what [`Self::put`] wrote.
+    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        match input.u8()? {
+            flags @ 0..=3 => {
+                Ok(Self { lease: flags & Self::LEASE != 0, keepalive: flags & Self::KEEPALIVE != 0 })
+            }
+            other => Err(DecodeError::Unknown { what: "append flags", value: other.into() }),
+        }
+    }
+}
+
+/// Returns a body that starts with the number of the group it is for.
+pub fn body(group: GroupId, put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = Vec::with_capacity(256);
+    put_u32(&mut out, group);
+    put(&mut out);
+    out.into()
+}
+
+/// Returns a body without a group number.
+pub fn encode(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = Vec::with_capacity(64);
+    put(&mut out);
+    out.into()
+}
+
+/// Reads a whole body.
+pub fn decode<T>(
+    body: Bytes,
+    read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,
+) -> Result<T, DecodeError> {
+    let mut input = Decoder::new(body);
+    let value = read(&mut input)?;
+    input.finish()?;
+    Ok(value)
+}

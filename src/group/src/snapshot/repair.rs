@@ -1,0 +1,241 @@
+//! Repairs a replica whose snapshot is damaged or missing with the snapshot of a peer, if its log and vote
+//! are whole.
+//!
+//! While it has no snapshot, the group stays closed on this node. It answers no Raft message, so to the
+//! others this voter is down, and its log and vote stay as they are. [`Repair::adopt`] makes a peer's
+//! snapshot the group's own. Then the group is opened as after any restart.
+//!
+//! **Why this is safe.** Let `P` be the last entry that was purged from the log. The snapshot of the peer
+//! covers everything up to entry `S`, with `S >= P`.
+//! - A snapshot contains what its replica has applied, and only committed entries are applied. So whichever
+//!   replica made it, it is the one committed state at `S`. The snapshot of a stale or deposed replica is
+//!   only older. This replica accepts only `S >= P`, so nothing is missing between the snapshot and the log.
+//! - Entries after `S` stay, since this voter may be one of the majority that acknowledged them. They are
+//!   dropped only if the log contradicts the snapshot at or before `S`. Then none of them was ever committed,
+//!   because a committed entry has only committed ones before it. If a leader sends a snapshot to install,
+//!   such entries are dropped too.
+//! - Entries up to `S` are purged only once the snapshot that contains them is current and durable. Until
+//!   then, a crash leaves the group as it was: closed, with its log.
+//! - No promise is forgotten, because the vote only ever grows. It is raised to the leadership that made
+//!   entry `S`, if that is newer. That leadership was won, and a message of its leader would have raised the
+//!   vote in the same way. After the start the voter keeps its embargo (`lease`) as always.
+//!
+//! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may be the only
+//! copy of the data. So it is replaced only by a complete snapshot that has passed validation. If no peer has one, the group
+//! stays closed until an operator removes the invalid key.
+//!
+//! **Where it is not done.** If the log is damaged, acknowledged entries and votes may be gone. A voter that
+//! forgot them could help to elect a leader without them. If the snapshot has a newer format, it is not
+//! damaged. If every replica's snapshot is damaged, there is no peer to ask, and nothing is served.
+
+use anyhow::{Context as _, ensure};
+use quorate_base::codec::Decoder;
+use raft_store::recovery;
+use raft_store::recovery::Gap;
+use raft_store::repair::KeyAddress;
+use raft_store::types::{LogId, SnapshotMeta, Vote};
+use raft_store::messages;
+use quorate_state::snapshot::InvalidSnapshot;
+use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_wal::SharedLog;
+use quorate_base::{GroupId, NodeId, blocking};
+use tokio::time::Instant;
+
+use super::send::SnapshotSender;
+use crate::replication::wire::Offer;
+use crate::{Group, GroupDeps, ManualRepairs};
+use quorate_common::limits::SNAPSHOT_INSTALL_TIMEOUT;
+
+/// The error that a group cannot be opened from this disk alone, though its log and vote are whole.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("group {group}: {why}; a peer's snapshot of entry {at_least} or later is needed")]
+pub struct NeedsSnapshot {
+    pub group: GroupId,
+    /// The index that the snapshot must cover at least.
+    pub at_least: u64,
+    /// Whether there is a snapshot that is damaged. It stays until a peer has offered another one.
+    pub damaged: bool,
+    /// Whether that snapshot is intact but does not load. It stays until a peer's snapshot has been received and validated.
+    pub(crate) invalid: bool,
+    pub(crate) why: String,
+}
+
+/// Checks that the snapshot covers everything that was purged from the log.
+pub(crate) fn check_snapshot_covers_purge(
+    group: GroupId,
+    log: &SharedLog,
+    snapshots: &SnapshotStore,
+) -> anyhow::Result<()> {
+    let Some(Gap { at_least, covered }) = recovery::gap(log, snapshots, group)? else { return Ok(()) };
+    let why = match covered {
+        None => format!("its log begins behind entry {at_least} and there is no snapshot"),
+        Some(covered) => format!("its log begins behind entry {at_least} and the snapshot ends at {covered}"),
+    };
+    Err(NeedsSnapshot { group, at_least, damaged: false, invalid: false, why }.into())
+}
+
+/// The reason why a group's current snapshot does not load.
+#[derive(Debug)]
+pub struct SnapshotFault {
+    /// The index that a replacement must cover, or `None` if the log alone has the entire state.
+    pub at_least: Option<u64>,
+    /// Whether the snapshot is intact but invalid.
+    invalid: bool,
+    pub why: String,
+}
+
+/// Reads the entire current snapshot of a group, and returns its fault if it has one. Blocks on the disk.
+pub fn inspect_snapshot(
+    group: GroupId,
+    log: &SharedLog,
+    snapshots: &SnapshotStore,
+    repairs: &ManualRepairs,
+) -> anyhow::Result<Option<SnapshotFault>> {
+    let Some(snapshot) = snapshots.current(group) else { return Ok(None) };
+    let (purged, last) = log.bounds(group)?;
+    let purged = purged.map(|id| id.index);
+    Ok(match snapshot.validate(&repairs.keys_to_remove(group, snapshots)) {
+        Err(error) if error.is_damage() => {
+            Some(SnapshotFault { at_least: purged, invalid: false, why: error.to_string() })
+        }
+        Err(SnapshotError::Invalid(invalid)) if !invalid.is_unknown_format() => {
+            let mut why = format!("{} is invalid: {invalid}", snapshot.id());
+            if let InvalidSnapshot::Value { key, .. } = invalid {
+                let address = KeyAddress { group, key };
+                why += &format!(
+                    " (if no replica can load the key, run `quorate repair --remove-key {address}` on all of them)"
+                );
+            }
+            // After a crash during an install, the snapshot has entries that the log lacks. They must not be forgotten.
+            let covered = snapshot.covers().last.map(|last| last.index);
+            let at_least = if covered > last.map(|id| id.index) { covered } else { purged };
+            Some(SnapshotFault { at_least, invalid: true, why })
+        }
+        _ => None,
+    })
+}
+
+/// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is damaged or invalid, so
+/// that it needs a peer's. If the log was never purged, such a snapshot is set aside instead, because the
+/// log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
+pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<NeedsSnapshot>> {
+    let fault = inspect_snapshot(group, &deps.log, &deps.snapshots, &deps.manual_repairs)?;
+    let Some(SnapshotFault { at_least, invalid, why }) = fault else { return Ok(None) };
+    let Some(at_least) = at_least else {
+        tracing::error!(
+            group,
+            damage = why,
+            "snapshot damaged; it is set aside, since the log holds everything"
+        );
+        deps.snapshots.remove(group)?;
+        return Ok(None);
+    };
+    Ok(Some(NeedsSnapshot { group, at_least, damaged: true, invalid, why }))
+}
+
+/// The repair of one group by the snapshot of one peer.
+#[derive(Debug)]
+pub struct Repair {
+    pub deps: GroupDeps,
+    pub need: NeedsSnapshot,
+    /// The node that was asked for its snapshot. Other nodes may offer theirs at the same time, as the
+    /// group's leader does.
+    pub from: NodeId,
+}
+
+impl Repair {
+    /// Refuses an offer of another node, and one that does not cover what is needed. Otherwise sets a damaged
+    /// snapshot aside to make room.
+    pub(super) async fn accept(&self, offer: &Offer) -> anyhow::Result<()> {
+        let NeedsSnapshot { group, at_least, damaged, invalid, .. } = self.need;
+        ensure!(offer.sender == self.from, "node {} was asked, not node {}", self.from, offer.sender);
+        let covers = offer.meta.last_log_id.map(|last| last.index);
+        ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
+        let snapshots = self.deps.snapshots.clone();
+        if damaged && !invalid {
+            blocking::run(move || snapshots.remove(group)).await??;
+        }
+        Ok(())
+    }
+
+    /// Makes a complete snapshot the group's own, and makes the log and the vote agree with it. The module's
+    /// comment explains the order. Returns the vote.
+    pub(super) async fn adopt(&self, stored: StoredSnapshot, meta: &SnapshotMeta) -> anyhow::Result<Vote> {
+        let (log, group) = (&self.deps.log, self.need.group);
+        let last = meta.last_log_id.context("the snapshot is empty")?;
+        if self.need.invalid {
+            let (snapshots, stored) = (self.deps.snapshots.clone(), stored.clone());
+            blocking::run(move || prepare_replacement(&snapshots, &stored)).await??;
+        }
+        let vote = raise_vote(log, group, last).await?;
+        let dropped = recovery::drop_contradicting(log, group, &last).await;
+        if let Some(from) = dropped.context("truncating the log")? {
+            tracing::info!(group, from, "entries that contradict the snapshot taken over are dropped");
+        }
+        let snapshots = self.deps.snapshots.clone();
+        let current = blocking::run(move || snapshots.commit(&stored)).await??;
+        ensure!(current, "the group has a snapshot that covers more than {last}");
+        let purged = log.bounds(group)?.0;
+        if purged.is_none_or(|purged| purged.index < last.index) {
+            log.purge(group, raft_store::entry_id(&last)).await?;
+        }
+        Ok(vote)
+    }
+}
+
+/// Validates a peer's snapshot. Removes the group's invalid one if it is newer, since the store never commits an older snapshot.
+fn prepare_replacement(snapshots: &SnapshotStore, received: &StoredSnapshot) -> Result<(), SnapshotError> {
+    received.validate(&[])?;
+    if snapshots.current(received.group()).is_some_and(|own| own.covers().last > received.covers().last) {
+        snapshots.remove(received.group())?;
+    }
+    Ok(())
+}
+
+/// Raises the stored vote to the leadership of the snapshot's last entry, if that is newer. Returns the vote.
+async fn raise_vote(log: &SharedLog, group: GroupId, last: LogId) -> anyhow::Result<Vote> {
+    let voted = log.vote(group)?.map(|bytes| messages::vote(&mut Decoder::new(bytes))).transpose()?;
+    if let Some(vote) = voted.filter(|vote| vote.leader_id >= last.leader_id) {
+        return Ok(vote);
+    }
+    let vote = Vote { leader_id: last.leader_id, committed: true };
+    let mut bytes = Vec::new();
+    messages::put_vote(&mut bytes, &vote);
+    log.save_vote(group, bytes.into()).await.context("saving the vote")?;
+    Ok(vote)
+}
+
+impl Group {
+    /// Sends a snapshot of this replica that covers `at_least` to a node whose replica needs one. Takes a new
+    /// one if the current one does not cover it. Returns the last index in the snapshot.
+    pub async fn send_snapshot(
+        &self,
+        deps: &GroupDeps,
+        target: NodeId,
+        at_least: u64,
+    ) -> anyhow::Result<u64> {
+        let current = || {
+            let stored = deps.snapshots.current(self.id)?;
+            let covers = stored.covers().last?.index;
+            (covers >= at_least).then_some((stored, covers))
+        };
+        if current().is_none() {
+            self.snapshot(Instant::now() + SNAPSHOT_INSTALL_TIMEOUT).await?;
+        }
+        let (stored, covers) =
+            current().with_context(|| format!("this replica is not as far as {at_least}"))?;
+        let sender = SnapshotSender {
+            group: self.id,
+            node: self.node,
+            target,
+            transport: deps.transport.clone(),
+            outgoing: self.outgoing.clone(),
+            pace: deps.pace.clone(),
+        };
+        sender.send(&self.metrics().vote, &stored, &mut 0).await?;
+        Ok(covers)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,206 @@
+//! Streams a snapshot to another node: the offer, chunks with a bounded number and size in flight, the end.
+//!
+//! The same stream serves a follower that is too far behind for its leader's log, and a replica whose own snapshot is damaged
+//! (`repair`). The receiver says which chunk it waits for, so an attempt begins where the one before broke off. It answers
+//! for a chunk once it is written, so a slow disk there slows down the stream and nothing else here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
+use quorate_base::codec::{DecodeError, put_u32};
+use raft_store::types::Vote;
+use raft_store::messages;
+use quorate_snapshots::{SnapshotError, StoredSnapshot};
+use quorate_base::{GroupId, NodeId, blocking};
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::outgoing::Outgoing;
+use crate::replication::wire;
+use crate::replication::wire::Offer;
+use quorate_common::limits::*;
+use quorate_net::transport::{CallError, Lane, Service, Transport};
+
+/// Holds the snapshots that a node sends to a rate, so that they leave processor, disk and network to its writes: a token
+/// bucket without a burst, shared by all streams of the node. A node that leads many groups may have to send a snapshot of each
+/// at once, so what they take of its memory is bounded too.
+#[derive(Debug)]
+pub struct Pace {
+    bytes_per_s: u64,
+    /// Held by the stream that reads a chunk and waits for its share.
+    reading: AsyncMutex<()>,
+    /// The bytes that may be in flight.
+    in_flight: Arc<Semaphore>,
+    /// When everything that was let through so far is paid for.
+    paid_at: Mutex<Instant>,
+}
+
+impl Pace {
+    /// Lets `bytes_per_s` through each second, which must be at least 1.
+    pub fn new(bytes_per_s: u64) -> Self {
+        let (reading, in_flight) =
+            (AsyncMutex::new(()), Arc::new(Semaphore::new(SNAPSHOT_BYTES_IN_FLIGHT_MAX)));
+        Self { bytes_per_s: bytes_per_s.max(1), reading, in_flight, paid_at: Mutex::new(Instant::now()) }
+    }
+
+    /// Waits until `bytes` may go. They count against the rate even if the caller gives up before.
+    async fn take(&self, bytes: usize) {
+        tokio::time::sleep_until(self.reserve(bytes, Instant::now())).await;
+    }
+
+    /// Returns when `bytes` asked for at `now` may go: once everything before them is paid for.
+    fn reserve(&self, bytes: usize, now: Instant) -> Instant {
+        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
+        let mut paid_at = self.paid_at.lock();
+        let goes_at = now.max(*paid_at);
+        *paid_at = goes_at + cost;
+        goes_at
+    }
+}
+
+/// The reason why a snapshot was not sent completely.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("malformed answer: {0}")]
+    Answer(#[from] DecodeError),
+    #[error("the snapshot cannot be read: {0}")]
+    Read(String),
+}
+
+/// Sends a group's snapshots to one node.
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotSender {
+    pub(crate) group: GroupId,
+    /// This node.
+    pub(crate) node: NodeId,
+    pub(crate) target: NodeId,
+    pub(crate) transport: Transport,
+    pub(crate) outgoing: Arc<Outgoing>,
+    pub(crate) pace: Arc<Pace>,
+}
+
+/// A chunk that was read, and its share of the bytes that may be in flight.
+struct Chunk {
+    index: u32,
+    frame: Bytes,
+    share: OwnedSemaphorePermit,
+}
+
+impl SnapshotSender {
+    /// Sends the chunks of `snapshot` that the receiver does not have, and counts them in `arrived`. Returns the receiver's
+    /// vote once it has taken the snapshot over.
+    pub(crate) async fn send(
+        &self,
+        vote: &Vote,
+        snapshot: &StoredSnapshot,
+        arrived: &mut u32,
+    ) -> Result<Vote, SendError> {
+        let (stream, next) = self.begin(snapshot).await?;
+        // This comes after the answer, so that nothing is held for a receiver that does not answer.
+        self.outgoing.begin(self.target, snapshot);
+        let reader = Reader { sender: self.clone(), snapshot: snapshot.clone() };
+        // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
+        futures_util::stream::iter(next..snapshot.chunks())
+            .then(move |index| reader.clone().read(index))
+            .map(|read| self.send_chunk(stream, read))
+            .buffered(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX)
+            .try_for_each(|()| {
+                *arrived += 1;
+                self.outgoing.moved(snapshot);
+                futures_util::future::ready(Ok(()))
+            })
+            .await?;
+        let put = |out: &mut Vec<u8>| {
+            put_u32(out, stream);
+            messages::put_vote(out, vote);
+        };
+        let answer = self.call(wire::SNAPSHOT_END, put, SNAPSHOT_INSTALL_TIMEOUT).await?;
+        self.outgoing.done(self.target, snapshot);
+        Ok(wire::decode(answer, messages::vote)?)
+    }
+
+    async fn call(
+        &self,
+        service: Service,
+        put: impl FnOnce(&mut Vec<u8>),
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let body = wire::body(self.group, put);
+        self.transport.call(self.target, Lane::Bulk, service, body, timeout).await
+    }
+
+    /// Offers the snapshot. Returns the stream's number and the first chunk that the receiver does not have.
+    async fn begin(&self, snapshot: &StoredSnapshot) -> Result<(u32, u32), SendError> {
+        let offer = Offer::of(self.node, snapshot).map_err(|error| SendError::Read(error.to_string()))?;
+        let answer = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out), SNAPSHOT_CHUNK_TIMEOUT).await?;
+        Ok(wire::decode(answer, |input| {
+            let (stream, next) = (input.u32()?, input.u32()?);
+            if next > offer.chunks { Err(DecodeError::Invalid("next chunk")) } else { Ok((stream, next)) }
+        })?)
+    }
+
+    async fn send_chunk(&self, stream: u32, read: Result<Chunk, SendError>) -> Result<(), SendError> {
+        let Chunk { index, frame, share } = read?;
+        let put = |out: &mut Vec<u8>| {
+            out.reserve_exact(8 + frame.len());
+            put_u32(out, stream);
+            put_u32(out, index);
+            out.extend_from_slice(&frame);
+        };
+        let answer = self.call(wire::SNAPSHOT_CHUNK, put, SNAPSHOT_CHUNK_TIMEOUT).await;
+        drop(share);
+        Ok(answer.map(drop)?)
+    }
+}
+
+/// Reads the chunks of one attempt.
+#[derive(Clone)]
+struct Reader {
+    sender: SnapshotSender,
+    snapshot: StoredSnapshot,
+}
+
+impl Reader {
+    /// Reads a chunk and waits until it may go.
+    async fn read(self, index: u32) -> Result<Chunk, SendError> {
+        let Self { sender, snapshot } = self;
+        let pace = sender.pace.clone();
+        let _turn = pace.reading.lock().await;
+        let unreadable = |error: &dyn std::fmt::Display| SendError::Read(error.to_string());
+        let read =
+            blocking::run(move || snapshot.read_raw(index)).await.map_err(|error| unreadable(&error))?;
+        let frame = read.map_err(|error: SnapshotError| {
+            tracing::error!(%error, "a snapshot cannot be sent");
+            // The next attempt gets a newer snapshot, once there is one. The store knows which one is damaged.
+            sender.outgoing.release();
+            unreadable(&error)
+        })?;
+        let share = frame.len().min(SNAPSHOT_BYTES_IN_FLIGHT_MAX) as u32;
+        let share =
+            pace.in_flight.clone().acquire_many_owned(share).await.map_err(|error| unreadable(&error))?;
+        pace.take(frame.len()).await;
+        Ok(Chunk { index, frame, share })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_rate_holds_over_all_who_take_and_idle_time_earns_nothing() {
+        let pace = Pace::new(1000);
+        let start = Instant::now() + Duration::from_secs(1);
+        let at = |ms| start + Duration::from_millis(ms);
+        assert_eq!(pace.reserve(500, at(0)), at(0));
+        assert_eq!(pace.reserve(250, at(0)), at(500));
+        assert_eq!(pace.reserve(1, at(600)), at(750));
+        assert_eq!(pace.reserve(1000, at(9000)), at(9000));
+        assert_eq!(pace.reserve(1, at(9000)), at(10_000));
+    }
+}

@@ -1,0 +1,283 @@
+//! What one replica knows of its group.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{Instant as _, ServerState};
+use quorate_base::NodeId;
+use quorate_wal::Numbers;
+
+use crate::election::leadership::led_by;
+use crate::manual_repair::pending_deletes;
+use crate::{Group, GroupMetrics, metrics_of};
+use quorate_common::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
+use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
+
+/// A group as its leader sees it now.
+#[derive(Debug, Clone)]
+pub struct Standing {
+    /// The number of voters.
+    pub voters: usize,
+    /// The number of voters that acknowledged a heartbeat recently, including the leader.
+    pub healthy: usize,
+    /// All replicas except the leader's own.
+    pub replicas: Vec<ReplicaStanding>,
+}
+
+/// One replica as its leader sees it now.
+#[derive(Debug, Clone)]
+pub struct ReplicaStanding {
+    /// The node of the replica.
+    pub node: NodeId,
+    /// The number of entries by which it lags behind the leader's log.
+    pub lag: u64,
+    /// The time since the leader sent the newest heartbeat that the replica acknowledged. `None` if it has
+    /// acknowledged none under this leadership.
+    pub acked_ago: Option<Duration>,
+}
+
+impl Group {
+    /// Returns the state of the group's replicas, or `None` if this node does not lead.
+    pub fn standing(&self) -> Option<Standing> {
+        let metrics = self.metrics();
+        if !self.leads() {
+            return None;
+        }
+        let others = self.replicas(&metrics).into_iter().filter(|replica| replica.node != self.node);
+        let replicas = others.map(|replica| ReplicaStanding {
+            node: replica.node,
+            lag: replica.lag,
+            acked_ago: self.acked_ago(&metrics, replica.node),
+        });
+        Some(Standing {
+            voters: metrics.membership_config.voter_ids().count(),
+            healthy: self.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len(),
+            replicas: replicas.collect(),
+        })
+    }
+
+    /// Returns openraft's metrics of the replica.
+    pub fn metrics(&self) -> GroupMetrics {
+        metrics_of(&self.raft)
+    }
+
+    /// Returns the leader that this replica knows, while that node shows signs of life. openraft itself
+    /// remembers the last leader for ever. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
+    pub fn leader(&self) -> Option<NodeId> {
+        self.leadership.seen(|metrics| self.live_leader(metrics))
+    }
+
+    /// Returns the numbers of commands in the entries that this replica proposed.
+    pub fn entry_sizes(&self) -> Numbers {
+        self.batcher.sizes()
+    }
+
+    /// Returns the current term and its leader, alive or not, if this replica knows one.
+    pub fn leadership_seen(&self) -> Option<(u64, NodeId)> {
+        self.leadership.seen(|metrics| Some((metrics.current_term, metrics.current_leader?)))
+    }
+
+    /// Returns how late a key may expire at most now: how far group time lags behind the leader's clock, as
+    /// this replica knows it. Returns zero if no key is due by that clock.
+    pub fn late(&self) -> Duration {
+        let now_ms = self.now_ms();
+        let is_due = self.leadership.applied.deadline().is_some_and(|deadline| deadline <= now_ms);
+        let behind = now_ms.saturating_sub(self.map.read().time_ms());
+        Duration::from_millis(if is_due { behind } else { 0 })
+    }
+
+    /// Returns the leader that this replica's vote names, however long ago the last message came from it.
+    pub fn last_leader(&self) -> Option<NodeId> {
+        self.leadership.last_leader()
+    }
+
+    /// Waits until this replica knows a leader other than `other`. If the group has stopped, waits for ever.
+    pub async fn leader_but(&self, other: Option<NodeId>) {
+        // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
+        let mut raft_state = self.raft.metrics();
+        loop {
+            let leader = {
+                let raft_state = raft_state.borrow_watched();
+                led_by(raft_state.id, raft_state.state, raft_state.current_leader)
+            };
+            if leader.is_some() && leader != other {
+                return;
+            }
+            if raft_state.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
+        let leader = led_by(metrics.id, metrics.state, metrics.current_leader)?;
+        let silent = if leader == self.node {
+            let alone = metrics.membership_config.voter_ids().count() == 1;
+            if alone {
+                Some(Duration::ZERO)
+            } else {
+                metrics.last_quorum_acked.map(|acked| self.leadership.rest.age(acked.elapsed()))
+            }
+        } else {
+            self.inbound.silence_of(leader)
+        };
+        silent.is_some_and(|silent| silent < HEALTHY_WITHIN).then_some(leader)
+    }
+
+    /// Returns whether this replica leads, as far as it knows.
+    pub fn leads(&self) -> bool {
+        self.leadership.current().is_ok()
+    }
+
+    /// Returns whether the replica has no log entries and no snapshot.
+    pub fn is_empty(&self) -> bool {
+        self.leadership.seen(|metrics| metrics.last_log_index.is_none() && metrics.snapshot.is_none())
+    }
+
+    /// Returns whether the replica has never taken part in the group: it has no vote and no log.
+    pub async fn is_pristine(&self) -> bool {
+        matches!(self.raft.is_initialized().await, Ok(false))
+    }
+
+    /// Returns whether this node is in the replica's newest configuration, or `None` if there is no
+    /// configuration yet.
+    pub fn names_this_node(&self) -> Option<bool> {
+        self.leadership.seen(|metrics| {
+            let mut nodes = metrics.membership_config.nodes().peekable();
+            nodes.peek()?;
+            Some(nodes.any(|(&node, _)| node == self.node))
+        })
+    }
+
+    /// Returns why the replica has stopped for good, if it has: its disk failed, or openraft found a state
+    /// that must not occur.
+    pub fn failure(&self) -> Option<String> {
+        self.leadership.seen(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
+    }
+
+    /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic in its
+    /// tasks, but each task closes its channel when it ends.
+    pub fn dead_task(&self) -> Option<&'static str> {
+        let tasks = [
+            ("state machine", self.leadership.progress.has_stopped()),
+            ("Raft core", self.failure().is_some() || self.leadership.has_core_stopped()),
+            ("write batcher", self.batcher.has_stopped()),
+            ("read index", self.read_index.has_stopped() || self.lease.has_stopped()),
+            ("leader confirmation", self.allegiances.has_stopped()),
+            ("log replication", self.inbound.has_stopped()),
+            ("snapshot receiver", self.snapshots.has_stopped()),
+        ];
+        tasks.into_iter().find(|(_, has_stopped)| *has_stopped).map(|(name, _)| name)
+    }
+
+    /// Returns whether this replica has applied everything that the leader last reported as committed, except
+    /// for at most `lag` entries. It must also have applied an entry of that leadership. Before that, the
+    /// leader itself need not know what is committed, and this replica may have next to nothing. The keys that an
+    /// operator has marked for removal must be gone.
+    pub fn caught_up_within(&self, lag: u64) -> bool {
+        let metrics = self.metrics();
+        let word = match self.live_leader(&metrics) {
+            Some(leader) if leader == self.node => Some((metrics.vote.leader_id, metrics.local_committed)),
+            Some(leader) => self.inbound.committed_by(leader),
+            None => None,
+        };
+        let (Some((leader, Some(committed))), Some(applied)) = (word, self.leadership.progress.last()) else {
+            return false;
+        };
+        applied.leader_id >= leader
+            && committed.index.saturating_sub(applied.index) <= lag
+            && (self.keys_to_remove.is_empty()
+                || pending_deletes(&self.map.read(), &self.keys_to_remove).is_empty())
+    }
+
+    /// Returns the voters that acknowledged a heartbeat within `window`, including this leader.
+    pub(crate) fn healthy_voters(&self, metrics: &GroupMetrics, window: Duration) -> BTreeSet<NodeId> {
+        let healthy = |node: &NodeId| *node == self.node || self.acked_within(metrics, *node, window);
+        metrics.membership_config.voter_ids().filter(healthy).collect()
+    }
+
+    /// Returns the number of entries by which a replica lags behind this leader's log. Returns `None` if this
+    /// node does not lead, or does not know how far the replica is.
+    pub fn lag_of(&self, node: NodeId) -> Option<u64> {
+        self.replicas(&self.metrics())
+            .into_iter()
+            .find(|replica| replica.node == node && replica.matched.is_some())
+            .map(|replica| replica.lag)
+    }
+
+    /// Returns the group's number, leader, members and number of slots.
+    pub fn summary(&self) -> GroupSummary {
+        let metrics = self.metrics();
+        GroupSummary {
+            id: self.id,
+            leader: self.live_leader(&metrics),
+            term: Some(metrics.current_term),
+            voters: metrics.membership_config.voter_ids().collect(),
+            learners: metrics.membership_config.membership().learner_ids().collect(),
+            slots: self.map.read().owned().1.len() as u32,
+        }
+    }
+
+    /// Returns everything about the group. With `digest` that includes a checksum of the whole state.
+    pub fn view(&self, digest: bool) -> GroupView {
+        let metrics = self.metrics();
+        let log = self.log.group_stats(self.id);
+        let (applied, frozen, time_ms, stats) = self.consistent_state(digest);
+        GroupView {
+            summary: self.summary(),
+            seen_by: self.node,
+            log_first: log.first_index,
+            log_last: metrics.last_log_index,
+            committed: metrics.local_committed.map(|id| id.index),
+            applied,
+            snapshot: metrics.snapshot.map(|id| id.index),
+            log_bytes: Some(log.bytes),
+            replicas: self.replicas(&metrics),
+            time_ms: Some(time_ms),
+            items: Some(stats.items),
+            bytes: Some(stats.bytes),
+            digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
+        }
+    }
+
+    /// Returns the applied index, the frozen map if `freeze` is set, the group time, and the map's figures.
+    /// All of them are from one moment.
+    fn consistent_state(
+        &self,
+        freeze: bool,
+    ) -> (Option<u64>, Option<quorate_state::map::Frozen>, u64, quorate_state::map::MapStats) {
+        // The index is published under the map's lock, so it belongs to what is read here.
+        let map = self.map.read();
+        let applied = self.leadership.progress.index();
+        (applied, freeze.then(|| map.freeze()), map.time_ms(), map.stats())
+    }
+
+    fn replicas(&self, metrics: &GroupMetrics) -> Vec<ReplicaView> {
+        let last = metrics.last_log_index.unwrap_or(0);
+        let Some(replication) = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)
+        else {
+            return Vec::new();
+        };
+        let view = |(&node, matched): (&NodeId, &Option<raft_store::types::LogId>)| {
+            let matched = matched.map(|id| id.index);
+            let healthy = node == self.node || self.acked_within(metrics, node, VOTER_ACKED_WITHIN);
+            ReplicaView { node, matched, lag: last - matched.unwrap_or(0).min(last), healthy }
+        };
+        replication.iter().map(view).collect()
+    }
+
+    /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, not counting times
+    /// at rest.
+    pub(crate) fn acked_within(&self, metrics: &GroupMetrics, node: NodeId, window: Duration) -> bool {
+        self.acked_ago(metrics, node).is_some_and(|ago| ago < window)
+    }
+
+    /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged, not counting
+    /// times at rest. The result is at least as long as the replica's node has been silent.
+    fn acked_ago(&self, metrics: &GroupMetrics, node: NodeId) -> Option<Duration> {
+        let ago = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
+        let silent = self.inbound.election.transport.last_contact(node);
+        Some(self.leadership.rest.age(ago).max(silent.unwrap_or(ago)))
+    }
+}

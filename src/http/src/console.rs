@@ -1,0 +1,118 @@
+//! `/console`: a web page for people, embedded in the program. The page gets its data from this API, like any
+//! other client.
+//!
+//! The files need nothing from the node, so they are served even while it starts. They need no token either:
+//! they hold no secret, and every program of this version has the same bytes. Guarantees: no file comes from
+//! anywhere else. Browsers are instructed to run, draw and request only what this origin serves, to embed the
+//! page in no other, and to treat no text as markup (`require-trusted-types-for`). So neither a key nor the
+//! name of a zone can become code.
+
+use crate::problem::ApiResult;
+use axum::Router;
+use axum::extract::Path;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+
+use crate::response::ascii;
+use quorate_common::error::{Error, ErrorKind};
+
+/// The Content Security Policy: what browsers may do with the page.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+                      require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// The headers of every file, in addition to its type and tag.
+const HEADERS: [(HeaderName, &str); 6] = [
+    (header::CONTENT_SECURITY_POLICY, POLICY),
+    (header::X_FRAME_OPTIONS, "DENY"),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "no-referrer"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    // Browsers may keep the files, but must check them each time. So a page of one version never runs with
+    // scripts of another.
+    (header::CACHE_CONTROL, "no-cache"),
+];
+
+/// The name of the file with the page itself.
+const INDEX: &str = "index.html";
+
+/// Lists files below `src/console` with their names and bytes.
+macro_rules! files {
+    ($($name:literal)*) => {
+        &[$(($name, include_bytes!(concat!("../console/", $name)))),*]
+    };
+}
+
+/// Every file of the page, with its name and its bytes.
+const FILES: &[(&str, &[u8])] = files! {
+    "index.html" "icon.svg" "base.css" "parts.css"
+    "app.js" "route.js" "state.js" "poll.js" "api.js" "token.js" "theme.js"
+    "dom.js" "table.js" "dialog.js" "confirm.js" "ask_token.js" "problem.js" "banner.js" "pill.js"
+    "format.js" "value.js" "fields.js" "changes.js" "samples.js" "chart.js" "live.js"
+    "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
+};
+
+/// Returns the paths of the page. They fit a router with any state.
+pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    Router::new()
+        .route("/console", get(page))
+        .route("/console/", get(page))
+        .route("/console/{file}", get(file))
+}
+
+/// `GET /console`.
+async fn page(headers: HeaderMap) -> ApiResult {
+    answer(INDEX, &headers)
+}
+
+/// `GET /console/{file}`.
+async fn file(Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
+    answer(&name, &headers)
+}
+
+fn answer(name: &str, asked: &HeaderMap) -> ApiResult {
+    let found = FILES.iter().find(|(known, _)| *known == name);
+    let &(name, bytes) =
+        found.ok_or_else(|| Error::of_read(ErrorKind::NotFound, "the console has no such file"))?;
+    let tag = ascii(format!("\"{:016x}\"", fingerprint(bytes)));
+    let known = asked.get_all(header::IF_NONE_MATCH).iter().any(|tags| lists(tags, &tag));
+    let mut response = if known {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        (StatusCode::OK, bytes).into_response()
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type(name)));
+    headers.insert(header::ETAG, tag);
+    headers.extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    Ok(response)
+}
+
+fn media_type(name: &str) -> &'static str {
+    match name.rsplit_once('.').map(|(_, ending)| ending) {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        _ => "image/svg+xml",
+    }
+}
+
+/// Returns whether `If-None-Match` lists the tag, weak or not (RFC 9110 section 13.1.2).
+fn lists(tags: &HeaderValue, tag: &HeaderValue) -> bool {
+    tags.as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
+        .any(|listed| listed == b"*" || listed.strip_prefix(b"W/").unwrap_or(listed) == tag.as_bytes())
+}
+
+/// Returns the 64-bit FNV-1a hash of a file. It tells versions of a file apart, but does not resist an
+/// attacker.
+fn fingerprint(bytes: &[u8]) -> u64 {
+    bytes
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+#[cfg(test)]
+mod tests;

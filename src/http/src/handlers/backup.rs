@@ -1,0 +1,142 @@
+//! `POST /v1/backup`: all keys as they were at one moment. `POST /v1/import/{ns}`: takes over entries from a backup or from another
+//! store. `quorate backup`, `import` and `export` stand on these two.
+
+use crate::problem::ApiResult;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::IntoResponse;
+use futures_util::stream;
+use quorate_base::codec::{DecodeError, Decoder};
+use quorate_state::command::Content;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_state::map::{CopiedKey, copied_keys};
+use serde::Serialize;
+
+use crate::response::json;
+use crate::query::Query;
+use crate::{App, body};
+use super::mirror;
+use quorate_net::auth::Verb;
+use quorate_node::backup::repository::{BackupHead, BackupSchedule};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::limits::IMPORT_BODY_BYTES_MAX;
+
+const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
+
+/// What became of entries from elsewhere. Those that had expired are not counted.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct ImportedView {
+    /// Keys that were written or removed.
+    written: u64,
+    /// Keys that were there already and stayed.
+    kept: u64,
+    /// The size limit for string values on this node, in bytes.
+    value_bytes_max: u64,
+}
+
+/// Sends a backup. The body may be the head of a whole one; then only what differs from that is sent.
+pub(crate) async fn backup(State(app): State<App>, request: Request) -> ApiResult {
+    let (parts, body) = request.into_parts();
+    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
+    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let since: Option<BackupHead> = if text.is_empty() { None } else { Some(body::object(&text)?) };
+    let backup = app.node.backup(since, deadline).await?;
+    let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
+        Some((Ok::<_, Error>(backup.next().await?), backup))
+    }));
+    Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response())
+}
+
+/// Shows when the cluster takes backups by itself.
+pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
+    Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    let schedule = app.node.backup_schedule();
+    let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
+    Ok(json(&schedule.ok_or_else(none)?)?.into_response())
+}
+
+/// Sets when the cluster takes backups by itself.
+pub(crate) async fn set(State(app): State<App>, request: Request) -> ApiResult {
+    let (parts, body) = request.into_parts();
+    let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
+    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
+    let schedule: BackupSchedule = body::object(&text)?;
+    let schedule = app.node.schedule_backups(Some(schedule)).await?;
+    Ok(json(&schedule)?.into_response())
+}
+
+/// Lets the cluster take no more backups by itself.
+pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
+    Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
+    app.node.schedule_backups(None).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Stores entries in a namespace.
+pub(crate) async fn import(State(app): State<App>, request: Request) -> ApiResult {
+    let (name, query, deadline) = mirror::call(&app, &request, Verb::Write, &["replace", "timeout"])?;
+    let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
+    let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
+    let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let keys = read_keys(Decoder::new(body))
+        .map_err(|error| refused(ErrorKind::BadRequest, format!("these are no entries: {error}")))?;
+    let moved = |copied: CopiedKey| {
+        // Collections have a bound of their own.
+        let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
+            Content::Collection(_) => 0,
+            _ => entry.plain_bytes(),
+        });
+        if len > values_max {
+            let detail = format!(
+                "{} has {len} bytes, and values have at most {values_max}",
+                copied.key.user_key().escape_ascii()
+            );
+            return Err(refused(ErrorKind::TooLarge, detail));
+        }
+        if copied.key.namespace() == namespace {
+            return Ok(copied);
+        }
+        let key = Key::new(namespace, copied.key.user_key());
+        Ok(CopiedKey { key: key.map_err(|error| refused(ErrorKind::BadKey, error.to_string()))?, ..copied })
+    };
+    let keys: Vec<CopiedKey> = keys.into_iter().map(moved).collect::<Result<_>>()?;
+    let done = app.node.import(keys, replaces, deadline).await?;
+    Ok(json(&ImportedView { written: done.written, kept: done.kept, value_bytes_max: values_max as u64 })?
+        .into_response())
+}
+
+fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
+    let keys = copied_keys(&mut input)?;
+    keys.iter().flat_map(|copied| &copied.entry).try_for_each(|entry| entry.validate())?;
+    input.finish().map(|()| keys)
+}
+
+fn refused(kind: ErrorKind, detail: String) -> Error {
+    Error::not_applied(kind, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_state::collection::Collection;
+    use quorate_state::map::{Entry, put_copied_keys};
+
+    use super::*;
+
+    #[test]
+    fn a_collection_that_no_snapshot_may_hold_is_refused() {
+        for (elements, is_read) in [(&["one"][..], true), (&[], false)] {
+            let (value, content) =
+                (Default::default(), Content::Collection(Collection::List(elements.iter().collect())));
+            let entry =
+                Entry { value, len: 0, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
+            let mut body = Vec::new();
+            put_copied_keys(
+                &mut body,
+                &[CopiedKey { key: Key::new(0, b"k").unwrap(), entry: Some(entry), is_lock: false }],
+            );
+            assert_eq!(read_keys(Decoder::new(body.into())).is_ok(), is_read);
+        }
+    }
+}

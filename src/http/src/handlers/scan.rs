@@ -1,0 +1,105 @@
+//! `GET /v1/kv/{ns}`: lists the keys of a namespace, page by page.
+//!
+//! A cursor never expires and works on any node. A key that exists from the first page to the last is in
+//! exactly one of them. Each page is as fresh as the request asks, but different pages are read at different
+//! moments.
+
+use crate::problem::ApiResult;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::IntoResponse;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
+use serde::Serialize;
+
+use crate::response::{Details, EntryRow, freshness_headers, json};
+use crate::query::Query;
+use crate::App;
+use crate::middleware::auth;
+use quorate_net::auth::Verb;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
+use quorate_node::{Scan, Scope};
+
+/// The first byte of a cursor. It names the format of the other bytes.
+const CURSOR_FORMAT: u8 = 1;
+
+/// The body of the answer.
+#[derive(Serialize)]
+struct ScanBody<'a> {
+    ns: &'a str,
+    entries: Vec<EntryRow<'a>>,
+    /// Where the next page begins, or `null` if this is the last one.
+    cursor: Option<String>,
+}
+
+/// Answers a page of a namespace's keys.
+pub(crate) async fn scan(app: &App, namespace: &str, parts: &Parts) -> ApiResult {
+    let known = ["prefix", "limit", "cursor", "values", "consistency", "timeout"];
+    let query = Query::parse(parts.uri.query(), &known)?;
+    let deadline = query.deadline()?;
+    let (consistency, _) = query.freshness()?;
+    let scan = Scan {
+        namespace: app.node.namespace(namespace)?,
+        scope: Scope::All,
+        cursor: query.get("cursor").map_or(Ok(0), read_cursor)?,
+        limit: limit(&query)?,
+        values: query.get("values").is_none() || query.flag("values")?,
+        consistency,
+    };
+    let prefix = query.get("prefix").unwrap_or_default();
+    auth::caller(&app.node, &parts.extensions)?.keys(Verb::Read, scan.namespace, prefix.as_bytes())?;
+    let page =
+        app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
+    let rows = page.found.iter().zip(&page.times_ms).map(|((key, entry), &time_ms)| EntryRow {
+        key: key.user_key(),
+        details: entry.as_ref().map(|entry| Details::of(entry, time_ms)),
+    });
+    let cursor = (page.next != 0).then(|| cursor(page.next));
+    let body = ScanBody { ns: namespace, entries: rows.collect(), cursor };
+    Ok((StatusCode::OK, freshness_headers(consistency, page.staleness_ms), json(&body)?).into_response())
+}
+
+fn limit(query: &Query) -> Result<usize> {
+    let Some(text) = query.get("limit") else { return Ok(SCAN_LIMIT_DEFAULT) };
+    let limit = text.parse().ok().filter(|limit| (1..=SCAN_LIMIT_MAX).contains(limit));
+    limit.ok_or_else(|| refused(format!("limit is a number from 1 to {SCAN_LIMIT_MAX}")))
+}
+
+fn cursor(position: u64) -> String {
+    let mut bytes = position.to_be_bytes();
+    // A position has 46 bits, so the first byte is free.
+    bytes[0] = CURSOR_FORMAT;
+    BASE64_URL.encode(bytes)
+}
+
+fn read_cursor(text: &str) -> Result<u64> {
+    let bytes = BASE64_URL.decode(text).ok().and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
+    match bytes {
+        Some([CURSOR_FORMAT, position @ ..]) => {
+            let number = position.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+            Some(number).filter(|&number| number != 0)
+        }
+        _ => None,
+    }
+    .ok_or_else(|| refused("the cursor is none that a page ended with".to_owned()))
+}
+
+fn refused(detail: String) -> Error {
+    Error::not_applied(ErrorKind::BadRequest, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_comes_back_and_nonsense_does_not() {
+        for position in [1, 0xff, 0x3fff_ffff_ffff] {
+            assert_eq!(read_cursor(&cursor(position)), Ok(position));
+        }
+        for bad in ["", "0", "AQ", "AQAAAAAAAAA", "AgAAAAAAAAE", "AQAAAAAAAAEA", "AQAAAAAAAAE=", "?"] {
+            assert_eq!(read_cursor(bad).unwrap_err().kind, ErrorKind::BadRequest, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! `/v1/tokens`: the access tokens, and what each allows.
+
+use crate::problem::ApiResult;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use serde::{Deserialize, Serialize};
+
+use crate::response::json;
+use super::operations::{Admin, segment};
+use crate::{App, body, path};
+use quorate_net::auth::Token;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::TokenRequest;
+use quorate_common::api_types::TokenView;
+
+/// The position of the id in `/v1/tokens/{id}`.
+const ID_SEGMENT: usize = 2;
+
+/// The body of `POST /v1/tokens`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TokenBody {
+    name: String,
+    user: Option<String>,
+    /// The rules, such as `read,write on default prefix user:`, `publish,subscribe on channels news.*`, `admin` or `metrics`.
+    allow: Vec<String>,
+    expires_in_ms: Option<u64>,
+    /// The most operations a second with it, through each node. Over HTTP, a request is one operation.
+    #[cfg_attr(test, schema(minimum = 1))]
+    operations_per_second: Option<u64>,
+}
+
+/// Its answer: the only one that ever holds the secret.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct TokenCreated<'a> {
+    #[serde(flatten)]
+    view: TokenView,
+    token: &'a str,
+}
+
+/// All tokens.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Tokens {
+    tokens: Vec<TokenView>,
+}
+
+/// What became of a token.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct TokenDeleted {
+    deleted: bool,
+    id: String,
+}
+
+/// `GET /v1/tokens`.
+pub(crate) async fn list(State(app): State<App>, request: Request) -> ApiResult {
+    let admin = Admin::parse(request.uri(), &[])?;
+    let tokens = admin.within(app.node.tokens()).await?;
+    Ok(json(&Tokens { tokens: tokens.iter().map(view).collect() })?.into_response())
+}
+
+/// `GET /v1/tokens/{id}`.
+pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
+    let (admin, id) = (Admin::parse(request.uri(), &[])?, id(&request)?);
+    let tokens = admin.within(app.node.tokens()).await?;
+    let token = tokens.iter().find(|token| token.id == id).ok_or_else(unknown)?;
+    Ok(json(&view(token))?.into_response())
+}
+
+/// `POST /v1/tokens`.
+pub(crate) async fn create(State(app): State<App>, request: Request) -> ApiResult {
+    let (parts, body) = request.into_parts();
+    let admin = Admin::parse(&parts.uri, &[])?;
+    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
+    let TokenBody { name, user, allow, expires_in_ms, operations_per_second } = body::object(&text)?;
+    let expires_in = expires_in_ms.map(Duration::from_millis);
+    let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
+    let (token, secret) = admin.within(app.node.create_token(request)).await?;
+    let created = TokenCreated { view: view(&token), token: secret.expose() };
+    Ok((StatusCode::CREATED, json(&created)?).into_response())
+}
+
+/// `DELETE /v1/tokens/{id}`.
+pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
+    let (admin, id) = (Admin::parse(request.uri(), &[])?, id(&request)?);
+    admin.within(app.node.delete_token(&id)).await?;
+    Ok(json(&TokenDeleted { deleted: true, id })?.into_response())
+}
+
+fn id(request: &Request) -> Result<String> {
+    let id = path::decode(segment(request.uri(), ID_SEGMENT));
+    id.and_then(|id| String::from_utf8(id).ok()).ok_or_else(unknown)
+}
+
+fn unknown() -> Error {
+    Error::not_applied(ErrorKind::UnknownToken, "no token has this id")
+}
+
+fn view(token: &Token) -> TokenView {
+    let Token { id, name, user, created_ms, expires_ms, operations_per_second, .. } = token.clone();
+    let allow = token.allow.iter().map(ToString::to_string).collect();
+    TokenView { id, name, user, allow, created_ms, expires_ms, operations_per_second }
+}

@@ -1,0 +1,171 @@
+//! The HTTP JSON API. It parses requests, calls the node and writes the answers. It holds no logic and never
+//! names openraft.
+//!
+//! [`quorate_node::Node`] makes all decisions. Guarantees: every request gets an answer of the documented form
+//! (errors are RFC 9457 problems), nothing panics, and no body, head or connection takes more than its named
+//! limit. A request that is refused here never reached the node, so its outcome is `not_applied`.
+//!
+//! | Part | Files |
+//! |---|---|
+//! | Connections | `listen`, `linger`, `memory` |
+//! | Every request | `track` (request id, problems, metrics), `browsers`, `guard` (tokens), `request_id`, `problem`, `metrics` |
+//! | Parsing | `path`, `query`, `duration`, `ttl`, `etag`, `body`, `fields`, `value` |
+//! | Data | `call`, `answer`, `backup`, `kv`, `raw`, `fill`, `once`, `scan`, `batch`, `txn`, `invalidate`, `locks`, `redis` |
+//! | Cluster | `cluster`, `groups`, `operations`, `tokens`, `health`, `log`, `slow` |
+//! | Description | `routes`, `openapi` |
+//! | For people | `console` |
+
+mod handlers;
+mod response;
+mod body;
+mod key_request;
+mod console;
+mod duration;
+mod etag;
+mod fields;
+mod listener;
+mod idempotency;
+mod openapi;
+mod collections;
+mod path;
+mod problem;
+mod query;
+mod routes;
+#[cfg(feature = "simulation")]
+mod simulation;
+mod middleware;
+mod ttl;
+mod value;
+
+use crate::problem::ApiError;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{delete, get, post, put};
+
+pub use response::{entry_json, write_exported};
+pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
+pub use listener::{serve, serve_within};
+pub use openapi::openapi;
+pub use value::json_value;
+
+#[cfg(feature = "simulation")]
+pub use self::simulation::NodeInProcess;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_node::{Node, Starting};
+use routes::Routes;
+
+/// The state of the handlers while the node is still starting.
+#[derive(Debug, Clone)]
+struct Before {
+    starting: Starting,
+}
+
+/// The state of the handlers once the node has started.
+#[derive(Debug, Clone)]
+struct App {
+    node: Node,
+    metrics: Arc<handlers::metrics::HttpMetrics>,
+}
+
+impl App {
+    /// Returns the length of the longest accepted value, in bytes.
+    fn value_bytes_max(&self) -> usize {
+        self.node.config().value_max
+    }
+
+    /// Returns the length of the longest accepted body, in bytes.
+    fn body_bytes_max(&self) -> usize {
+        quorate_common::limits::body_bytes_max(self.value_bytes_max())
+    }
+}
+
+/// Returns the router for all paths of the API. Keys are taken from the undecoded path. An empty key also has
+/// a path, and its handler refuses it.
+fn router(app: App) -> Router {
+    let routes = routes();
+    let guarded = match app.node.gate().is_on() {
+        true => routes.layer(from_fn_with_state(app.clone(), middleware::auth::guard)),
+        false => routes,
+    };
+    guarded.with_state(app)
+}
+
+fn routes() -> Router<App> {
+    let entry = || get(handlers::kv::get).put(handlers::kv::put).patch(handlers::kv::patch).delete(handlers::kv::delete);
+    let bytes = || get(handlers::raw::get).put(handlers::raw::put).delete(handlers::kv::delete);
+    Routes::default()
+        .route("/v1/kv/{ns}", get(handlers::kv::scan))
+        .route("/v1/kv/{ns}/", entry())
+        .route("/v1/kv/{ns}/{*key}", entry())
+        .route("/v1/raw/{ns}/", bytes())
+        .route("/v1/raw/{ns}/{*key}", bytes())
+        .route("/v1/watch/{ns}", get(handlers::watch::watch))
+        .route("/v1/mirror/{ns}", get(handlers::mirror::show).post(handlers::mirror::merge))
+        .route("/v1/mirror/{ns}/states", post(handlers::mirror::states))
+        .route("/v1/backup", post(handlers::backup::backup))
+        .route("/v1/backup/schedule", get(handlers::backup::show).put(handlers::backup::set).delete(handlers::backup::delete))
+        .route("/v1/import/{ns}", post(handlers::backup::import))
+        .route("/v1/locks/{ns}/{name}", get(handlers::locks::get).put(handlers::locks::put).delete(handlers::locks::delete))
+        .route("/v1/invalidate", post(handlers::invalidate::post))
+        .route("/v1/batch", post(handlers::batch::batch))
+        .route("/v1/txn", post(handlers::txn::txn))
+        .route("/v1/redis", post(handlers::redis::one))
+        .route("/v1/redis/pipeline", post(handlers::redis::pipeline))
+        .route("/v1/redis/multi-exec", post(handlers::redis::transaction))
+        .route("/v1/namespaces", get(handlers::namespaces::list))
+        .route("/v1/namespaces/{ns}", get(handlers::namespaces::show).put(handlers::namespaces::put).delete(handlers::namespaces::delete))
+        .route("/v1/tokens", get(handlers::tokens::list).post(handlers::tokens::create))
+        .route("/v1/tokens/{id}", get(handlers::tokens::show).delete(handlers::tokens::delete))
+        .route("/v1/cluster", get(handlers::cluster::show))
+        .route("/v1/cluster/init", post(handlers::cluster::init))
+        .route("/v1/cluster/history", get(handlers::cluster::history))
+        .route("/v1/cluster/members", get(handlers::cluster::members).post(handlers::cluster::add_member))
+        .route("/v1/cluster/members/{node}", put(handlers::cluster::drain_member).delete(handlers::cluster::remove_member))
+        .route("/v1/cluster/rebalance", get(handlers::cluster::rebalancing).put(handlers::cluster::pause_rebalancing))
+        .route("/v1/cluster/slots", post(handlers::groups::move_slots))
+        .route("/v1/cluster/groups", get(handlers::groups::list).post(handlers::groups::add_groups))
+        .route("/v1/cluster/groups/{group}", get(handlers::groups::show).delete(handlers::groups::remove_group))
+        .route("/v1/cluster/groups/{group}/voters", post(handlers::groups::add_voter))
+        .route("/v1/cluster/groups/{group}/voters/{node}", delete(handlers::groups::remove_voter))
+        .route("/v1/cluster/groups/{group}/learners", post(handlers::groups::add_learner))
+        .route("/v1/cluster/groups/{group}/learners/{node}", delete(handlers::groups::remove_learner))
+        .route("/v1/cluster/groups/{group}/leader", put(handlers::groups::transfer_leader))
+        .route("/v1/cluster/groups/{group}/snapshot", post(handlers::groups::snapshot))
+        .route("/v1/operations", get(handlers::operations::list))
+        .route("/v1/operations/{id}", get(handlers::operations::show).delete(handlers::operations::cancel))
+        .route("/v1/slow", get(handlers::slow_log::show))
+        .route("/v1/log", get(handlers::log_filter::show).put(handlers::log_filter::change))
+        .route("/livez", get(handlers::health::livez))
+        .route("/readyz", get(handlers::health::readyz))
+        .route("/metrics", get(handlers::metrics::show))
+        .route("/v1/openapi.json", get(openapi::show))
+        .router()
+        .merge(console::routes())
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+}
+
+/// Returns the router for a node that is still starting. It serves the health checks, the API description and
+/// the console, and refuses everything else.
+fn router_before(before: Before) -> Router {
+    Router::new()
+        .route("/livez", get(handlers::health::livez))
+        .route("/readyz", get(handlers::health::readyz_before))
+        .route("/v1/openapi.json", get(openapi::show))
+        .merge(console::routes())
+        .fallback(handlers::health::starting)
+        .with_state(before)
+}
+
+async fn unknown_path() -> ApiError {
+    Error::not_applied(ErrorKind::NotFound, "nothing is served at this path").into()
+}
+
+async fn unknown_method() -> ApiError {
+    Error::not_applied(
+        ErrorKind::MethodNotAllowed,
+        "this path does not take this method; see the Allow header",
+    ).into()
+}

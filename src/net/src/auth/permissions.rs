@@ -1,0 +1,33 @@
+//! Decides which permissions a command of the store needs, from the way it uses its keys.
+//!
+//! The rules are those of Redis for its own commands. A command that writes needs permission to write. A
+//! command that reveals an existing value also needs permission to read (`INCR`, `SETBIT`, `GETSET`). The
+//! length of a value, and whether a key existed, may be revealed without it.
+
+use quorate_state::command::{Access, Command};
+use quorate_base::key::Key;
+
+use super::{Grant, Verb};
+
+/// Returns whether `grant` allows everything that a command does, in every branch that it could take.
+pub(super) fn permits(grant: &Grant, command: &Command) -> bool {
+    let read = |key: &Key| grant.allows_key(Verb::Read, key);
+    let write = |key: &Key| grant.allows_key(Verb::Write, key);
+    let holds_others = matches!(command, Command::Txn(_) | Command::Branch(_));
+    if command.key().is_none() && !holds_others {
+        // The command is about the group itself, or names no key.
+        return grant.allows_cluster(Verb::Admin);
+    }
+    let own = command.own_keys().all(|(key, access)| match access {
+        Access::Reads => read(key),
+        Access::Writes => write(key),
+        Access::Both => read(key) && write(key),
+    });
+    let compared = command.compared().iter().all(|(key, _)| match command {
+        // Comparing a version reveals almost nothing about the key, so permission to read or to write is
+        // enough.
+        Command::Txn(_) => read(key) || write(key),
+        _ => read(key),
+    });
+    own && compared && command.held().all(|held| permits(grant, held))
+}

@@ -1,0 +1,196 @@
+//! A small certificate authority for development, for tests, and for clusters that have no other.
+//!
+//! Pure, except for the random numbers in keys: the caller provides the time and handles the files.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, SerialNumber,
+};
+
+use quorate_util::random;
+
+/// The time in which a certificate is valid, in s since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Validity {
+    /// The start of that time.
+    pub not_before_s: u64,
+    /// The end of that time.
+    pub not_after_s: u64,
+}
+
+/// The permitted use of a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// For nodes: to serve clients and peers, and to connect to peers.
+    Node,
+    /// For clients only.
+    Client,
+}
+
+/// A certificate and its key, both in PEM form.
+pub struct Issued {
+    /// The certificate.
+    pub certificate: String,
+    /// Its private key.
+    pub key: String,
+}
+
+/// The reason why a certificate cannot be made.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct AuthorityError(#[from] rcgen::Error);
+
+/// An authority with its private key.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    certificate: String,
+}
+
+impl Authority {
+    /// Creates an authority with a self-signed certificate.
+    ///
+    /// # Errors
+    /// The key cannot be made.
+    pub fn new(name: &str, validity: Validity) -> Result<Self, AuthorityError> {
+        let mut params = named(name, validity);
+        // The authority signs nodes and clients, never other authorities.
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate()?;
+        let certificate = params.self_signed(&key)?.pem();
+        Ok(Self { certificate, issuer: Issuer::new(params, key) })
+    }
+
+    /// Opens an existing authority from its certificate and key in PEM form.
+    ///
+    /// # Errors
+    /// The certificate or the key cannot be read.
+    pub fn open(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
+        let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
+        Ok(Self { issuer, certificate: certificate.to_owned() })
+    }
+
+    /// Returns the certificate of the authority in PEM form.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// Returns the private key of the authority in PEM form.
+    pub fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Makes a key and a certificate for `name`. The certificate is valid for `hosts`, which are host names
+    /// and IP addresses.
+    ///
+    /// # Errors
+    /// An entry of `hosts` is not valid.
+    pub fn issue(
+        &self,
+        name: &str,
+        hosts: &[String],
+        purpose: Purpose,
+        validity: Validity,
+    ) -> Result<Issued, AuthorityError> {
+        let key = KeyPair::generate()?;
+        let certificate = self.sign(&key, name, hosts, purpose, validity)?;
+        Ok(Issued { certificate, key: key.serialize_pem() })
+    }
+
+    /// Makes a new certificate for an existing key in PEM form. Returns only the certificate.
+    ///
+    /// # Errors
+    /// The key cannot be read, or an entry of `hosts` is not valid.
+    pub fn renew(
+        &self,
+        key: &str,
+        name: &str,
+        hosts: &[String],
+        purpose: Purpose,
+        validity: Validity,
+    ) -> Result<String, AuthorityError> {
+        self.sign(&KeyPair::from_pem(key)?, name, hosts, purpose, validity)
+    }
+
+    fn sign(
+        &self,
+        key: &KeyPair,
+        name: &str,
+        hosts: &[String],
+        purpose: Purpose,
+        validity: Validity,
+    ) -> Result<String, AuthorityError> {
+        let mut params = named(name, validity);
+        params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = match purpose {
+            Purpose::Node => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+}
+
+/// Returns the parameters that all certificates have. The serial number is random. By default rcgen derives
+/// it from the key, so all certificates of one key would share it, and clients refuse two certificates with
+/// the same issuer and number.
+fn named(name: &str, validity: Validity) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.serial_number = Some(SerialNumber::from_slice(&random::bits128().to_be_bytes()));
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_before = epoch + std::time::Duration::from_secs(validity.not_before_s);
+    params.not_after = epoch + std::time::Duration::from_secs(validity.not_after_s);
+    params
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::tls::certificate::{Certificate, may_serve};
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+    use x509_parser::prelude::{FromDer, X509Certificate};
+
+    const VALID: Validity = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
+
+    #[test]
+    fn an_authority_that_is_opened_again_signs_as_before() {
+        let first = Authority::new("CA", VALID).unwrap();
+        let again = Authority::open(first.certificate(), &first.key()).unwrap();
+        let issued = again.issue("n", &["localhost".to_owned()], Purpose::Node, VALID).unwrap();
+        let certificate = &Certificate::all(issued.certificate.as_bytes()).unwrap()[0];
+        assert_eq!(certificate.issuer, "CN=CA");
+        assert!(Authority::open("nonsense", &first.key()).is_err());
+    }
+
+    #[test]
+    fn no_two_certificates_of_an_authority_have_the_same_number() {
+        let authority = Authority::new("CA", VALID).unwrap();
+        let issued = authority.issue("n", &[], Purpose::Node, VALID).unwrap();
+        let renewed = || authority.renew(&issued.key, "n", &[], Purpose::Node, VALID).unwrap();
+        let all = [authority.certificate().to_owned(), issued.certificate.clone(), renewed(), renewed()];
+        let serials: BTreeSet<String> = all.iter().map(|pem| serial(pem)).collect();
+        assert_eq!(serials.len(), all.len(), "{serials:?}");
+    }
+
+    fn serial(pem: &str) -> String {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let (_, parsed) = X509Certificate::from_der(&der).unwrap();
+        parsed.raw_serial_as_string()
+    }
+
+    #[test]
+    fn a_clients_certificate_may_not_serve() {
+        let authority = Authority::new("CA", VALID).unwrap();
+        for (purpose, serves) in [(Purpose::Node, true), (Purpose::Client, false)] {
+            let issued = authority.issue("n", &[], purpose, VALID).unwrap();
+            let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
+            assert_eq!(may_serve(&der), serves);
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The dialling end: connects to a host and accepts only a certificate that is valid for it.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::files::{Contents, bytes, roots};
+use super::{TlsError, TlsStream, rustls_config};
+use quorate_common::config::TlsFiles;
+
+/// Opens TLS connections. It is cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Dialer {
+    config: Arc<ClientConfig>,
+}
+
+impl Dialer {
+    pub(super) fn new(config: ClientConfig) -> Self {
+        Self { config: Arc::new(config) }
+    }
+
+    /// Returns a dialer that trusts the authorities in the file `ca`. `own` names the files of a certificate
+    /// and its key, which are shown to servers that ask for a certificate.
+    ///
+    /// # Errors
+    /// A file cannot be read or used.
+    pub fn from_files(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, TlsError> {
+        let roots = roots(&bytes(ca)?, ca)?;
+        let own = own.map(|(cert, key)| {
+            let files = TlsFiles { cert: cert.to_owned(), key: key.to_owned(), ca: None };
+            let contents = Contents::read(&files)?;
+            Ok((contents.chain(&files)?, contents.key(&files)?))
+        });
+        let path = ca.to_owned();
+        let config = rustls_config::for_dialling(own.transpose()?, roots);
+        config.map(Self::new).map_err(|source| TlsError::Unusable { path, source })
+    }
+
+    /// Returns the configuration, for clients that connect by themselves.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        self.config.clone()
+    }
+
+    /// Does the handshake with the other end of `tcp`, which must prove that it is `host`: a host name, or an
+    /// IP address with or without brackets.
+    ///
+    /// # Errors
+    /// The other end is not `host`, or does not speak TLS.
+    pub async fn dial(&self, tcp: TcpStream, host: &str) -> io::Result<Box<TlsStream>> {
+        let name = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let name = ServerName::try_from(name.to_owned())
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{host}: {error}")))?;
+        let stream = TlsConnector::from(self.config.clone()).connect(name, tcp).await?;
+        Ok(Box::new(TlsStream::Client(stream)))
+    }
+}

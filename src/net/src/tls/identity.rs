@@ -1,0 +1,157 @@
+//! One certificate in use: the configuration for new handshakes, and its replacement while the process runs.
+
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+use rustls::ServerConfig;
+
+use super::certificate::Certificate;
+use super::dialer::Dialer;
+use super::metrics::{Figures, Reload};
+use super::files::Contents;
+use super::{TlsError, rustls_config};
+use quorate_util::clock::wall_ms;
+use quorate_common::config::TlsFiles;
+
+/// The other ends to which a certificate is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Clients of HTTP and of the Redis protocol.
+    Clients,
+    /// The other nodes, in both directions.
+    Peers,
+}
+
+impl Audience {
+    /// Returns the name for metrics and the log.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Clients => "client",
+            Self::Peers => "peer",
+        }
+    }
+}
+
+/// The content of the files, and the configurations made from it.
+#[derive(Debug)]
+struct CurrentIdentity {
+    contents: Contents,
+    server: Arc<ServerConfig>,
+    /// The configuration for connections to peers. Certificates for clients have none.
+    dialer: Option<Dialer>,
+    not_after_s: i64,
+}
+
+/// A certificate in use.
+#[derive(Debug)]
+pub struct Identity {
+    audience: Audience,
+    files: TlsFiles,
+    current: RwLock<Arc<CurrentIdentity>>,
+    /// The reason why the present files are not used. It is kept so that it is logged only once.
+    refused: Mutex<Option<String>>,
+    pub(super) figures: Arc<Figures>,
+}
+
+impl Identity {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// A file cannot be read, or the files cannot be used together.
+    pub(super) fn load(audience: Audience, files: TlsFiles, figures: Arc<Figures>) -> Result<Self, TlsError> {
+        let current = CurrentIdentity::of(audience, &files, Contents::read(&files)?)?;
+        if current.not_after_s <= now_s() {
+            tracing::error!(certificate = %files.cert.display(), "the certificate has expired: nobody will accept it");
+        }
+        let current = RwLock::new(Arc::new(current));
+        Ok(Self { audience, files, current, refused: Mutex::default(), figures })
+    }
+
+    /// Loads files that have changed. New handshakes use them, and existing connections stay as they are. If
+    /// the files cannot be used, the old certificate stays in use and the reason is logged once. Blocks while
+    /// it reads.
+    pub fn reload(&self) {
+        match self.try_reload() {
+            Ok(false) => *self.refused.lock() = None,
+            Ok(true) => {
+                *self.refused.lock() = None;
+                self.figures.reloaded(self.audience, Reload::Used);
+                let until = crate::tls::certificate::date(self.not_after_s());
+                tracing::info!(certificate = self.audience.name(), until, "took up a new certificate");
+            }
+            Err(error) => self.refuse(error.to_string()),
+        }
+    }
+
+    fn try_reload(&self) -> Result<bool, TlsError> {
+        let contents = Contents::read(&self.files)?;
+        if self.current.read().contents == contents {
+            return Ok(false);
+        }
+        let new = CurrentIdentity::of(self.audience, &self.files, contents)?;
+        if new.not_after_s <= now_s() {
+            let why = "it has expired already".to_owned();
+            return Err(TlsError::Content { path: self.files.cert.clone(), why });
+        }
+        *self.current.write() = Arc::new(new);
+        Ok(true)
+    }
+
+    fn refuse(&self, why: String) {
+        let mut refused = self.refused.lock();
+        if refused.as_ref() == Some(&why) {
+            return;
+        }
+        self.figures.reloaded(self.audience, Reload::Refused);
+        tracing::error!(
+            certificate = self.audience.name(),
+            why,
+            "new certificate not used; the one before stays"
+        );
+        *refused = Some(why);
+    }
+
+    /// Returns the time at which the certificate in use expires, in s since 1970.
+    pub fn not_after_s(&self) -> i64 {
+        self.current.read().not_after_s
+    }
+
+    /// Returns the configuration for the accepting end of the next handshake.
+    pub(super) fn server(&self) -> Arc<ServerConfig> {
+        self.current.read().server.clone()
+    }
+
+    /// Returns the configuration for the dialling end of the next handshake, or `None` if this certificate is
+    /// for clients.
+    pub(crate) fn dialer(&self) -> Option<Dialer> {
+        self.current.read().dialer.clone()
+    }
+}
+
+impl CurrentIdentity {
+    fn of(audience: Audience, files: &TlsFiles, contents: Contents) -> Result<Self, TlsError> {
+        let unusable = |source| TlsError::Unusable { path: files.cert.clone(), source };
+        let own = || Ok::<_, TlsError>((contents.chain(files)?, contents.key(files)?));
+        let first = &contents.chain(files)?[0];
+        let not_after_s = match Certificate::of(first) {
+            Ok(certificate) => certificate.not_after_s,
+            Err(error) => {
+                return Err(TlsError::Content { path: files.cert.clone(), why: error.to_string() });
+            }
+        };
+        let roots = contents.roots(files)?;
+        let (server, dialer) = match (audience, roots) {
+            (Audience::Clients, roots) => (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None),
+            (Audience::Peers, None) => return Err(TlsError::NoAuthorities(files.cert.clone())),
+            (Audience::Peers, Some(roots)) => {
+                let dialling = rustls_config::for_dialling(Some(own()?), roots.clone()).map_err(unusable)?;
+                (rustls_config::for_peers(own()?, roots).map_err(unusable)?, Some(Dialer::new(dialling)))
+            }
+        };
+        Ok(Self { contents, server: Arc::new(server), dialer, not_after_s })
+    }
+}
+
+fn now_s() -> i64 {
+    i64::try_from(wall_ms() / 1000).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,140 @@
+//! The state that all parts of a node's transport share: node id, cluster, clock, counters and the stop
+//! signal.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_base::NodeId;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::net::Net;
+use super::stats::Counters;
+use super::options::Tuning;
+use quorate_common::tasks::TaskMonitor;
+
+/// The shared state of all tasks of a transport.
+#[derive(Debug)]
+pub(super) struct TransportContext {
+    pub(super) node: NodeId,
+    pub(super) net: Net,
+    pub(super) tuning: Tuning,
+    pub(super) counters: Counters,
+    pub(super) task_monitor: TaskMonitor,
+    /// The interval at which this node sends something to every peer.
+    pub(super) pulse: Duration,
+    /// The number of changes of peers' states.
+    health: watch::Sender<u64>,
+    cluster: OnceLock<u128>,
+    started: Instant,
+    runtime: Handle,
+    stop: watch::Sender<bool>,
+}
+
+impl TransportContext {
+    /// Returns the context of a node. Its tasks run on the current runtime.
+    pub(super) fn new(node: NodeId, net: Net, pulse: Duration, tuning: Tuning) -> Self {
+        Self {
+            node,
+            net,
+            tuning,
+            counters: Counters::default(),
+            task_monitor: TaskMonitor::default(),
+            pulse,
+            health: watch::Sender::new(0),
+            cluster: OnceLock::new(),
+            started: Instant::now(),
+            runtime: Handle::current(),
+            stop: watch::Sender::new(false),
+        }
+    }
+
+    /// Returns the cluster id of this node, or 0 if it has none yet.
+    pub(super) fn cluster(&self) -> u128 {
+        self.cluster.get().copied().unwrap_or(0)
+    }
+
+    /// Sets the cluster id if it is not set yet. Returns whether the node now belongs to `cluster`. The id 0
+    /// means "no cluster" and sets nothing.
+    pub(super) fn set_cluster(&self, cluster: u128) -> bool {
+        cluster != 0 && *self.cluster.get_or_init(|| cluster) == cluster
+    }
+
+    /// Returns whether a peer with this cluster id belongs to the cluster of this node.
+    pub(super) fn is_member(&self, cluster: u128) -> bool {
+        cluster != 0 && cluster == self.cluster()
+    }
+
+    /// Runs a task until it ends or the transport stops.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut stop = self.stop.subscribe();
+        self.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                () = stopped(&mut stop) => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// Runs a task as [`Self::spawn`] does. If it panics, the node is no longer ready.
+    pub(super) fn spawn_essential(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn(self.task_monitor.essential(name, task));
+    }
+
+    /// Notifies watchers that the state of a peer changed.
+    pub(super) fn health_changed(&self) {
+        self.health.send_modify(|changes| *changes += 1);
+    }
+
+    /// Returns a receiver that sees the changes of peers' states from now on.
+    pub(super) fn watch_health(&self) -> watch::Receiver<u64> {
+        self.health.subscribe()
+    }
+
+    /// Returns whether the transport was shut down.
+    pub(super) fn is_stopped(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Tells every task to end.
+    pub(super) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Waits until every task has ended.
+    pub(super) async fn ended(&self) {
+        self.stop.closed().await;
+    }
+}
+
+/// Waits until the value is `true` or the sender is dropped.
+pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// The time at which something was last received. Any task can read and write it.
+#[derive(Debug, Default)]
+pub(super) struct LastContact(AtomicU64);
+
+impl LastContact {
+    /// Notes that something was received just now.
+    pub(super) fn now(&self, context: &TransportContext) {
+        // The stored value is one more than the time, because 0 means never.
+        let at_ms = context.started.elapsed().as_millis() as u64 + 1;
+        self.0.fetch_max(at_ms, Ordering::Relaxed);
+    }
+
+    /// Returns the time since something was last received, to the millisecond. Returns `None` if nothing ever
+    /// was.
+    pub(super) fn ago(&self, context: &TransportContext) -> Option<Duration> {
+        let at = Duration::from_millis(self.0.load(Ordering::Relaxed).checked_sub(1)?);
+        Some(context.started.elapsed().saturating_sub(at))
+    }
+}

@@ -1,0 +1,261 @@
+//! Peer connections: frames, calls and answers between nodes. The transport does not know what the messages
+//! mean.
+//!
+//! Each node has one connection per [`Lane`] to each other node. That connection carries the messages of
+//! every group, multiplexed by call id and coalesced into few writes. If the frame of a call never left this
+//! node, the caller gets [`CallError::NotSent`]. Only then is it safe to try the call again elsewhere.
+//!
+//! Relies on tokio, and on [`crate::tls`] if the peers use certificates. Guarantees:
+//! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
+//!   that order, and `From::connection` changes.
+//! - Every call ends within its timeout.
+//! - Neither lanes nor peers wait for one another.
+//! - Every queue is bounded.
+//! - Two nodes of different clusters never exchange a call once both know their cluster.
+
+mod responder;
+mod connection;
+mod context;
+mod failure_detector;
+mod dial;
+mod frame;
+pub mod health;
+mod handshake;
+mod inbound;
+mod link;
+mod net;
+mod peers;
+mod pending;
+mod queue;
+mod shared;
+#[cfg(feature = "simulation")]
+mod simulated;
+mod stats;
+#[cfg(test)]
+mod tests;
+mod options;
+mod response_future;
+#[cfg(feature = "simulation")]
+pub mod memory_net;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::NodeId;
+use tokio::sync::watch;
+
+pub use self::responder::AnswerSender;
+pub use self::health::{Evidence, Health, PeerState};
+pub use self::net::Net;
+#[cfg(feature = "simulation")]
+pub use self::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
+pub use self::stats::{PeerStats, TransportStats};
+
+use self::frame::HEADER_BYTES;
+use self::handshake::{Hello, PROTOCOL_VERSION};
+use self::shared::TransportShared;
+use self::options::Tuning;
+use quorate_common::limits::FRAME_BYTES_MAX;
+use quorate_common::tasks::TaskMonitor;
+
+/// The connection of a pair of nodes that a message takes. There are two, so that heartbeats never wait for
+/// snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Lane {
+    /// Raft messages, forwarded requests and questions.
+    Control,
+    /// Snapshot chunks.
+    Bulk,
+}
+
+/// The kind of a call. The layer above assigns the numbers.
+pub type Service = u8;
+
+/// The reason why a call has no answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The call never left this node: there was no connection, or the queue was full.
+    #[error("not sent: {0}")]
+    NotSent(String),
+    /// The call may have arrived, but the connection broke or no answer came in time.
+    #[error("no answer: {0}")]
+    Lost(String),
+    /// The peer belongs to another cluster, has another id, or speaks another protocol version.
+    #[error("refused: {0}")]
+    Refused(String),
+}
+
+/// The sender of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct From {
+    /// The sender's node id.
+    pub node: NodeId,
+    /// Whether the sender proved that it belongs to the cluster of this node. A fresh node has no cluster
+    /// yet.
+    pub member: bool,
+    /// The number of the connection that carried the call. Calls keep their order within one connection.
+    pub connection: u64,
+}
+
+/// Handles the calls of all peers.
+pub trait Handler: Send + Sync + 'static {
+    /// Handles one call. The calls of each connection come in the order of their arrival. Must not block.
+    fn handle(&self, from: From, service: Service, body: Bytes, answer: AnswerSender);
+}
+
+/// The configuration of a transport.
+#[derive(Debug, Clone)]
+pub struct TransportConfig {
+    /// The id of this node. It is never 0, which means "any node" in a hello.
+    pub node: NodeId,
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The network to use.
+    pub net: Net,
+    /// The interval at which this node sends something to every peer. It makes silence a sign of failure
+    /// ([`Health`]).
+    pub pulse: Duration,
+}
+
+/// The transport of one node. It is cheap to clone. Its tasks run on the runtime on which it was bound, until
+/// [`Self::shutdown`].
+#[derive(Debug, Clone)]
+pub struct Transport {
+    shared: Arc<TransportShared>,
+}
+
+impl Transport {
+    /// Binds the listener. If the port is taken, the error names it. Peers are served only after
+    /// [`Self::serve`].
+    pub async fn bind(config: TransportConfig) -> std::io::Result<Self> {
+        Self::bind_with(config, Tuning::default()).await
+    }
+
+    async fn bind_with(config: TransportConfig, tuning: Tuning) -> std::io::Result<Self> {
+        Ok(Self { shared: Arc::new(TransportShared::bind(config, tuning).await?) })
+    }
+
+    /// Starts to accept peers. Only the first call has an effect, and none after [`Self::shutdown`].
+    pub fn serve(&self, handler: Arc<dyn Handler>) {
+        self.shared.serve(handler);
+    }
+
+    /// Returns the address that was bound. It has the real port if the configured one was 0.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.shared.local_addr
+    }
+
+    /// Sets the cluster id. It can be set only once. From then on this node refuses peers of other clusters,
+    /// also on existing connections, and peers of the same cluster see this node as a member.
+    pub fn set_cluster(&self, cluster_id: u128) {
+        self.shared.set_cluster(cluster_id);
+    }
+
+    /// Sets or changes the address of a node. A change closes the connections to the old address, and calls
+    /// under way are lost.
+    pub fn set_peer(&self, node: NodeId, addr: &str) {
+        self.shared.peers.set(&self.shared.context, node, addr);
+    }
+
+    /// Forgets a node and closes its connections in both directions. The node may still connect to this one
+    /// again.
+    pub fn remove_peer(&self, node: NodeId) {
+        self.shared.remove_peer(node);
+    }
+
+    /// Calls a node and waits for its answer, at most `timeout`. The frame is queued before this future first
+    /// yields, so calls to one node and lane arrive in the order in which their futures were first polled.
+    ///
+    /// The first call to a peer waits for the connection. While a peer cannot be reached, calls fail at once.
+    /// A call to this node itself goes directly to its handler. Dropping the future gives up the call.
+    pub async fn call(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        check_size(&body)?;
+        if node == self.shared.context.node {
+            return self.shared.call_self(service, body, timeout).await;
+        }
+        let waiting = self.shared.peers.link(node, lane)?.call(service, body)?;
+        waiting.wait(timeout).await
+    }
+
+    /// Returns whether there is a connection to a node on which calls can be made.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        self.shared.peers.link(node, Lane::Control).is_ok_and(|link| link.is_connected())
+    }
+
+    /// Calls the node that listens at `addr`, over a separate connection. This is for seeds, whose ids are
+    /// not known yet.
+    pub async fn call_addr(
+        &self,
+        addr: &str,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        check_size(&body)?;
+        let context = &self.shared.context;
+        let (node, version) = (context.node, PROTOCOL_VERSION);
+        let hello = Hello { lane: Lane::Control, node, cluster: 0, expected: 0, version };
+        dial::call_once(context, addr, hello, (service, body), timeout).await
+    }
+
+    /// Returns the time since this node last received anything from another one, on a connection in either
+    /// direction. Returns `None` if nothing came since [`Self::set_peer`]. Peers send something with every
+    /// pulse, so the time stays near one pulse while a node is up and connected.
+    pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
+        if node == self.shared.context.node {
+            return Some(Duration::ZERO);
+        }
+        self.shared.peers.detector(node)?.silent_for(&self.shared.context)
+    }
+
+    /// Returns the health of a node as this one sees it, or `None` if the node is not a peer.
+    pub fn health(&self, node: NodeId) -> Option<Health> {
+        Some(self.shared.peers.detector(node)?.health())
+    }
+
+    /// Returns the health of every peer, ordered by id.
+    pub fn healths(&self) -> Vec<(NodeId, Health)> {
+        self.shared.peers.health()
+    }
+
+    /// Returns a receiver that changes whenever the state of a peer changes.
+    pub fn watch_health(&self) -> watch::Receiver<u64> {
+        self.shared.context.watch_health()
+    }
+
+    /// Returns the monitor of the node's essential tasks. The transport owns it because it starts first.
+    pub fn task_monitor(&self) -> &TaskMonitor {
+        &self.shared.context.task_monitor
+    }
+
+    /// Returns the counters and the state of every lane.
+    pub fn stats(&self) -> TransportStats {
+        self.shared.stats()
+    }
+
+    /// Closes the listener and all connections, and waits until every task of this transport has ended. Calls
+    /// under way fail, answers not yet written are dropped, and later calls fail.
+    pub async fn shutdown(&self) {
+        self.shared.shutdown().await;
+    }
+}
+
+fn too_large(body: &Bytes) -> bool {
+    body.len() > FRAME_BYTES_MAX - HEADER_BYTES
+}
+
+fn check_size(body: &Bytes) -> Result<(), CallError> {
+    if too_large(body) {
+        return Err(CallError::NotSent(format!("{} bytes are too large for a frame", body.len())));
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! The state that all clones of a transport share.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use tokio::sync::oneshot;
+
+use super::responder::{AnswerSender, Outbox};
+use super::context::TransportContext;
+use super::net::Listener;
+use super::peers::Peers;
+use super::options::Tuning;
+use super::{CallError, From, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound};
+
+/// The complete state of one transport.
+pub(super) struct TransportShared {
+    pub(super) context: Arc<TransportContext>,
+    pub(super) local_addr: SocketAddr,
+    pub(super) peers: Peers,
+    /// The accepted connections by number.
+    pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
+    pub(super) last_connection: AtomicU64,
+    listener: Mutex<Option<Listener>>,
+    handler: Mutex<Option<Arc<dyn Handler>>>,
+}
+
+/// The other end of an accepted connection.
+pub(super) struct AcceptedPeer {
+    pub(super) node: NodeId,
+    pub(super) outbox: Arc<Outbox>,
+}
+
+impl TransportShared {
+    /// Binds the listener.
+    pub(super) async fn bind(config: TransportConfig, tuning: Tuning) -> io::Result<Self> {
+        let taken = |error: io::Error| {
+            let text = format!("cannot listen for peers on {}: {error}", config.listen);
+            io::Error::new(error.kind(), text)
+        };
+        let listener = config.net.listen(config.listen).await.map_err(taken)?;
+        Ok(Self {
+            local_addr: listener.local_addr()?,
+            context: Arc::new(TransportContext::new(config.node, config.net, config.pulse, tuning)),
+            peers: Peers::default(),
+            inbound: Mutex::default(),
+            last_connection: AtomicU64::new(0),
+            listener: Mutex::new(Some(listener)),
+            handler: Mutex::new(None),
+        })
+    }
+
+    /// Starts to accept peers.
+    pub(super) fn serve(self: &Arc<Self>, handler: Arc<dyn Handler>) {
+        let Some(listener) = self.listener.lock().take() else { return };
+        *self.handler.lock() = Some(Arc::clone(&handler));
+        self.context
+            .spawn_essential("peer listener", inbound::accept_all(Arc::clone(self), listener, handler));
+        self.context.spawn_essential("heartbeats", failure_detector::keep_pulse(Arc::clone(self)));
+    }
+
+    /// Sets the cluster id and announces it to the peers.
+    pub(super) fn set_cluster(&self, cluster: u128) {
+        if !self.context.set_cluster(cluster) {
+            let (ours, asked) = (self.context.cluster(), cluster);
+            return tracing::error!(
+                "cluster {ours:032x} cannot become {asked:032x}: it is set once, never to 0"
+            );
+        }
+        self.peers.announce_cluster();
+    }
+
+    /// Forgets a peer and closes its connections in both directions.
+    pub(super) fn remove_peer(&self, node: NodeId) {
+        self.peers.remove(node);
+        self.inbound.lock().values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
+    }
+
+    /// Notes that something was received from a node.
+    pub(super) fn note_contact(&self, node: NodeId) {
+        if let Some(detector) = self.peers.detector(node) {
+            detector.hear(&self.context);
+        }
+    }
+
+    /// Passes a call of this node to itself to its own handler.
+    pub(super) async fn call_self(
+        &self,
+        service: Service,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let handler = self.handler.lock().clone();
+        let handler = handler.ok_or_else(|| CallError::NotSent("this node does not serve".into()))?;
+        let (answer, result) = oneshot::channel();
+        let member = self.context.cluster() != 0;
+        let from = From { node: self.context.node, member, connection: 0 };
+        handler.handle(from, service, body, AnswerSender::here(answer));
+        match tokio::time::timeout(timeout, result).await {
+            Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the call was dropped".into()))),
+            Err(_) => Err(CallError::Lost("no answer in time".into())),
+        }
+    }
+
+    /// Returns the counters and the state of the transport.
+    pub(super) fn stats(&self) -> TransportStats {
+        let counters = &self.context.counters;
+        TransportStats {
+            frames_in: counters.frames_in.get(),
+            frames_out: counters.frames_out.get(),
+            bytes_in: counters.bytes_in.get(),
+            bytes_out: counters.bytes_out.get(),
+            writes: counters.writes.get(),
+            connects: counters.connects.get(),
+            inbound: self.inbound.lock().len() as u64,
+            pulse_late: *counters.pulse_late.lock(),
+            peers: self.peers.stats(),
+        }
+    }
+
+    /// Stops the transport and waits until its tasks have ended.
+    pub(super) async fn shutdown(&self) {
+        self.context.stop();
+        self.peers.shut_down();
+        // The handler often holds this transport. Dropping the handler here breaks the reference cycle.
+        *self.handler.lock() = None;
+        *self.listener.lock() = None;
+        self.context.ended().await;
+    }
+}
+
+impl fmt::Debug for TransportShared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Transport(node {} at {})", self.context.node, self.local_addr)
+    }
+}

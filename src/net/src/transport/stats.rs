@@ -1,0 +1,75 @@
+//! The counters of the transport.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use quorate_base::NodeId;
+use quorate_wal::Durations;
+
+use super::Lane;
+
+/// The counters of a transport since it was bound, and its present state.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TransportStats {
+    /// Frames received, except beats and hellos.
+    pub frames_in: u64,
+    /// Frames handed to a socket, including beats.
+    pub frames_out: u64,
+    /// Bytes received.
+    pub bytes_in: u64,
+    /// Bytes handed to a socket.
+    pub bytes_out: u64,
+    /// Writes to sockets. `frames_out` divided by this number shows how well frames are coalesced.
+    pub writes: u64,
+    /// Connections that this node opened successfully.
+    pub connects: u64,
+    /// Connections from peers that are open now.
+    pub inbound: u64,
+    /// The delay of each pulse, in ns.
+    pub pulse_late: Durations,
+    /// The state of each lane to each peer.
+    pub peers: Vec<PeerStats>,
+}
+
+/// The present state of one lane to one peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerStats {
+    /// The peer.
+    pub node: NodeId,
+    /// The lane.
+    pub lane: Lane,
+    /// Whether the lane is connected.
+    pub connected: bool,
+    /// Frames waiting to be written.
+    pub queued_messages: usize,
+    /// Bytes waiting to be written.
+    pub queued_bytes: usize,
+    /// Calls without an answer, including queued ones.
+    pub outstanding: usize,
+}
+
+/// The counters behind [`TransportStats`].
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub(super) frames_in: Counter,
+    pub(super) frames_out: Counter,
+    pub(super) bytes_in: Counter,
+    pub(super) bytes_out: Counter,
+    pub(super) writes: Counter,
+    pub(super) connects: Counter,
+    pub(super) pulse_late: Mutex<Durations>,
+}
+
+/// A number that only grows.
+#[derive(Debug, Default)]
+pub(super) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(super) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}

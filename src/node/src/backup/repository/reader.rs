@@ -1,0 +1,188 @@
+//! Reads the keys of a backup. One that is based on another is joined with it: both are in order of slot, so they are read side by side.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, Unchanged, records};
+use quorate_state::map::Entry;
+use quorate_base::slot::{SLOTS, Slot};
+
+use super::storage::PlaceReader;
+use super::{BackupEnd, BackupFailure, BackupHead, BackupPlace, BackupResult, StoredBackup};
+
+/// One backup, as it is read from its place.
+pub struct OpenBackup {
+    name: String,
+    reader: PlaceReader,
+    frames: BackupReader,
+    end: Option<BackupEnd>,
+}
+
+/// All keys of a backup.
+pub struct BackupKeys {
+    newer: OpenBackup,
+    /// The whole backup with the keys that have not changed, and which these are.
+    base: Option<(OpenBackup, Unchanged)>,
+    /// The slot up to which `newer` was read, itself left out.
+    through: Slot,
+    found: VecDeque<BackupKey>,
+    count: u64,
+}
+
+impl std::fmt::Debug for OpenBackup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "OpenBackup({})", self.name)
+    }
+}
+
+impl std::fmt::Debug for BackupKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "BackupKeys({})", self.newer.name)
+    }
+}
+
+impl OpenBackup {
+    async fn new(place: &BackupPlace, name: &str) -> BackupResult<Self> {
+        let (name, reader) = (name.to_owned(), place.open(name).await?);
+        Ok(Self { name, reader, frames: BackupReader::default(), end: None })
+    }
+
+    fn damaged(&self, why: impl ToString) -> BackupFailure {
+        BackupFailure::Damaged { name: self.name.clone(), why: why.to_string() }
+    }
+
+    /// Returns the records of the next page, or `None` at the end.
+    async fn page(&mut self) -> BackupResult<Option<Vec<BackupRecord>>> {
+        let page = self.packed_page().await?;
+        page.map(|page| records(&page)).transpose().map_err(|error| self.damaged(error))
+    }
+
+    /// Returns the next page, or `None` at the end.
+    async fn packed_page(&mut self) -> BackupResult<Option<Bytes>> {
+        loop {
+            match self.frames.next_frame().map_err(|error| self.damaged(error))? {
+                Some(BackupFrame::Page(page)) => return Ok(Some(page)),
+                Some(BackupFrame::End(text)) => {
+                    self.end = Some(serde_json::from_slice(&text).map_err(|error| self.damaged(error))?);
+                }
+                Some(BackupFrame::Head(_)) => {}
+                Some(BackupFrame::Failure(_)) => return Err(self.damaged("it was not finished")),
+                None => match self.reader.next().await? {
+                    Some(piece) => self.frames.push(&piece),
+                    None => return self.frames.finish().map(|()| None).map_err(|error| self.damaged(error)),
+                },
+            }
+        }
+    }
+}
+
+impl BackupKeys {
+    /// Opens a backup, and the one that it is based on.
+    ///
+    /// # Errors
+    /// If one of them cannot be read, or if the whole one is missing.
+    pub async fn open(
+        place: &BackupPlace,
+        all: &[StoredBackup],
+        name: &str,
+    ) -> BackupResult<(BackupHead, Self)> {
+        let missing = |why: String| BackupFailure::Damaged { name: name.to_owned(), why };
+        let backup = all.iter().find(|backup| backup.name == name);
+        let head = &backup.ok_or_else(|| missing("there is no such backup".into()))?.head;
+        let base = match &head.based_on {
+            None => None,
+            Some(id) => {
+                let base = all.iter().find(|backup| backup.head.id == *id);
+                let base =
+                    base.ok_or_else(|| missing(format!("the backup {id} that it is based on is missing")))?;
+                Some((OpenBackup::new(place, &base.name).await?, Unchanged::default()))
+            }
+        };
+        let newer = OpenBackup::new(place, name).await?;
+        Ok((head.clone(), Self { newer, base, through: 0, found: VecDeque::new(), count: 0 }))
+    }
+
+    /// Returns some of the next keys, or `None` at the end.
+    ///
+    /// # Errors
+    /// If a byte is not as it was written.
+    pub async fn next(&mut self) -> BackupResult<Option<Vec<BackupKey>>> {
+        while self.found.is_empty() {
+            if !self.read_on().await? && self.found.is_empty() {
+                self.check_count()?;
+                return Ok(None);
+            }
+        }
+        self.count += self.found.len() as u64;
+        Ok(Some(self.found.drain(..).collect()))
+    }
+
+    /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
+    ///
+    /// # Errors
+    /// If a byte is not as it was written, or if a value is invalid.
+    pub async fn check(mut self) -> BackupResult<u64> {
+        while let Some(keys) = self.next().await? {
+            for BackupKey { copied, .. } in keys {
+                if let Some(Err(error)) = copied.entry.as_ref().map(Entry::validate) {
+                    let (key, namespace) = (copied.key.user_key().escape_ascii(), copied.key.namespace());
+                    return Err(self
+                        .newer
+                        .damaged(format!("key \"{key}\" in namespace {namespace}: {error}")));
+                }
+            }
+        }
+        Ok(self.count)
+    }
+
+    /// Reads one more page of the whole backup, after what is newer in its slots. Returns `false` at the end.
+    async fn read_on(&mut self) -> BackupResult<bool> {
+        let Some((mut base, mut unchanged)) = self.base.take() else {
+            return self.read_newer(&mut Unchanged::default()).await;
+        };
+        let page = base.page().await?;
+        let last = page.iter().flatten().map(BackupRecord::slot).max();
+        while self.through <= last.unwrap_or(SLOTS) && self.read_newer(&mut unchanged).await? {}
+        let has_ended = page.is_none();
+        for record in page.into_iter().flatten() {
+            if let BackupRecord::Key(key) = record
+                && key
+                    .copied
+                    .entry
+                    .as_ref()
+                    .is_some_and(|entry| unchanged.take(key.copied.key.slot(), entry.version))
+            {
+                self.found.push_back(key);
+            }
+        }
+        if has_ended && !unchanged.is_empty() {
+            return Err(self.newer.damaged(format!("{} lacks keys that it should have", base.name)));
+        }
+        self.base = Some((base, unchanged));
+        Ok(!has_ended)
+    }
+
+    /// Reads one more page of the newer backup. Returns `false` at the end.
+    async fn read_newer(&mut self, unchanged: &mut Unchanged) -> BackupResult<bool> {
+        let Some(page) = self.newer.page().await? else {
+            self.through = SLOTS + 1;
+            return Ok(false);
+        };
+        for record in page {
+            self.through = record.slot();
+            match record {
+                BackupRecord::Key(key) => self.found.push_back(key),
+                BackupRecord::Unchanged(slot, versions) => unchanged.add(slot, versions),
+            }
+        }
+        Ok(true)
+    }
+
+    fn check_count(&self) -> BackupResult<()> {
+        let expected = self.newer.end.map_or(0, |end| end.keys);
+        if self.count == expected {
+            return Ok(());
+        }
+        Err(self.newer.damaged(format!("it has {} keys and should have {expected}", self.count)))
+    }
+}

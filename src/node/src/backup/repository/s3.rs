@@ -1,0 +1,91 @@
+//! Backups in a bucket of S3, or of a store that speaks its protocol.
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+
+use super::{BackupFailure, BackupResult};
+
+/// Parts of an object that are sent at once.
+const PARTS_AT_ONCE: usize = 4;
+
+/// A bucket, and the path of the backups in it.
+#[derive(Debug)]
+pub struct Bucket {
+    store: AmazonS3,
+    path: Path,
+}
+
+/// A backup that is being written.
+pub(super) struct BucketWriter(WriteMultipart);
+
+/// A backup that is being read.
+pub(super) struct BucketReader(BoxStream<'static, object_store::Result<Bytes>>);
+
+impl From<object_store::Error> for BackupFailure {
+    fn from(error: object_store::Error) -> Self {
+        // The error may quote AWS_ENDPOINT or a proxy URL, and it is shown in the list of operations.
+        Self::Place(quorate_util::redact::redact_urls_in(&error.to_string()))
+    }
+}
+
+impl Bucket {
+    /// Finds a bucket by its address, `s3://BUCKET/PATH`. The region, the keys and the endpoint come from the environment, as for AWS's
+    /// own tools.
+    pub(super) fn new(address: &str) -> BackupResult<Self> {
+        let store = AmazonS3Builder::from_env().with_url(address).build()?;
+        let path = address.trim_start_matches("s3://").split_once('/').map_or("", |(_, path)| path);
+        Ok(Self { store, path: Path::from(path) })
+    }
+
+    pub(super) async fn list(&self) -> BackupResult<Vec<(String, u64)>> {
+        let mut found = self.store.list(Some(&self.path));
+        let mut files = Vec::new();
+        while let Some(about) = found.next().await {
+            let about = about?;
+            files.extend(about.location.filename().map(|name| (name.to_owned(), about.size)));
+        }
+        Ok(files)
+    }
+
+    pub(super) async fn remove(&self, name: &str) -> BackupResult<()> {
+        Ok(self.store.delete(&self.path.clone().join(name)).await?)
+    }
+
+    pub(super) async fn open(&self, name: &str) -> BackupResult<BucketReader> {
+        Ok(BucketReader(self.store.get(&self.path.clone().join(name)).await?.into_stream()))
+    }
+
+    pub(super) async fn create(&self, name: &str) -> BackupResult<BucketWriter> {
+        let upload = self.store.put_multipart(&self.path.clone().join(name)).await?;
+        Ok(BucketWriter(WriteMultipart::new(upload)))
+    }
+}
+
+impl BucketReader {
+    pub(super) async fn next(&mut self) -> BackupResult<Option<Bytes>> {
+        Ok(self.0.next().await.transpose()?)
+    }
+}
+
+impl BucketWriter {
+    pub(super) async fn write(&mut self, piece: Bytes) -> BackupResult<()> {
+        self.0.wait_for_capacity(PARTS_AT_ONCE).await?;
+        self.0.put(piece);
+        Ok(())
+    }
+
+    /// Makes the object visible. Without this there is none.
+    pub(super) async fn finish(self) -> BackupResult<()> {
+        self.0.finish().await?;
+        Ok(())
+    }
+
+    pub(super) async fn abort(self) {
+        // The store forgets parts that belong to nothing.
+        let _ = self.0.abort().await;
+    }
+}

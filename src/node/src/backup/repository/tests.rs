@@ -1,0 +1,203 @@
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream;
+use quorate_state::backup::{BackupFrame, BackupKey, BackupPage, BackupWriter};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Packer, Set};
+use quorate_base::key::Key;
+use quorate_state::map::{Position, TtlMap};
+use quorate_base::slot::SLOTS;
+use tempfile::TempDir;
+
+use super::*;
+use quorate_common::error::{Error, ErrorKind};
+
+/// A cluster of one group, and its backups.
+struct Source {
+    map: TtlMap,
+    folder: TempDir,
+}
+
+impl Source {
+    fn new() -> Self {
+        Self { map: TtlMap::owning_all(), folder: tempfile::tempdir().unwrap() }
+    }
+
+    fn place(&self) -> BackupPlace {
+        BackupPlace::new(self.folder.path().to_str().unwrap()).unwrap()
+    }
+
+    fn apply(&mut self, command: Command) {
+        let mut packer = Packer::new();
+        packer.push(&command);
+        self.map.apply(&packer.finish(10, 1_000)).unwrap();
+    }
+
+    fn set(&mut self, key: u32, value: &str) {
+        let (key, value) = (Key::new(0, format!("key:{key}").as_bytes()).unwrap(), value.to_owned().into());
+        let (content, expiry, condition) = (Content::Text, Expiry::Never, Condition::None);
+        self.apply(Command::Set(Set { key, value, content, expiry, condition }));
+    }
+
+    fn delete(&mut self, key: u32) {
+        let key = Key::new(0, format!("key:{key}").as_bytes()).unwrap();
+        self.apply(Command::Delete(Delete { key, condition: Condition::None }));
+    }
+
+    /// Returns the frames of a backup, some keys in each page.
+    fn frames(&self, id: &str, taken_ms: u64, since: Option<&BackupHead>) -> Vec<BackupFrame> {
+        let known = since.map_or(0, |since| since.versions[0].version);
+        let head = BackupHead {
+            id: id.into(),
+            cluster_id: "c1".into(),
+            taken_ms,
+            based_on: since.map(|since| since.id.clone()),
+            namespaces: BTreeMap::new(),
+            versions: vec![SavedSlots { first: 0, last: SLOTS - 1, version: self.map.version() }],
+        };
+        let (mut frames, mut keys) = (vec![BackupFrame::Head(json(&head))], 0);
+        for first in (0..SLOTS).step_by(4096) {
+            let page =
+                BackupPage::of(&self.map, Position::start_of(first), first + 4095, |_| known, |_| false);
+            keys += page.keys;
+            frames.push(BackupFrame::Page(page.records));
+        }
+        frames.push(BackupFrame::End(json(&BackupEnd { keys })));
+        frames
+    }
+
+    async fn save(&self, frames: Vec<BackupFrame>) -> BackupResult<SavedBackup> {
+        let mut writer = BackupWriter::default();
+        let pieces: Vec<_> = frames.iter().map(|frame| Ok(writer.frame(frame))).collect();
+        save(&self.place(), stream::iter(pieces)).await
+    }
+
+    async fn check(&self, name: &str) -> BackupResult<()> {
+        let place = self.place();
+        BackupKeys::open(&place, &place.list().await?, name).await?.1.check().await.map(drop)
+    }
+
+    /// Returns the keys of a backup with their values, in order.
+    async fn read(&self, name: &str) -> BackupResult<Vec<(String, String)>> {
+        let (place, mut found) = (self.place(), Vec::new());
+        let (_, mut keys) = BackupKeys::open(&place, &place.list().await?, name).await?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        while let Some(some) = keys.next().await? {
+            found.extend(some.iter().map(|BackupKey { copied, .. }| {
+                (text(copied.key.user_key()), text(&copied.entry.as_ref().unwrap().value))
+            }));
+        }
+        found.sort();
+        Ok(found)
+    }
+}
+
+fn json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).unwrap().into()
+}
+
+#[tokio::test]
+async fn what_was_saved_is_read_again_also_if_only_changes_were() {
+    let mut source = Source::new();
+    (0..300).for_each(|key| source.set(key, "old"));
+    let whole = source.save(source.frames("whole", 1_000, None)).await.unwrap();
+    (0..50).for_each(|key| source.set(key, "new"));
+    (50..100).for_each(|key| source.delete(key));
+    let part = source.save(source.frames("part", 2_000, Some(&whole.head))).await.unwrap();
+    assert!(part.bytes < whole.bytes, "{} and {}", part.bytes, whole.bytes);
+    assert_eq!((whole.keys, part.keys), (300, 250));
+    let (old, new) = (source.read(&whole.name).await.unwrap(), source.read(&part.name).await.unwrap());
+    assert!(old.len() == 300 && old.iter().all(|(_, value)| value == "old"));
+    assert_eq!(new.iter().filter(|(_, value)| value == "new").count(), 50);
+    assert_eq!(new.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len(), 250);
+}
+
+#[tokio::test]
+async fn a_changed_byte_anywhere_is_found_and_the_file_named() {
+    let mut source = Source::new();
+    (0..40).for_each(|key| source.set(key, "value"));
+    let saved = source.save(source.frames("one", 1_000, None)).await.unwrap();
+    let path = source.folder.path().join(&saved.name);
+    let good = std::fs::read(&path).unwrap();
+    for at in (0..good.len()).step_by(7) {
+        let mut damaged = good.clone();
+        damaged[at] ^= 1;
+        std::fs::write(&path, damaged).unwrap();
+        for error in
+            [source.read(&saved.name).await.unwrap_err(), source.check(&saved.name).await.unwrap_err()]
+        {
+            assert!(error.to_string().contains(&saved.name), "byte {at}: {error}");
+        }
+    }
+    std::fs::write(&path, &good[..good.len() - 1]).unwrap();
+    assert!(source.check(&saved.name).await.is_err(), "the end is missing");
+    std::fs::write(&path, good).unwrap();
+    source.check(&saved.name).await.unwrap();
+}
+
+#[tokio::test]
+async fn nothing_stays_of_a_backup_that_did_not_come_to_its_end() {
+    let source = Source::new();
+    let mut broken = source.frames("one", 1_000, None);
+    broken.pop();
+    assert!(source.save(broken.clone()).await.is_err());
+    broken.push(BackupFrame::Failure(json(&Error::of_read(ErrorKind::NoLeader, "the leader is gone"))));
+    let error = source.save(broken).await.unwrap_err().to_string();
+    assert!(error.contains("the leader is gone"), "{error}");
+    let left = || std::fs::read_dir(source.folder.path()).unwrap().count();
+    while left() > 0 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(source.place().list().await.unwrap(), []);
+    // Nor of one whose process was killed, once the next one is written.
+    let killed = source.folder.path().join("killed.quorate.unfinished");
+    let file = std::fs::File::create(&killed).unwrap();
+    source.save(source.frames("next", 1_000, None)).await.unwrap();
+    assert!(killed.exists(), "it may still be written");
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    source.save(source.frames("last", 2_000, None)).await.unwrap();
+    assert!(!killed.exists());
+}
+
+#[tokio::test]
+async fn a_part_without_its_whole_backup_is_refused() {
+    let mut source = Source::new();
+    source.set(1, "old");
+    let whole = source.save(source.frames("whole", 1_000, None)).await.unwrap();
+    let part = source.save(source.frames("part", 2_000, Some(&whole.head))).await.unwrap();
+    source.place().remove(&whole.name).await.unwrap();
+    assert!(source.read(&part.name).await.unwrap_err().to_string().contains("missing"));
+}
+
+#[test]
+fn old_backups_go_with_those_that_need_them() {
+    let stored = |id: &str, taken_ms, based_on: Option<&str>, cluster: &str| StoredBackup {
+        name: id.into(),
+        bytes: 1,
+        head: BackupHead {
+            id: id.into(),
+            cluster_id: cluster.into(),
+            taken_ms,
+            based_on: based_on.map(Into::into),
+            namespaces: BTreeMap::new(),
+            versions: Vec::new(),
+        },
+    };
+    let all = [
+        stored("a", 1_000, None, "c1"),
+        stored("a1", 1_500, Some("a"), "c1"),
+        stored("b", 2_000, None, "c1"),
+        stored("other", 2_000, None, "c2"),
+        stored("b1", 3_500, Some("b"), "c1"),
+        stored("c", 4_000, None, "c1"),
+    ];
+    let gone = |now_ms| {
+        let gone = expired(&all, "c1", Duration::from_secs(1), now_ms);
+        gone.into_iter().map(|backup| backup.name.as_str()).collect::<Vec<_>>()
+    };
+    assert_eq!(gone(2_400), [""; 0]);
+    assert_eq!(gone(2_600), ["a", "a1"]);
+    assert_eq!(gone(4_400), ["a", "a1"], "a part of b is recent");
+    assert_eq!(gone(99_000), ["a", "a1", "b", "b1"], "the last whole one stays");
+}

@@ -1,0 +1,132 @@
+//! What happened in the last hour, for charts. Each node remembers its own part, and the node that is asked adds them
+//! up.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use quorate_util::clock::wall_ms;
+use quorate_common::error::Result;
+use quorate_common::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
+use crate::Cluster;
+use crate::rpc::Ask;
+use quorate_common::api_types::{HistoryView, PeriodView};
+
+const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
+
+/// The last periods of this node, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct History(Mutex<VecDeque<PeriodView>>);
+
+impl Cluster {
+    /// Remembers what happens here, for ever.
+    pub(crate) async fn record_history(self: Arc<Self>) {
+        let mut before = self.figures();
+        loop {
+            // All nodes end their periods at the same moments, as far as their clocks agree. No period is shorter than a
+            // half: a clock that was set back a little must not end the same one twice.
+            let half_ms = PERIOD_MS / 2;
+            let left_ms = PERIOD_MS + half_ms - (wall_ms() + half_ms) % PERIOD_MS;
+            tokio::time::sleep(Duration::from_millis(left_ms)).await;
+            let now = self.figures();
+            let led = self.storage.data_groups().filter(|group| group.leads());
+            self.loads.end_period(led.map(|group| (group.id(), group.operations())));
+            let at_ms = (wall_ms() + PERIOD_MS / 2) / PERIOD_MS * PERIOD_MS;
+            let mut periods = self.history.0.lock();
+            periods.push_back(PeriodView { at_ms, ..since(&before, &now) });
+            if periods.len() > HISTORY_PERIODS {
+                periods.pop_front();
+            }
+            drop(periods);
+            before = now;
+        }
+    }
+
+    /// Returns what this node remembers.
+    pub(crate) fn own_history(&self) -> Vec<PeriodView> {
+        self.history.0.lock().iter().cloned().collect()
+    }
+
+    /// Returns the last hour of all nodes that answer.
+    pub(crate) async fn history(self: &Arc<Self>) -> Result<HistoryView> {
+        let doc = self.requests.member_doc()?;
+        let asked =
+            doc.nodes.keys().map(|&node| self.ask::<Vec<PeriodView>>(node, &Ask::History, VIEW_TIMEOUT));
+        let nodes = join_all(asked).await.into_iter().flatten().collect();
+        let latency_bounds_us = self.requests.operations.latency_bounds_us().to_vec();
+        Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: joined(nodes) })
+    }
+
+    /// Returns this node's counters, and what it holds of the groups that it leads.
+    fn figures(&self) -> PeriodView {
+        let [hits, misses] = self.requests.lookups.counts();
+        let led = self.storage.data_groups().filter(|group| group.leads());
+        PeriodView {
+            reads: hits + misses,
+            hits,
+            keys: led.map(|group| group.map().read().items()).sum(),
+            memory_bytes: self.storage.memory_bytes(),
+            ..self.requests.operations.sums()
+        }
+    }
+}
+
+/// Returns what happened between two readings of the counters.
+fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
+    PeriodView {
+        http: now.http - before.http,
+        resp: now.resp - before.resp,
+        failed: now.failed - before.failed,
+        reads: now.reads - before.reads,
+        hits: now.hits - before.hits,
+        latency: now.latency.iter().zip(&before.latency).map(|(now, before)| now - before).collect(),
+        ..now.clone()
+    }
+}
+
+/// Adds up the periods of all nodes. The last ones are left out until every node has them.
+fn joined(nodes: Vec<Vec<PeriodView>>) -> Vec<PeriodView> {
+    let last_ms = nodes.iter().filter_map(|periods| Some(periods.last()?.at_ms)).min().unwrap_or(0);
+    let mut all: BTreeMap<u64, PeriodView> = BTreeMap::new();
+    for period in nodes.into_iter().flatten().filter(|period| period.at_ms <= last_ms) {
+        let sum = all.entry(period.at_ms).or_insert_with(|| PeriodView {
+            at_ms: period.at_ms,
+            latency: vec![0; period.latency.len()],
+            ..PeriodView::default()
+        });
+        sum.http += period.http;
+        sum.resp += period.resp;
+        sum.failed += period.failed;
+        sum.reads += period.reads;
+        sum.hits += period.hits;
+        sum.keys += period.keys;
+        sum.memory_bytes += period.memory_bytes;
+        sum.latency.iter_mut().zip(period.latency).for_each(|(sum, count)| *sum += count);
+    }
+    all.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn period(at_ms: u64, count: u64) -> PeriodView {
+        PeriodView { at_ms, http: count, keys: count, latency: vec![count, 1], ..PeriodView::default() }
+    }
+
+    #[test]
+    fn periods_are_added_up_once_all_nodes_have_them() {
+        let nodes = vec![vec![period(10, 1), period(20, 2)], vec![period(20, 5), period(30, 9)], vec![]];
+        let expected = vec![period(10, 1), PeriodView { latency: vec![7, 2], ..period(20, 7) }];
+        assert_eq!(joined(nodes), expected);
+    }
+
+    #[test]
+    fn a_period_counts_what_came_and_holds_what_is_there() {
+        let expected = PeriodView { http: 3, latency: vec![3, 0], keys: 7, ..PeriodView::default() };
+        assert_eq!(since(&period(0, 4), &period(0, 7)), expected);
+    }
+}

@@ -1,0 +1,49 @@
+//! The scripts that clients loaded. The meta group keeps them, so that every node knows them, also after the node
+//! that was given them has died.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_state::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};
+use quorate_base::key::{Key, NamespaceId};
+
+use crate::cluster::META_GROUP;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::limits::{SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR};
+use crate::Cluster;
+
+/// The namespace of the scripts in the meta group. Clients cannot reach it.
+const SCRIPTS: NamespaceId = NamespaceId::MAX - 1;
+
+fn key(sha: &str) -> Result<Key> {
+    Key::new(SCRIPTS, sha.as_bytes())
+        .map_err(|error| Error::not_applied(ErrorKind::BadRequest, error.to_string()))
+}
+
+impl Cluster {
+    /// Returns a script that a client loaded at any node.
+    pub(crate) async fn script(&self, sha: &str) -> Result<Option<Bytes>> {
+        Ok(self.read_meta_entry(key(sha)?).await?.map(|entry| entry.value))
+    }
+
+    /// Keeps a script for `SCRIPTS_LOADED_FOR`.
+    pub(crate) async fn load_script(&self, sha: &str, code: Bytes) -> Result<()> {
+        let key = key(sha)?;
+        let held = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
+        if held + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
+            let detail = "the scripts of this cluster take too much room; SCRIPT FLUSH removes them";
+            return Err(Error::not_applied(ErrorKind::TooLarge, detail));
+        }
+        let (content, condition) = (Content::Octets, Condition::None);
+        let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
+        self.write_meta(Command::Set(Set { key, value: code, content, expiry, condition })).await.map(drop)
+    }
+
+    /// Forgets all scripts.
+    pub(crate) async fn flush_scripts(&self) -> Result<()> {
+        match self.write_meta(Command::Flush(Flush::all_of(Some(SCRIPTS)))).await? {
+            Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::Internal, rejection.to_string())),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Metrics of the requests that clients sent to the groups: their number, consistency, outcome and duration.
+//!
+//! Counting takes no lock. All counters are atomics in a table that exists from the start, so no client can
+//! make it grow.
+
+use std::array;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use quorate_state::command::{Command, Encode, Reply};
+
+use super::Exposition;
+use quorate_util::outcome::Outcome;
+use quorate_common::error::Result;
+use quorate_common::config::consistency::Consistency;
+use crate::{Read, ReadOk, WriteOk};
+use quorate_common::trace;
+use quorate_common::trace::{Kind, Protocol};
+use quorate_common::api_types::PeriodView;
+
+/// The names of the protocols. The last one stands for requests by this program itself.
+const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
+/// The names of the consistencies, in the order of [`Consistency`].
+const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
+/// The outcomes of a read.
+const FOUND: [&str; 3] = ["hit", "miss", "failed"];
+/// The outcomes of a scan.
+const SCANNED: [&str; 2] = ["done", "failed"];
+/// The outcomes of a write: carried out; rejected when it was applied, so that it changed nothing; refused
+/// before it was proposed; unknown.
+const WRITTEN: [&str; 4] = ["done", "rejected", "refused", "unknown"];
+/// The index of `done` in [`WRITTEN`].
+const DONE: usize = 0;
+/// Upper bounds of the latency buckets, in microseconds.
+const BUCKETS_US: [u64; 11] =
+    [250, 500, 1_000, 2_500, 10_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000];
+
+type Counts<const N: usize> = [AtomicU64; N];
+
+/// The counters of one protocol.
+#[derive(Debug)]
+struct ProtocolTable {
+    reads: [Counts<3>; 3],
+    scans: [Counts<2>; 3],
+    writes: [Counts<4>; Command::NAMES.len()],
+}
+
+/// The durations of the calls of one kind.
+#[derive(Debug, Default)]
+struct Latency {
+    /// The number of calls in each bucket. A call counts in the first bucket that it fits, or in the last one
+    /// if it fits none.
+    buckets: [AtomicU64; BUCKETS_US.len() + 1],
+    total_us: AtomicU64,
+}
+
+/// The counters and durations of all operations.
+#[derive(Debug)]
+pub(crate) struct OperationMetrics {
+    tables: [ProtocolTable; PROTOCOLS.len()],
+    latency: [[Latency; Kind::ALL.len()]; Protocol::ALL.len()],
+}
+
+impl Default for OperationMetrics {
+    fn default() -> Self {
+        let table = |_| ProtocolTable {
+            reads: Default::default(),
+            scans: Default::default(),
+            writes: array::from_fn(|_| Default::default()),
+        };
+        Self { tables: array::from_fn(table), latency: Default::default() }
+    }
+}
+
+impl OperationMetrics {
+    fn table(&self) -> &ProtocolTable {
+        &self.tables[trace::protocol().map_or(PROTOCOLS.len() - 1, |protocol| protocol as usize)]
+    }
+
+    /// Counts reads by their consistency and outcome.
+    pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
+        let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
+        for (read, found) in reads.iter().zip(found) {
+            let place = match found {
+                Ok(ReadOk { entry: Some(_), .. }) => 0,
+                Ok(_) => 1,
+                Err(_) => 2,
+            };
+            counts[read.consistency as usize][place] += 1;
+        }
+        let all = self.table().reads.iter().flatten();
+        all.zip(counts.as_flattened()).filter(|(_, count)| **count > 0).for_each(|(all, count)| {
+            all.fetch_add(*count, Relaxed);
+        });
+    }
+
+    /// Counts reads for a protocol: `hits` found a value, and `misses` did not.
+    pub(crate) fn read_in_place(
+        &self,
+        protocol: Protocol,
+        consistency: Consistency,
+        hits: u64,
+        misses: u64,
+    ) {
+        let counts = &self.tables[protocol as usize].reads[consistency as usize];
+        counts.iter().zip([hits, misses]).for_each(|(all, count)| {
+            all.fetch_add(count, Relaxed);
+        });
+    }
+
+    /// Counts one page of a scan.
+    pub(crate) fn scanned(&self, consistency: Consistency, failed: bool) {
+        self.table().scans[consistency as usize][usize::from(failed)].fetch_add(1, Relaxed);
+    }
+
+    /// Counts writes by their command and outcome.
+    pub(crate) fn written(&self, writes: &[impl Encode], done: &[Result<WriteOk>]) {
+        let table = self.table();
+        for (write, done) in writes.iter().zip(done) {
+            let place = match done {
+                Ok(WriteOk { reply: Reply::Rejected(_), .. }) => 1,
+                Ok(_) => DONE,
+                Err(error) if error.outcome == Some(Outcome::NotApplied) => 2,
+                Err(_) => 3,
+            };
+            table.writes[write.place()][place].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Records the duration of a call by an adapter.
+    pub(crate) fn took(&self, protocol: Protocol, kind: Kind, took: Duration) {
+        let latency = &self.latency[protocol as usize][kind as usize];
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        latency.buckets[BUCKETS_US.partition_point(|bound| *bound < took_us)].fetch_add(1, Relaxed);
+        latency.total_us.fetch_add(took_us, Relaxed);
+    }
+
+    /// Returns the upper bounds of the latency buckets, in microseconds.
+    pub(crate) fn latency_bounds_us(&self) -> &'static [u64] {
+        &BUCKETS_US
+    }
+
+    /// Returns the operations by protocol, those of them that failed, and the calls by their duration.
+    pub(crate) fn sums(&self) -> PeriodView {
+        let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
+        let calls = self.latency.as_flattened().iter();
+        let took = |place: usize| calls.clone().map(|calls| calls.buckets[place].load(Relaxed)).sum();
+        PeriodView {
+            http: http.0,
+            resp: resp.0,
+            failed: http.1 + resp.1,
+            latency: (0..=BUCKETS_US.len()).map(took).collect(),
+            ..PeriodView::default()
+        }
+    }
+
+    /// Writes all metrics. Counters that are 0 are left out.
+    pub(super) fn metrics(&self, text: &mut Exposition) {
+        let rows = PROTOCOLS.iter().zip(&self.tables).flat_map(|(protocol, table)| table.rows(protocol));
+        let name = "quorate_operations_total";
+        text.labelled(name, "counter", "What was asked of the groups, each key by itself.", rows);
+        text.histograms(
+            "quorate_operation_seconds",
+            "Time of a call: an HTTP request, or commands of one connection carried out together.",
+            &self.latencies(),
+        );
+    }
+
+    fn latencies(&self) -> Vec<super::Labelled> {
+        let each = |protocol: Protocol, kind: Kind| {
+            let latency = &self.latency[protocol as usize][kind as usize];
+            let labels = format!("protocol=\"{}\",kind=\"{}\"", protocol.name(), kind.name());
+            let mut below = 0;
+            let mut buckets = Vec::with_capacity(BUCKETS_US.len());
+            for (bound, count) in BUCKETS_US.iter().zip(&latency.buckets) {
+                below += count.load(Relaxed);
+                buckets.push((*bound as f64 / 1e6, below));
+            }
+            let count = below + latency.buckets[BUCKETS_US.len()].load(Relaxed);
+            super::Labelled { labels, buckets, count, sum: latency.total_us.load(Relaxed) as f64 / 1e6 }
+        };
+        Protocol::ALL.into_iter().flat_map(|protocol| Kind::ALL.map(|kind| each(protocol, kind))).collect()
+    }
+}
+
+impl ProtocolTable {
+    /// Returns the number of operations, and of those that failed.
+    fn sums(&self) -> (u64, u64) {
+        let sum = |counts: &[AtomicU64]| counts.iter().map(|count| count.load(Relaxed)).sum::<u64>();
+        let reads = self.reads.iter().map(|counts| (sum(counts), sum(&counts[2..])));
+        let scans = self.scans.iter().map(|counts| (sum(counts), sum(&counts[1..])));
+        let writes = self.writes.iter().map(|counts| (sum(counts), sum(&counts[2..])));
+        let all = reads.chain(scans).chain(writes);
+        all.fold((0, 0), |(all, failed), (more, more_failed)| (all + more, failed + more_failed))
+    }
+
+    fn rows(&self, protocol: &str) -> Vec<(String, u64)> {
+        let mut rows = Vec::new();
+        let mut row = |operation: &str, consistency: &str, outcomes: &[&str], counts: &[AtomicU64]| {
+            for (outcome, count) in outcomes.iter().zip(counts) {
+                let count = count.load(Relaxed);
+                let labels = format!(
+                    "protocol=\"{protocol}\",operation=\"{operation}\",consistency=\"{consistency}\",outcome=\"{outcome}\""
+                );
+                rows.extend((count > 0).then_some((labels, count)));
+            }
+        };
+        for (at, consistency) in CONSISTENCIES.iter().enumerate() {
+            row("read", consistency, &FOUND, &self.reads[at]);
+            row("scan", consistency, &SCANNED, &self.scans[at]);
+        }
+        for (operation, counts) in Command::NAMES.iter().zip(&self.writes) {
+            row(operation, CONSISTENCIES[0], &WRITTEN, counts);
+        }
+        rows
+    }
+}
+
+/// The numbers of keys that clients of this node looked up and found, or did not find. Look-ups that failed
+/// are not counted.
+#[derive(Debug, Default)]
+pub(crate) struct Lookups {
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+impl Lookups {
+    /// Counts the results of look-ups.
+    pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
+        let answered = found.iter().flatten();
+        let (hits, all) =
+            answered.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
+        self.add(hits, all - hits);
+    }
+
+    /// Adds to both numbers.
+    pub(crate) fn add(&self, hits: u64, misses: u64) {
+        self.hits.fetch_add(hits, Relaxed);
+        self.misses.fetch_add(misses, Relaxed);
+    }
+
+    /// Returns how many look-ups found a key, and how many did not.
+    pub(crate) fn counts(&self) -> [u64; 2] {
+        [&self.hits, &self.misses].map(|count| count.load(Relaxed))
+    }
+
+    /// Writes both numbers.
+    pub(super) fn metrics(&self, text: &mut Exposition) {
+        let [hits, misses] = self.counts();
+        let counts = [("hit", hits), ("miss", misses)];
+        text.each(
+            "quorate_reads_total",
+            "counter",
+            "Look-ups of keys by clients of this node.",
+            "found",
+            counts,
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_state::command::{Condition, Delete, Rejection};
+    use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+
+    use super::*;
+    use quorate_common::error::{Error, ErrorKind};
+
+    fn delete() -> Command {
+        let key = Key::new(DEFAULT_NAMESPACE, b"a").unwrap();
+        Command::Delete(Delete { key, condition: Condition::None })
+    }
+
+    fn text(operations: &OperationMetrics) -> String {
+        let mut text = Exposition::default();
+        operations.metrics(&mut text);
+        text.0
+    }
+
+    #[tokio::test]
+    async fn writes_are_counted_by_protocol_and_outcome() {
+        let operations = OperationMetrics::default();
+        let ok = |reply| Ok(WriteOk { group: 1, time_ms: 0, reply });
+        let done = [
+            ok(Reply::Rejected(Rejection::NotOwner)),
+            Err(Error::not_applied(ErrorKind::QueueFull, "x")),
+            Err(Error::unknown(ErrorKind::Timeout, "x")),
+        ];
+        let commands = [delete(), delete(), delete()];
+        let work = async { operations.written(&commands, &done) };
+        trace::carry_out(trace::NotedRequest::new(Protocol::Resp, None, false), work).await;
+        operations.written(&commands[..1], &done[2..]);
+        let text = text(&operations);
+        for (protocol, outcome) in
+            [("resp", "rejected"), ("resp", "refused"), ("resp", "unknown"), ("none", "unknown")]
+        {
+            let labels = format!(
+                "{{protocol=\"{protocol}\",operation=\"delete\",consistency=\"linearizable\",outcome=\"{outcome}\"}} 1\n"
+            );
+            assert!(
+                text.contains(&format!("quorate_operations_total{labels}")),
+                "{labels} is not in\n{text}"
+            );
+        }
+        assert!(!text.contains("operation=\"set\"") && !text.contains("operation=\"read\""), "{text}");
+    }
+
+    #[test]
+    fn a_call_is_in_every_bucket_from_its_own_on() {
+        let operations = OperationMetrics::default();
+        operations.took(Protocol::Http, Kind::Scan, Duration::from_millis(3));
+        operations.took(Protocol::Http, Kind::Scan, Duration::from_secs(9));
+        let text = text(&operations);
+        for (le, count) in [("0.0025", 0), ("0.01", 1), ("5", 1), ("+Inf", 2)] {
+            let line = format!(
+                "quorate_operation_seconds_bucket{{protocol=\"http\",kind=\"scan\",le=\"{le}\"}} {count}\n"
+            );
+            assert!(text.contains(&line), "{line} is not in\n{text}");
+        }
+        assert!(text.contains("_sum{protocol=\"http\",kind=\"scan\"} 9.003\n"), "{text}");
+    }
+}

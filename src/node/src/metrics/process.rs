@@ -1,0 +1,65 @@
+//! The system's figures about this process, under the names that Prometheus's own libraries use.
+//!
+//! They are read from `/proc` on request. A figure that cannot be read is left out.
+
+use std::fs;
+
+use quorate_alloc;
+use rustix::param::clock_ticks_per_second;
+use rustix::process::{Resource, getrlimit};
+
+use super::Exposition;
+
+/// The index of the time spent in user mode, among the fields of `/proc/self/stat` after the program's name.
+/// The time spent in the kernel is the next field. (In proc_pid_stat(5) they are fields 14 and 15, and the
+/// first field after the name is 3.)
+const USER_TICKS: usize = 11;
+
+pub(super) fn metrics(text: &mut Exposition) {
+    if let Some(seconds) = cpu_seconds() {
+        text.one("process_cpu_seconds_total", "counter", "Processor time of the process.", seconds);
+    }
+    if let Some(bytes) = quorate_alloc::resident_bytes() {
+        text.one("process_resident_memory_bytes", "gauge", "Memory the process has in use.", bytes);
+    }
+    if let Ok(open) = fs::read_dir("/proc/self/fd") {
+        text.one("process_open_fds", "gauge", "Files the process has open.", open.count());
+    }
+    if let Some(limit) = getrlimit(Resource::Nofile).current {
+        text.one("process_max_fds", "gauge", "Files it may have open.", limit);
+    }
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let ticks = cpu_ticks(&fs::read_to_string("/proc/self/stat").ok()?)?;
+    Some(ticks as f64 / clock_ticks_per_second() as f64)
+}
+
+/// Returns the processor time in clock ticks. The program's name is in parentheses and may contain anything,
+/// so the fields begin after the last `)`.
+fn cpu_ticks(stat: &str) -> Option<u64> {
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut spent = fields.split_whitespace().skip(USER_TICKS).map(str::parse::<u64>);
+    Some(spent.next()?.ok()? + spent.next()?.ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_are_found_behind_any_name() {
+        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 41 17 0 0 20 0 5 0 99 1000 50";
+        assert_eq!(cpu_ticks(stat), Some(58));
+        assert_eq!(cpu_ticks("7 (a) S 1"), None);
+    }
+
+    #[test]
+    fn this_process_is_shown() {
+        let mut text = Exposition::default();
+        metrics(&mut text);
+        for name in ["process_cpu_seconds_total ", "process_resident_memory_bytes ", "process_open_fds "] {
+            assert!(text.0.contains(&format!("\n{name}")), "{name} is not in\n{}", text.0);
+        }
+    }
+}

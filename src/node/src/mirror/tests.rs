@@ -1,0 +1,197 @@
+//! Two clusters that mirror each other, as a model of one key: whatever happens in between, they end equal.
+
+use proptest::prelude::*;
+
+use super::*;
+use quorate_common::config::consistency::Consistency;
+
+/// What can happen to the key, at one of the clusters.
+#[derive(Debug, Clone, Copy)]
+enum Happens {
+    Put,
+    Delete,
+    /// The clock goes on by so many ms.
+    Time(u64),
+    /// The mirror from here hears of the next change, and reads the state.
+    Hear,
+    /// The mirror from here brings a state that it has read.
+    Bring,
+    /// The mirror from here has missed changes, and has to compare everything.
+    Miss,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    Put,
+    Delete(KnownDeletion),
+}
+
+/// One cluster, and the mirror from it to the other one.
+struct OneCluster {
+    id: Bytes,
+    time_ms: u64,
+    version: u64,
+    entry: Option<Entry>,
+    stamp: Option<Entry>,
+    changes: Vec<Change>,
+    read: Vec<MirroredState>,
+}
+
+fn entry(value: Bytes, version: u64, modified_ms: u64) -> Entry {
+    let (len, content, created_ms) = (value.len() as u64, Content::Octets, modified_ms);
+    Entry { value, len, content, version, deadline: None, created_ms, modified_ms }
+}
+
+impl OneCluster {
+    fn new(id: &'static str, time_ms: u64) -> Self {
+        let (entry, stamp, changes, read) = Default::default();
+        Self { id: id.into(), time_ms, version: 0, entry, stamp, changes, read }
+    }
+
+    fn found<T>(&self, look: impl FnOnce(FoundPair<'_>) -> T) -> T {
+        let [entry, stamp] = [&self.entry, &self.stamp].map(|entry| ReadOk {
+            group: 1,
+            entry: entry.clone(),
+            version: self.version,
+            parted: 0,
+            time_ms: self.time_ms,
+            consistency: Consistency::Linearizable,
+            staleness_ms: None,
+        });
+        look(FoundPair { entry: &entry, stamp: &stamp })
+    }
+
+    fn put(&mut self, value: Bytes) {
+        self.version += 1;
+        self.entry = Some(entry(value, self.version, self.time_ms));
+        self.changes.push(Change::Put);
+    }
+
+    fn delete(&mut self) {
+        if self.entry.take().is_some() {
+            self.version += 1;
+            let (time_ms, version) = (self.time_ms, self.version);
+            self.changes.push(Change::Delete(KnownDeletion { time_ms, version }));
+        }
+    }
+
+    fn hear(&mut self) {
+        if self.changes.is_empty() {
+            return;
+        }
+        let deleted = match self.changes.remove(0) {
+            Change::Put => None,
+            Change::Delete(deleted) => Some(deleted),
+        };
+        let state = self.found(|found| found.state(&self.id, deleted, false));
+        // More is heard of what is gone by now.
+        if !matches!(state, MirroredState::Absent(..)) {
+            self.read.push(state);
+        }
+    }
+
+    /// Returns the states that a mirror reads which compares everything with a cluster that has the key, or has not.
+    fn compare(&self, other_has_key: bool) -> Option<MirroredState> {
+        let is_here = self.entry.is_some();
+        (is_here || other_has_key).then(|| self.found(|found| found.state(&self.id, None, !is_here)))
+    }
+
+    fn take(&mut self, state: &MirroredState, from: &Bytes) {
+        let stamp = match self.found(|found| decide(&found, state, (&self.id, from))) {
+            MergeStep::Ignore => return,
+            MergeStep::Stamp(stamp) => stamp,
+            MergeStep::Take(stamp) => {
+                match state {
+                    MirroredState::Entry(_, entry, _) => self.put(entry.value.clone()),
+                    MirroredState::Deleted(..) | MirroredState::Absent(..) => self.delete(),
+                }
+                stamp
+            }
+        };
+        self.version += 1;
+        self.stamp = Some(entry(stamp.to_bytes(), self.version, self.time_ms));
+    }
+}
+
+fn happens() -> impl Strategy<Value = (usize, Happens)> {
+    let what = prop_oneof![
+        3 => Just(Happens::Put),
+        2 => Just(Happens::Delete),
+        2 => (0..3_u64).prop_map(Happens::Time),
+        4 => Just(Happens::Hear),
+        4 => Just(Happens::Bring),
+        1 => Just(Happens::Miss),
+    ];
+    (0..2_usize, what)
+}
+
+fn bring(clusters: &mut [OneCluster; 2], from: usize, state: &MirroredState) {
+    let id = clusters[from].id.clone();
+    clusters[1 - from].take(state, &id);
+}
+
+fn compare(clusters: &mut [OneCluster; 2], from: usize) {
+    if let Some(state) = clusters[from].compare(clusters[1 - from].entry.is_some()) {
+        bring(clusters, from, &state);
+    }
+}
+
+/// Lets all this happen, and then everything that the mirrors still have to do.
+fn mirror(all: impl IntoIterator<Item = (usize, Happens)>, skew: u64) -> [OneCluster; 2] {
+    let mut clusters = [OneCluster::new("a", 10), OneCluster::new("b", 10 + skew)];
+    let mut missed = [false; 2];
+    for (number, (at, what)) in all.into_iter().enumerate() {
+        let cluster = &mut clusters[at];
+        match what {
+            Happens::Put => cluster.put(number.to_string().into()),
+            Happens::Delete => cluster.delete(),
+            Happens::Time(ms) => cluster.time_ms += ms,
+            Happens::Hear => cluster.hear(),
+            Happens::Bring if !cluster.read.is_empty() => {
+                let state = cluster.read.remove(0);
+                bring(&mut clusters, at, &state);
+            }
+            Happens::Bring => {}
+            Happens::Miss => {
+                (cluster.changes, missed[at]) = (Vec::new(), true);
+            }
+        }
+    }
+    for _ in 0..20 {
+        for (at, missed) in missed.iter_mut().enumerate() {
+            while !clusters[at].read.is_empty() || !clusters[at].changes.is_empty() {
+                clusters[at].hear();
+                for state in std::mem::take(&mut clusters[at].read) {
+                    bring(&mut clusters, at, &state);
+                }
+            }
+            if std::mem::take(missed) {
+                compare(&mut clusters, at);
+            }
+        }
+    }
+    clusters
+}
+
+fn value(cluster: &OneCluster) -> Option<Bytes> {
+    cluster.entry.as_ref().map(|entry| entry.value.clone())
+}
+
+#[test]
+fn what_was_deleted_where_it_was_written_goes_although_the_clock_there_is_behind() {
+    use Happens::{Bring, Delete, Hear, Put, Time};
+    let before = [(0, Put), (0, Time(1)), (0, Delete), (1, Put), (0, Hear), (0, Hear), (0, Bring), (0, Put)];
+    let after = [(1, Put), (1, Hear), (0, Put), (1, Delete), (0, Delete)];
+    let [a, b] = mirror(before.into_iter().chain(after), 0);
+    assert_eq!((value(&a), value(&b)), (None, None));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20_000))]
+    #[test]
+    fn they_end_equal(all in prop::collection::vec(happens(), 0..25), skew in 0..4_u64) {
+        let [a, b] = mirror(all, skew);
+        prop_assert!(a.changes.is_empty() && b.changes.is_empty(), "it goes to and fro");
+        prop_assert_eq!(value(&a), value(&b));
+    }
+}

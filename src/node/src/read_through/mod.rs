@@ -1,0 +1,248 @@
+//! Fetches missing keys from where they come from, for namespaces that say where that is ([`LoaderSettings`]).
+//!
+//! Of all readers in the cluster one fetches a key ([`lease`]), and the others wait. In the last part of its life a value is
+//! fetched anew, while everybody still reads it; if that fails, it stays until its time is over. An origin that fails is left alone for
+//! a while ([`Breaker`]). Each namespace has its own bounds, so a slow origin holds up nobody else.
+
+pub(crate) mod lease;
+mod circuit_breaker;
+mod origin;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quorate_state::command::{Condition, Content, Set};
+use quorate_base::key::{Key, NamespaceId};
+use quorate_state::map::{Entry, ValuePart};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use crate::metrics::Exposition;
+use quorate_common::config::consistency::Consistency;
+use crate::{FillToken, FillTurn, Node, Read, ReadOk, WantedFill};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::limits::{LOAD_WRITE_WITHIN, LOADS_AT_ONCE_MAX, READ_BATCH_BYTES_MAX};
+use quorate_common::namespace::LoaderSettings;
+use circuit_breaker::Breaker;
+use origin::{Fetcher, OriginResponse};
+
+/// The result of loading one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LoadedKey {
+    /// Nothing was written: the key is cached, or absent at the origin.
+    Unchanged,
+    /// The origin's response was cached just now.
+    Stored,
+    /// The origin forbids caching this value, so only this request gets it.
+    Uncached(Bytes, Content),
+}
+
+impl LoadedKey {
+    /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients do not cache it either.
+    pub fn complete(&self, found: &mut ReadOk) {
+        if let (Self::Uncached(value, content), None) = (self, &found.entry) {
+            let (value, content, len, now_ms) =
+                (value.clone(), content.clone(), value.len() as u64, found.time_ms);
+            let deadline = Some(now_ms);
+            found.entry = Some(Entry {
+                value,
+                len,
+                content,
+                version: 0,
+                deadline,
+                created_ms: now_ms,
+                modified_ms: now_ms,
+            });
+        }
+    }
+
+    fn uncached(value: Option<(Bytes, Content)>) -> Self {
+        value.map_or(Self::Unchanged, |(value, content)| Self::Uncached(value, content))
+    }
+}
+
+/// The loaders of a node, by their namespaces.
+#[derive(Debug, Default)]
+pub(crate) struct Loaders {
+    fetcher: Fetcher,
+    all: Mutex<BTreeMap<NamespaceId, Arc<Loader>>>,
+    /// How many fetches brought a value, found nothing, and failed.
+    ended: [AtomicU64; 3],
+}
+
+/// What loads the keys of one namespace through this node.
+#[derive(Debug)]
+struct Loader {
+    settings: LoaderSettings,
+    breaker: Mutex<Breaker>,
+    room: Semaphore,
+}
+
+impl Loaders {
+    /// Returns the loader of a namespace with these settings. With new settings it begins anew.
+    fn with(&self, namespace: NamespaceId, settings: LoaderSettings) -> Arc<Loader> {
+        let mut all = self.all.lock();
+        match all.get(&namespace) {
+            Some(loader) if loader.settings == settings => loader.clone(),
+            _ => {
+                let (breaker, room) = (Mutex::default(), Semaphore::new(LOADS_AT_ONCE_MAX));
+                let loader = Arc::new(Loader { settings, breaker, room });
+                all.insert(namespace, loader.clone());
+                loader
+            }
+        }
+    }
+
+    /// Writes how the fetches ended, and which origins are left alone now.
+    pub(crate) fn metrics(&self, text: &mut Exposition) {
+        let ended =
+            ["found", "absent", "failed"].into_iter().zip(self.ended.iter().map(|count| count.load(Relaxed)));
+        let help = "Fetches of missing keys from their origins.";
+        text.each("quorate_loader_fetches_total", "counter", help, "result", ended);
+        let now = Instant::now();
+        let all = self.all.lock();
+        let closed =
+            all.iter().map(|(id, loader)| (*id, u8::from(loader.breaker.lock().rests_for(now).is_some())));
+        let help = "1 while the origin of a namespace is left alone, because it fails.";
+        text.each("quorate_loader_rests", "gauge", help, "namespace", closed);
+    }
+}
+
+impl Node {
+    /// Returns whether missing keys of a namespace are fetched.
+    pub fn has_loader(&self, namespace: NamespaceId) -> bool {
+        self.parts.requests.has_loaders.load(Relaxed) && self.loader_of(namespace).is_some()
+    }
+
+    fn loader_of(&self, namespace: NamespaceId) -> Option<LoaderSettings> {
+        let doc = self.parts.requests.doc()?;
+        doc.settings.get(&namespace)?.loader.clone()
+    }
+
+    /// Fetches those of these keys that are missing.
+    ///
+    /// # Errors
+    /// With `origin-failed` if it is not known whether there is such a key.
+    pub async fn load(&self, keys: &[Key], deadline: Instant) -> Vec<Result<LoadedKey>> {
+        // Uncached values stay in memory until the reply is sent.
+        let uncached_bytes = AtomicUsize::new(0);
+        join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, deadline))).await
+    }
+
+    async fn load_within(
+        &self,
+        key: &Key,
+        uncached_bytes: &AtomicUsize,
+        deadline: Instant,
+    ) -> Result<LoadedKey> {
+        let loaded = self.load_one(key, deadline).await?;
+        if let LoadedKey::Uncached(value, _) = &loaded
+            && uncached_bytes.fetch_add(value.len(), Relaxed) >= READ_BATCH_BYTES_MAX
+        {
+            let detail = format!(
+                "the uncacheable values exceed {READ_BATCH_BYTES_MAX} bytes; read fewer keys at once"
+            );
+            return Err(Error::of_read(ErrorKind::TooLarge, detail));
+        }
+        Ok(loaded)
+    }
+
+    async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
+        let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
+        let loader = self.parts.loaders.with(key.namespace(), settings);
+        let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+        let read = Read { key: key.clone(), consistency, max_staleness: None, part };
+        let rests_for = loader.breaker.lock().rests_for(Instant::now());
+        if let Some(rests_for) = rests_for {
+            let is_there = self.read(read, deadline).await?.entry.is_some();
+            let refused = failed("it failed several times").retry_after_ms(rests_for.as_millis() as u64 + 1);
+            return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
+        }
+        let (within, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
+        let wanted = WantedFill { within, wait_until: deadline, refresh };
+        loop {
+            let (found, turn) = self.read_or_fill(read.clone(), wanted, deadline).await?;
+            match turn {
+                FillTurn::Yours(token) => {
+                    let (node, key) = (self.clone(), key.clone());
+                    // The fetch continues if its reader disconnects, because other readers wait for it.
+                    let fetched = tokio::spawn(async move { node.fill(&loader, &key, token).await });
+                    if found.entry.is_some() {
+                        // A refresh runs in the background. If it fails, the cached value stays.
+                        return Ok(LoadedKey::Unchanged);
+                    }
+                    let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
+                    return fetched.unwrap_or_else(|| Err(failed("it took too long")));
+                }
+                FillTurn::Other if found.entry.is_none() => {
+                    if Instant::now() >= deadline {
+                        return Err(failed("another reader still waits for it"));
+                    }
+                    if self.is_uncacheable(key, deadline).await? {
+                        let response = timeout_at(deadline, self.fetch(&loader, key)).await;
+                        let response = response.unwrap_or_else(|_| Err(failed("it took too long")))?;
+                        return Ok(LoadedKey::uncached(response.value));
+                    }
+                }
+                FillTurn::Nobody | FillTurn::Other => return Ok(LoadedKey::Unchanged),
+            }
+        }
+    }
+
+    /// Requests a key from its origin.
+    async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
+        let Loaders { fetcher, ended, .. } = &self.parts.loaders;
+        let until = Instant::now() + loader.settings.timeout();
+        let fetched = async {
+            let _room = loader.room.acquire().await.map_err(|error| error.to_string())?;
+            fetcher.fetch(&loader.settings, key, self.config().value_max).await
+        };
+        let fetched = timeout_at(until, fetched).await.unwrap_or_else(|_| Err("it took too long".to_owned()));
+        let result = match &fetched {
+            Ok(response) if response.value.is_some() => 0,
+            Ok(_) => 1,
+            Err(_) => 2,
+        };
+        ended[result].fetch_add(1, Relaxed);
+        loader.breaker.lock().ended(fetched.is_ok(), Instant::now());
+        fetched.map_err(|why| failed(&why))
+    }
+
+    /// Fetches a key under a fill lease, and caches the response if the origin allows it.
+    async fn fill(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<LoadedKey> {
+        let fetched = self.fetch(loader, key).await;
+        let deadline = Instant::now() + LOAD_WRITE_WITHIN;
+        let (written, loaded) = match fetched {
+            Ok(OriginResponse { value, expiry: None }) => {
+                (self.write_uncacheable(key, token, deadline).await, LoadedKey::uncached(value))
+            }
+            Ok(OriginResponse { value: Some((value, content)), expiry: Some(expiry) }) => {
+                let set = Set { key: key.clone(), value, content, expiry, condition: Condition::None };
+                (self.write_filled(set, token, deadline).await, LoadedKey::Stored)
+            }
+            Ok(OriginResponse { value: None, .. }) => {
+                let absent_ms = loader.settings.absent_ms();
+                (self.write_absent(key, absent_ms, Some(token), deadline).await, LoadedKey::Stored)
+            }
+            Err(error) => {
+                // Others need not wait for this one any more. If that fails, they do for a while.
+                let _ = self.end_turn(key, token, deadline).await;
+                return Err(error);
+            }
+        };
+        match written {
+            Ok(_) => Ok(loaded),
+            // It was changed meanwhile. The next reader sees that.
+            Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(loaded),
+            Err(error) => Err(error.without_outcome()),
+        }
+    }
+}
+
+fn failed(why: &str) -> Error {
+    Error::of_read(ErrorKind::OriginFailed, format!("the key could not be fetched: {why}"))
+}

@@ -1,0 +1,127 @@
+//! Asks an origin for a key over HTTP, and reads no more of its answer than a value may have.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap};
+use hyper::{Request, StatusCode};
+use quorate_state::command::{Content, Expiry};
+use quorate_base::key::Key;
+use quorate_base::limits::TTL_MS_MAX;
+use rustls::{ClientConfig, RootCertStore};
+
+use quorate_client::{HttpPeers, PeerClient, encode};
+use quorate_common::content_type::content_of;
+use quorate_common::namespace::LoaderSettings;
+
+/// Sends requests to origins. It makes its connections once the first key is fetched.
+#[derive(Debug, Default)]
+pub(super) struct Fetcher(OnceLock<HttpPeers>);
+
+/// The response of an origin.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OriginResponse {
+    /// The value and its content type, or `None` if the origin has no such key.
+    pub(super) value: Option<(Bytes, Content)>,
+    /// The expiry of the value, or `None` if the response must not be cached.
+    pub(super) expiry: Option<Expiry>,
+}
+
+impl Fetcher {
+    /// Fetches a key.
+    ///
+    /// # Errors
+    /// A text for people.
+    pub(super) async fn fetch(
+        &self,
+        settings: &LoaderSettings,
+        key: &Key,
+        bytes_max: usize,
+    ) -> Result<OriginResponse, String> {
+        let request = Request::get(settings.url_of(&encode(key.user_key())));
+        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+        let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));
+        let (head, body) = origins.send(request).await.map_err(|error| error.to_string())?.into_parts();
+        let expiry = expiry(&head.headers);
+        match head.status {
+            StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(OriginResponse { value: None, expiry }),
+            StatusCode::OK => {}
+            other => return Err(format!("it answered {other}")),
+        }
+        let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
+            match error.is::<LengthLimitError>() {
+                true => format!("it has more than {bytes_max} bytes"),
+                false => error.to_string(),
+            }
+        });
+        let value = body?.to_bytes();
+        let content_type = head.headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
+        let content = content_of(content_type, &value).map_err(|error| error.to_string())?;
+        Ok(OriginResponse { value: Some((value, content)), expiry })
+    }
+}
+
+/// Returns the expiry that `Cache-Control` gives a response in a shared cache (RFC 9111), or `None` if it must not be cached.
+/// `no-cache` counts as that, because the loader does not revalidate.
+fn expiry(headers: &HeaderMap) -> Option<Expiry> {
+    let (mut max_age, mut shared_max_age) = (None, None);
+    for header in headers.get_all(CACHE_CONTROL) {
+        for directive in String::from_utf8_lossy(header.as_bytes()).split(',') {
+            let (name, argument) = directive.split_once('=').unwrap_or((directive, ""));
+            match name.trim().to_ascii_lowercase().as_str() {
+                "no-store" | "no-cache" | "private" => return None,
+                "max-age" => max_age = max_age.or(Some(age_ms(argument))),
+                "s-maxage" => shared_max_age = shared_max_age.or(Some(age_ms(argument))),
+                _ => {}
+            }
+        }
+    }
+    match shared_max_age.or(max_age) {
+        None => Some(Expiry::Default),
+        Some(0) => None,
+        Some(ms) => Some(Expiry::AboutMs(ms)),
+    }
+}
+
+/// Converts an age in seconds. An invalid age is 0, so that the response is stale (RFC 9111, section 4.2.1).
+fn age_ms(argument: &str) -> u64 {
+    let digits = argument.trim().trim_matches('"');
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return 0;
+    }
+    digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(1000).min(TTL_MS_MAX)
+}
+
+/// Trusts whom the system trusts.
+fn trusted() -> Option<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
+    Some(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_lives_as_long_as_its_origin_says() {
+        let of = |text: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(CACHE_CONTROL, text.parse().unwrap());
+            expiry(&headers)
+        };
+        for cached in ["public, max-age=30", "Max-Age=\"30\"", "max-age=0, s-maxage=30"] {
+            assert_eq!(of(cached), Some(Expiry::AboutMs(30_000)), "{cached}");
+        }
+        assert_eq!(of("public"), Some(Expiry::Default));
+        assert_eq!(of("max-age=99999999999999999999"), Some(Expiry::AboutMs(TTL_MS_MAX)));
+        for uncached in
+            ["no-cache", "max-age=9, No-Store", "private", "max-age=0", "max-age=x", "max-age=9, s-maxage=0"]
+        {
+            assert_eq!(of(uncached), None, "{uncached}");
+        }
+    }
+}

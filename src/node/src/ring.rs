@@ -1,0 +1,214 @@
+//! The ring decides which group owns which slot.
+//!
+//! The slot of a key is its hash (`quorate_base::slot`). The slots form a ring that is cut into arcs, and each
+//! arc belongs to one group. The slot table in the meta group records the present owners. This module
+//! computes which owners a cluster should have. Pure.
+//!
+//! The arcs are computed directly, and not drawn by hashes as with virtual nodes. Virtual nodes would give
+//! some groups up to 1.7 times their share, in hundreds of pieces. Guarantees, all tested:
+//! - The numbers of slots of two groups differ by at most one.
+//! - In a new cluster each group has one arc.
+//! - When groups come or go, a slot moves only if its group goes or has more than its share. So no other
+//!   table would move fewer slots.
+//! - The moved slots form few pieces.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use quorate_base::GroupId;
+use quorate_state::map::SlotSet;
+use quorate_base::slot::{SLOTS, Slot};
+use serde::{Deserialize, Serialize};
+
+use quorate_common::api_types::SlotRange;
+
+/// Slots move by themselves once two groups differ by more than one in this many of their fair share.
+const UNEVEN_SHARE: usize = 4;
+
+/// The owner of each slot. Either all slots have an owner or, by default, none has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<SlotRange>", into = "Vec<SlotRange>")]
+pub struct SlotTable {
+    /// The ranges in order and without gaps. Neighbours belong to different groups.
+    ranges: Vec<SlotRange>,
+}
+
+/// The reason why ranges are not a slot table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SlotTableError {
+    /// A range does not begin where the one before it ended, or ends before it begins.
+    #[error("the range {first}-{last} does not continue the table at slot {expected}")]
+    Broken {
+        /// First slot of the range.
+        first: Slot,
+        /// Last slot of the range.
+        last: Slot,
+        /// The slot at which the range should begin.
+        expected: Slot,
+    },
+    /// The ranges end before the last slot or go beyond it.
+    #[error("the ranges cover {0} slots of {SLOTS}")]
+    Incomplete(u32),
+}
+
+/// The owner of each slot while arcs are redistributed. `None` means that the slot has no owner at the
+/// moment.
+struct Arcs(Vec<Option<GroupId>>);
+
+impl Arcs {
+    /// Returns the arcs of one owner, or those without an owner.
+    fn of(&self, owner: Option<GroupId>) -> Vec<Range<usize>> {
+        let mut end = 0;
+        let arcs = self.0.chunk_by(|one, next| one == next).map(|arc| {
+            end += arc.len();
+            end - arc.len()..end
+        });
+        arcs.filter(|arc| self.0[arc.start] == owner).collect()
+    }
+
+    /// Returns whether an arc of `owner` ends where `arc` begins, and whether one begins where `arc` ends.
+    fn neighbours(&self, arc: &Range<usize>, owner: Option<GroupId>) -> [bool; 2] {
+        let before = arc.start.checked_sub(1).and_then(|before| self.0.get(before));
+        [before, self.0.get(arc.end)].map(|neighbour| neighbour == Some(&owner))
+    }
+
+    /// Moves `count` slots from one owner to another in few pieces. Arcs next to those of the new owner go
+    /// first, then the others, smallest first. Of the last arc only a part may move.
+    fn hand(&mut self, from: Option<GroupId>, to: Option<GroupId>, mut count: usize) {
+        while count > 0 {
+            let joins = |arc: &Range<usize>| self.neighbours(arc, to).contains(&true);
+            let Some(arc) = self.of(from).into_iter().min_by_key(|arc| (!joins(arc), arc.len())) else {
+                break;
+            };
+            let part = count.min(arc.len());
+            // If one arc gives up its end, and then the next arc its start, the two parts form one piece.
+            let from_start = match self.neighbours(&arc, to) {
+                [true, _] => true,
+                [false, true] => false,
+                [false, false] => to.is_some(),
+            };
+            let start = if from_start { arc.start } else { arc.end - part };
+            self.0[start..start + part].fill(to);
+            count -= part;
+        }
+    }
+}
+
+impl SlotTable {
+    /// Returns the table for exactly these groups that moves the fewest slots of this one.
+    pub fn shared_among(&self, groups: &BTreeSet<GroupId>) -> Self {
+        let mut arcs = Arcs((0..SLOTS).map(|slot| self.group_of(slot)).collect());
+        arcs.0.iter_mut().for_each(|owner| *owner = owner.filter(|owner| groups.contains(owner)));
+        let shares = self.shares(groups);
+        for &(group, own, share) in &shares {
+            arcs.hand(Some(group), None, own.saturating_sub(share));
+        }
+        for &(group, own, share) in &shares {
+            arcs.hand(None, Some(group), share.saturating_sub(own));
+        }
+        Self::from_owners(&arcs.0.into_iter().flatten().collect::<Vec<_>>())
+    }
+
+    /// Returns each group with the number of slots it has and the number it should have. If the slots do not
+    /// divide evenly, the groups that have most get one more.
+    fn shares(&self, groups: &BTreeSet<GroupId>) -> Vec<(GroupId, usize, usize)> {
+        let mut own: Vec<_> = groups.iter().map(|&group| (group, self.slots_of(group).len())).collect();
+        own.sort_by_key(|&(group, own)| (Reverse(own), group));
+        let (all, count) = (usize::from(SLOTS), own.len());
+        let share = |place| all / count + usize::from(place < all % count);
+        own.into_iter().enumerate().map(|(place, (group, own))| (group, own, share(place))).collect()
+    }
+
+    /// Returns the table in which `group` owns these slots, and all others have the owners that they have now.
+    pub fn with(&self, slots: &SlotSet, group: GroupId) -> Self {
+        let owner = |slot| if slots.contains(slot) { Some(group) } else { self.group_of(slot) };
+        Self::from_owners(&(0..SLOTS).filter_map(owner).collect::<Vec<_>>())
+    }
+
+    /// Returns slots that have another owner in `wanted`, with both owners. They all go from the same group to the same
+    /// group. Returns `None` if the tables are equal.
+    pub fn next_move(&self, wanted: &Self) -> Option<(GroupId, GroupId, SlotSet)> {
+        let owners = |slot| self.group_of(slot).zip(wanted.group_of(slot));
+        let (from, to) = (0..SLOTS).filter_map(owners).find(|(from, to)| from != to)?;
+        Some((from, to, (0..SLOTS).filter(|&slot| owners(slot) == Some((from, to))).collect()))
+    }
+
+    /// Returns the number of slots that have another owner in `wanted`.
+    pub fn distance(&self, wanted: &Self) -> usize {
+        (0..SLOTS).filter(|&slot| self.group_of(slot) != wanted.group_of(slot)).count()
+    }
+
+    /// Returns whether some groups have far more slots than others.
+    pub fn is_uneven(&self, groups: &BTreeSet<GroupId>) -> bool {
+        let counts = || groups.iter().map(|&group| self.slots_of(group).len());
+        let (most, fewest) = (counts().max().unwrap_or(0), counts().min().unwrap_or(0));
+        most - fewest > usize::from(SLOTS) / groups.len().max(1) / UNEVEN_SHARE
+    }
+
+    /// Returns the table in which `owners[slot]` owns each slot.
+    fn from_owners(owners: &[GroupId]) -> Self {
+        let mut ranges: Vec<SlotRange> = Vec::new();
+        for (slot, &group) in (0..).zip(owners) {
+            match ranges.last_mut() {
+                Some(range) if range.group == group => range.last = slot,
+                _ => ranges.push(SlotRange { first: slot, last: slot, group }),
+            }
+        }
+        Self { ranges }
+    }
+
+    /// Builds a table from ranges in order. Without any range, the table has no owners.
+    pub fn from_ranges(ranges: impl IntoIterator<Item = SlotRange>) -> Result<Self, SlotTableError> {
+        let mut owners = Vec::with_capacity(usize::from(SLOTS));
+        for SlotRange { first, last, group } in ranges {
+            let expected = owners.len() as Slot;
+            if first != expected || last < first {
+                return Err(SlotTableError::Broken { first, last, expected });
+            }
+            if last >= SLOTS {
+                return Err(SlotTableError::Incomplete(u32::from(last) + 1));
+            }
+            owners.resize(usize::from(last) + 1, group);
+        }
+        if !owners.is_empty() && owners.len() != usize::from(SLOTS) {
+            return Err(SlotTableError::Incomplete(owners.len() as u32));
+        }
+        Ok(Self::from_owners(&owners))
+    }
+
+    /// Returns the table as the smallest possible number of ranges, in order.
+    pub fn ranges(&self) -> &[SlotRange] {
+        &self.ranges
+    }
+
+    /// Returns the owner of a slot. Returns `None` if the table has no owners, or if the number is not a
+    /// slot.
+    pub fn group_of(&self, slot: Slot) -> Option<GroupId> {
+        let after = self.ranges.partition_point(|range| range.last < slot);
+        self.ranges.get(after).map(|range| range.group)
+    }
+
+    /// Returns the slots of a group.
+    pub fn slots_of(&self, group: GroupId) -> SlotSet {
+        let own = self.ranges.iter().filter(|range| range.group == group);
+        own.flat_map(|range| range.first..=range.last).collect()
+    }
+}
+
+impl TryFrom<Vec<SlotRange>> for SlotTable {
+    type Error = SlotTableError;
+
+    fn try_from(ranges: Vec<SlotRange>) -> Result<Self, SlotTableError> {
+        Self::from_ranges(ranges)
+    }
+}
+
+impl From<SlotTable> for Vec<SlotRange> {
+    fn from(table: SlotTable) -> Self {
+        table.ranges
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,388 @@
+//! Requests about all keys of a namespace: to scan them, count them, or pick a random one.
+//!
+//! The groups carry out their parts independently. So a page and a count are atomic and linearizable
+//! within a group, but the parts of different groups are from slightly different moments.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use quorate_base::GroupId;
+use quorate_base::codec::DecodeError;
+use quorate_base::key::{ANSWERS, Key, NamespaceId};
+use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
+use quorate_state::map::{Count, Entry, Page, Position, SlotSpan, Walk};
+use quorate_base::slot::{SLOTS, Slot, slot_of_prefix};
+use tokio::time::Instant;
+
+use super::router::{millis_until, moving};
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Findings, GroupQuery};
+use quorate_common::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
+use crate::cluster::ClusterDoc;
+use crate::rpc::{GroupAnswer, GroupRead};
+use quorate_common::config::consistency::Consistency;
+use crate::Requests;
+use quorate_util::random;
+
+/// The slots that a request about many keys covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// All slots of the cluster.
+    All,
+    /// The slots of the groups that this node leads when the request begins.
+    LedHere,
+    /// A single slot.
+    Slot(Slot),
+}
+
+/// A request for the next page of a scan of a namespace's keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scan {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The slots to scan.
+    pub scope: Scope,
+    /// 0 to begin, and then the cursor that the previous page returned. A cursor is valid on every node, and
+    /// never expires.
+    pub cursor: u64,
+    /// The number of keys to return, from 1 to `SCAN_KEYS_MAX`. There may be more if keys share a position.
+    pub limit: usize,
+    /// Whether to return the entries as well.
+    pub values: bool,
+    /// How fresh each page must be.
+    pub consistency: Consistency,
+}
+
+/// A page of a scan. A key that is present during the whole scan is in exactly one of the pages.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ScanPage {
+    /// The keys in order of slot and hash. An entry is missing if it was not requested. It is also missing if
+    /// it does not fit into the page, and has to be read by itself.
+    pub found: Vec<(Key, Option<Entry>)>,
+    /// For each key, the group time at which it was read, in ms. The time until its deadline counts from
+    /// there.
+    pub times_ms: Vec<u64>,
+    /// The cursor of the next page, or 0 if there is none. A page may be empty although others follow.
+    pub next: u64,
+    /// The earliest group time of all groups that were asked, in ms.
+    pub time_ms: u64,
+    /// For `Local`: an upper bound on the age of the page, in ms, if one is known.
+    pub staleness_ms: Option<u64>,
+}
+
+/// The number of keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KeyCount {
+    /// The number of all keys, including expired ones that are not removed yet.
+    pub keys: u64,
+    /// The bytes of these keys in memory, with their values.
+    pub bytes: u64,
+    /// The number of keys with a deadline.
+    pub expiring: u64,
+    /// The average time until these deadlines, in ms.
+    pub ttl_ms: u64,
+}
+
+impl KeyCount {
+    /// Returns the sum of some groups' counts of a namespace, each with its group time.
+    fn of(counts: &[(Count, u64)]) -> Self {
+        let all = counts.iter().fold(Count::default(), |all, (count, _)| all + *count);
+        let left_ms = |(count, time_ms): &(Count, u64)| {
+            count.deadlines_ms.saturating_sub(u128::from(count.expiring) * u128::from(*time_ms))
+        };
+        let ttls_ms: u128 = counts.iter().map(left_ms).sum();
+        let ttl_ms = (ttls_ms / u128::from(all.expiring.max(1))) as u64;
+        Self { keys: all.keys, bytes: all.bytes, expiring: all.expiring, ttl_ms }
+    }
+}
+
+impl Requests {
+    /// Returns the next page of keys that begin with `prefix`.
+    ///
+    /// The slots are scanned in order, so that only groups whose keys will be on the page are asked. The
+    /// first round covers about as many slots as hold a page of keys. Each further round covers more, because
+    /// the keys may be anywhere.
+    pub(crate) async fn scan(
+        &self,
+        scan: Scan,
+        prefix: &[u8],
+        deadline: Instant,
+    ) -> Result<ScanPage> {
+        let from = Position::from_number(scan.cursor).ok_or_else(|| {
+            Error::of_read(ErrorKind::BadRequest, "the cursor is none that a page ended with")
+        })?;
+        let scope = match (scan.scope, slot_of_prefix(prefix)) {
+            // All keys with a prefix that contains a hash tag are in one slot.
+            (Scope::All, Some(slot)) => Scope::Slot(slot),
+            (scope, _) => scope,
+        };
+        let limit = scan.limit.clamp(1, SCAN_KEYS_MAX);
+        let (mut page, mut position) = (Filling::default(), Some(from));
+        let mut slots = self.slots_of_keys(limit, from.slot());
+        for _ in 0..SCAN_ROUNDS_MAX {
+            let Some(from) = position else { break };
+            let wanted = limit - page.rows.len();
+            let walk = |slots: &[SlotSpan], groups: usize| {
+                GroupQuery::Page(Walk {
+                    namespace: scan.namespace,
+                    slots: slots.to_vec(),
+                    from,
+                    prefix: prefix.to_vec(),
+                    limit: wanted,
+                    bytes: SCAN_BYTES_MAX / groups,
+                    values: scan.values,
+                })
+            };
+            let looked = Looked { scope, from: from.slot(), slots, groups_max: SCAN_GROUPS_MAX };
+            let (seen, end) = self.read_all(looked, scan.consistency, walk, deadline).await?;
+            position = page.add(seen, end, wanted);
+            if page.rows.len() >= limit || page.value_bytes() >= SCAN_BYTES_MAX {
+                break;
+            }
+            slots = slots.saturating_mul(SCAN_WIDENING);
+        }
+        page.finish(position).map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))
+    }
+
+    /// Estimates how many slots hold this many keys, from this node's replica of the group that owns `slot`.
+    /// No result depends on the estimate.
+    fn slots_of_keys(&self, keys: usize, slot: Slot) -> usize {
+        let group = self.doc().and_then(|doc| doc.group_of(slot));
+        let Some(replica) = group.and_then(|group| self.storage.replicas.get(group)) else { return 1 };
+        let map = replica.map().read();
+        let (items, slots) = (map.stats().items as usize, map.owned().1.len());
+        (keys * slots).checked_div(items).map_or(SLOTS.into(), |slots| slots + 1)
+    }
+
+    /// Returns the number of keys in each namespace that has any.
+    pub(crate) async fn count(
+        &self,
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<BTreeMap<NamespaceId, KeyCount>> {
+        let looked = Looked::all(scope);
+        let count = |slots: &[SlotSpan], _| GroupQuery::Count(slots.to_vec());
+        let (seen, _) = self.read_all(looked, Consistency::Linearizable, count, deadline).await?;
+        let mut namespaces: BTreeMap<NamespaceId, Vec<(Count, u64)>> = BTreeMap::new();
+        for answer in seen.into_iter().map(|seen| seen.answer) {
+            let Findings::Count(counts) = answer.findings else { continue };
+            for (namespace, count) in counts.into_iter().filter(|(namespace, _)| *namespace < ANSWERS) {
+                namespaces.entry(namespace).or_default().push((count, answer.time_ms));
+            }
+        }
+        Ok(namespaces.into_iter().map(|(namespace, counts)| (namespace, KeyCount::of(&counts))).collect())
+    }
+
+    /// Returns a random key. First finds a slot that has keys, starting from a random one. Then picks one of
+    /// the keys after a random position in that slot.
+    pub(crate) async fn random_key(
+        &self,
+        namespace: NamespaceId,
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<Option<Key>> {
+        let anywhere = Position::within(random::below(SLOTS.into()) as Slot, 0);
+        let Some(first) = self.some_keys(namespace, scope, anywhere, 1, deadline).await?.pop() else {
+            return Ok(None);
+        };
+        let slot = first.slot();
+        let within = Position::within(slot, random::bits64() as u32);
+        let mut some = self.some_keys(namespace, Scope::Slot(slot), within, RANDOM_SAMPLE, deadline).await?;
+        // These keys may all have been removed since.
+        if some.is_empty() {
+            return Ok(Some(first));
+        }
+        Ok(Some(some.swap_remove(random::below(some.len()))))
+    }
+
+    /// Returns up to `limit` keys after a position or, if there are none, from the beginning.
+    async fn some_keys(
+        &self,
+        namespace: NamespaceId,
+        scope: Scope,
+        from: Position,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<Vec<Key>> {
+        let (consistency, values) = (Consistency::Linearizable, false);
+        for start in [from.to_number(), 0] {
+            let mut scan = Scan { namespace, scope, cursor: start, limit, values, consistency };
+            loop {
+                let page = self.scan(scan.clone(), &[], deadline).await?;
+                if !page.found.is_empty() {
+                    return Ok(page.found.into_iter().map(|(key, _)| key).collect());
+                }
+                if page.next == 0 {
+                    break;
+                }
+                scan.cursor = page.next;
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Asks all groups in parallel about their slots. If one of them no longer owns a slot, this node's slot
+    /// table was outdated, and all are asked again. Returns the answers, and the position from which on slots
+    /// were left out, if any were.
+    async fn read_all(
+        &self,
+        looked: Looked,
+        consistency: Consistency,
+        query: impl Fn(&[SlotSpan], usize) -> GroupQuery,
+        deadline: Instant,
+    ) -> Result<(Vec<GroupAnswer>, Option<Position>)> {
+        loop {
+            let parts = self.parts(looked)?;
+            let reads = parts.groups.iter().map(|(&group, slots)| {
+                let (timeout_ms, query) = (millis_until(deadline), query(slots, parts.groups.len()));
+                let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
+                async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
+            });
+            let seen = try_join_all(reads).await?;
+            let Some((group, _)) = seen.iter().find(|(_, seen)| seen.answer.findings == Findings::NotOwner)
+            else {
+                return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), parts.end));
+            };
+            if let Some(error) = moving(*group, deadline) {
+                return Err(error.without_outcome());
+            }
+            self.await_table().await;
+        }
+    }
+
+    /// Returns the slots of each group to ask about.
+    pub(super) fn parts(&self, looked: Looked) -> Result<Parts> {
+        let doc = self.member_doc().map_err(Error::without_outcome)?;
+        let matters = looked.scope == Scope::LedHere;
+        let led = doc.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
+        Ok(Parts::of(&doc, &looked, &led))
+    }
+}
+
+/// The slots that a query covers, and the number of groups that it may ask.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Looked {
+    pub(crate) scope: Scope,
+    pub(crate) from: Slot,
+    /// The least number of slots to cover, if there are as many after `from`. The last range of slots is
+    /// covered to its end, because it is cheaper to continue within a group than to ask another one.
+    pub(crate) slots: usize,
+    /// The largest number of groups to ask.
+    pub(crate) groups_max: usize,
+}
+
+impl Looked {
+    /// Covers all slots of a scope.
+    pub(super) fn all(scope: Scope) -> Self {
+        Self { scope, from: 0, slots: SLOTS.into(), groups_max: usize::MAX }
+    }
+}
+
+/// A page that is being filled.
+#[derive(Debug, Default)]
+struct Filling {
+    rows: Vec<ScannedKey>,
+    /// For each answer of a group: its group time and, for a local read, the bound on its age, both in ms.
+    looks: Vec<(u64, Option<u64>)>,
+}
+
+impl Filling {
+    /// Adds up to `wanted` keys from the answers of groups. Returns the position from which to continue.
+    fn add(&mut self, seen: Vec<GroupAnswer>, end: Option<Position>, wanted: usize) -> Option<Position> {
+        self.looks.extend(seen.iter().map(|seen| (seen.answer.time_ms, seen.staleness_ms)));
+        let pages = seen.into_iter().filter_map(|seen| match seen.answer.findings {
+            Findings::Page(page) => Some((page, seen.answer.time_ms)),
+            _ => None,
+        });
+        let (rows, next) = merged(pages.collect(), end, wanted);
+        self.rows.extend(rows);
+        next
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.rows.iter().filter_map(|(_, entry, _)| Some(entry.as_ref()?.plain_bytes())).sum()
+    }
+
+    /// Returns the page, with all values as clients wrote them.
+    fn finish(self, next: Option<Position>) -> Result<ScanPage, DecodeError> {
+        let time_ms = self.looks.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(0);
+        // A page is as old as the oldest of its parts. If the age of one part is unknown, so is the age of
+        // the page.
+        let ages: Option<Vec<u64>> = self.looks.into_iter().map(|(_, age_ms)| age_ms).collect();
+        let staleness_ms = ages.and_then(|ages| ages.into_iter().max());
+        let plain =
+            |(key, entry, time_ms): ScannedKey| Ok(((key, entry.map(Entry::plain).transpose()?), time_ms));
+        let rows: Vec<_> = self.rows.into_iter().map(plain).collect::<Result<_, DecodeError>>()?;
+        let (found, times_ms) = rows.into_iter().unzip();
+        Ok(ScanPage { found, times_ms, next: next.map_or(0, Position::to_number), time_ms, staleness_ms })
+    }
+}
+
+/// The slots to ask about, by group.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Parts {
+    /// The slots of each group, in order.
+    pub(crate) groups: BTreeMap<GroupId, Vec<SlotSpan>>,
+    /// The position from which on slots were left out, or `None` if none were.
+    pub(crate) end: Option<Position>,
+}
+
+/// A key of a merged page, its entry, and the group time at which it was read.
+pub(crate) type ScannedKey = (Key, Option<Entry>, u64);
+
+impl Parts {
+    /// Returns the slots to ask about. `led` contains the groups that this node leads.
+    pub(crate) fn of(doc: &ClusterDoc, looked: &Looked, led: &BTreeSet<GroupId>) -> Self {
+        let Looked { scope, from, slots, groups_max } = *looked;
+        let (first, last) = match scope {
+            Scope::Slot(slot) => (slot.max(from), slot),
+            Scope::All | Scope::LedHere => (from, SLOTS - 1),
+        };
+        let (mut parts, mut count) = (Self::default(), 0);
+        for range in doc.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group)) {
+            let span = (range.first.max(first), range.last.min(last));
+            if span.0 > span.1 {
+                continue;
+            }
+            let is_one_too_many =
+                !parts.groups.contains_key(&range.group) && parts.groups.len() == groups_max;
+            if count >= slots || is_one_too_many {
+                parts.end = Some(Position::start_of(span.0));
+                break;
+            }
+            parts.groups.entry(range.group).or_default().push(span);
+            count += usize::from(span.1 - span.0) + 1;
+        }
+        parts
+    }
+}
+
+/// Merges the pages of all groups into one, in order of position. Each key gets the group time of its page.
+/// Also returns the position from which to continue. If a group did not reach the end of its slots, the
+/// merged page ends there: later keys of other groups are read again for a later page.
+pub(crate) fn merged(
+    pages: Vec<(Page, u64)>,
+    end: Option<Position>,
+    limit: usize,
+) -> (Vec<ScannedKey>, Option<Position>) {
+    let mut next = pages.iter().filter_map(|(page, _)| page.next).chain(end).min();
+    let rows = pages
+        .into_iter()
+        .flat_map(|(page, time_ms)| page.found.into_iter().map(move |(key, entry)| (key, entry, time_ms)));
+    let mut rows: Vec<ScannedKey> =
+        rows.filter(|(key, ..)| next.is_none_or(|next| Position::of(key) < next)).collect();
+    rows.sort_by_cached_key(|(key, ..)| Position::of(key));
+    if let Some((last, ..)) = rows.get(limit.max(1) - 1) {
+        // Keys that share a position must be on the same page.
+        let last = Position::of(last);
+        let count = rows.partition_point(|(key, ..)| Position::of(key) <= last);
+        if let Some((behind, ..)) = rows.get(count) {
+            next = Some(Position::of(behind));
+        }
+        rows.truncate(count);
+    }
+    (rows, next)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+//! Starts a node: opens its stores, makes its parts, and begins its tasks.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate_base::blocking;
+use raft_store::Loads;
+use quorate_snapshots::SnapshotStore;
+use quorate_wal::{SharedLog, WalOptions};
+use tokio::sync::{Semaphore, oneshot, watch};
+
+use crate::cluster::{Cluster, ClusterDeps, gate};
+use crate::read_through::Loaders;
+use crate::routing::Requests;
+use crate::rpc::server::PeerHandler;
+use crate::start_progress::{StartPhase, StartProgress};
+use crate::recovery::lost_wal::open_log;
+use crate::storage::{DiskWatch, IdentityFile, Storage, free_bytes};
+use crate::{Node, NodeParts};
+use quorate_common::client_memory::ClientMemory;
+use quorate_util::clock::boot_ns;
+use quorate_common::config::Config;
+use quorate_group::{GroupDeps, Pace, send_keepalives, settings};
+use quorate_common::limits::{client_memory_default, log_memory_max, pulse};
+use quorate_util::random;
+use quorate_common::tasks::count_panics;
+use quorate_net::tls::Security;
+use quorate_common::trace::SlowLog;
+use quorate_net::transport::{Net, Transport, TransportConfig};
+use quorate_common::api_types::MemberSpec;
+
+/// The resources that a node needs to start, besides its configuration.
+pub(crate) struct Opened {
+    pub(crate) identity: IdentityFile,
+    pub(crate) transport: Transport,
+    pub(crate) security: Security,
+    pub(crate) log: SharedLog,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) loads: Loads,
+    pub(crate) disk: DiskWatch,
+    pub(crate) client_memory: Arc<ClientMemory>,
+}
+
+impl Node {
+    /// Starts a node and reports its progress to `progress`.
+    pub(crate) async fn start_reporting(
+        config: Config,
+        http: SocketAddr,
+        security: Security,
+        client_memory: Arc<ClientMemory>,
+        progress: Arc<StartProgress>,
+    ) -> anyhow::Result<Self> {
+        count_panics();
+        let identity = IdentityFile::open(&config.data_dir, config.id)?;
+        let member = identity.identity.cluster.is_some();
+        let net = security.peers().map_or(Net::Tcp, Net::Tls);
+        let (node, listen, pulse) = (config.id, config.peer, pulse(config.heartbeat));
+        let transport = Transport::bind(TransportConfig { node, listen, net, pulse })
+            .await
+            .with_context(|| format!("listening for peers on {listen}"))?;
+        let (log, snapshots, loads) = open_stores(&config, member, progress.clone()).await?;
+        let disk = DiskWatch::new(&config, Arc::new(free_bytes));
+        let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
+        Self::start_with(config, http, opened, &progress).await
+    }
+
+    /// Starts a node whose stores and network are open.
+    pub(crate) async fn start_with(
+        config: Config,
+        http: SocketAddr,
+        opened: Opened,
+        progress: &StartProgress,
+    ) -> anyhow::Result<Self> {
+        let Opened { identity, transport, security, log, snapshots, loads, disk, client_memory } = opened;
+        client_memory.set_limit(match config.client_memory_max {
+            0 => client_memory_default(config.memory_max, config.value_max),
+            configured => configured,
+        });
+        let raft = settings(config.heartbeat, config.election_min, config.election_max);
+        let deps = GroupDeps {
+            node: config.id,
+            transport: transport.clone(),
+            log,
+            snapshots,
+            loads: Arc::new(loads),
+            takeover: Arc::new(Semaphore::new(1)),
+            raft: Arc::new(raft.validate().context("Raft settings")?),
+            pace: Arc::new(Pace::new(config.snapshot_rate)),
+            appends: Arc::default(),
+            rest_after: Duration::from_millis(config.rest_after),
+            waves: Arc::default(),
+            key_events: Arc::default(),
+            changes: Arc::default(),
+            manual_repairs: Arc::new(identity.identity.repairs.clone()),
+        };
+        let me = MemberSpec {
+            id: config.id,
+            http: config.advertise_http.clone().unwrap_or_else(|| http.to_string()),
+            peer: config.advertise_peer.clone().unwrap_or_else(|| transport.local_addr().to_string()),
+            zone: config.zone.clone(),
+            resp: advertised(&config.advertise_resp, config.resp),
+            resp_cluster: advertised(&config.advertise_resp_cluster, config.resp_cluster),
+        };
+        let (gate, doc) = (Arc::new(gate(&config)?), watch::Sender::new(None));
+        let (belongs, slow) = (identity.identity.clone(), SlowLog::new(config.slow_log));
+        let config = Arc::new(config);
+        let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
+        let requests = Arc::new(Requests::new(config.clone(), storage.clone(), doc.subscribe()));
+        let deps = ClusterDeps { me, gate, security, doc };
+        let cluster = Arc::new(Cluster::new(config, storage.clone(), requests.clone(), deps));
+        let parts = Arc::new(NodeParts {
+            loaders: Loaders::default(),
+            storage,
+            requests,
+            cluster,
+            client_memory,
+            slow,
+            exposed: Mutex::default(),
+            redis: Arc::default(),
+        });
+        parts.cluster.clone().recover(belongs, progress).await?;
+        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&parts))));
+        parts.run();
+        Ok(Self { parts })
+    }
+}
+
+impl NodeParts {
+    /// Begins the background tasks of a node. They run until it stops.
+    fn run(&self) {
+        let (storage, cluster) = (&self.storage, &self.cluster);
+        let mut tasks = cluster.tasks.lock();
+        let monitor = cluster.transport.task_monitor();
+        let mut run = |name, task: BoxFuture<'static, ()>| {
+            tasks.push(tokio::spawn(monitor.essential(name, task)).abort_handle());
+        };
+        let failing = (storage.clone(), cluster.clone());
+        run(
+            "disk monitor",
+            Box::pin(async move {
+                failing.0.watch_disk().await;
+                failing.1.leave_groups().await;
+            }),
+        );
+        run("snapshots", Box::pin(storage.clone().take_snapshots()));
+        run("replica repair", Box::pin(storage.clone().repair_groups()));
+        run("transaction recovery", Box::pin(self.requests.clone().end_txns()));
+        run("watch notifications", Box::pin(self.requests.clone().tell_watchers()));
+        run("cluster metadata", Box::pin(cluster.clone().follow_doc()));
+        run("replica reconciliation", Box::pin(cluster.clone().reconcile()));
+        run("rebalancing", Box::pin(cluster.clone().rebalance()));
+        run("scheduled backups", Box::pin(cluster.clone().take_backups()));
+        run("peer discovery", Box::pin(cluster.clone().find_moved()));
+        run("leader discovery", Box::pin(cluster.clone().learn_leaders()));
+        let (groups, lease_ms) = (storage.clone(), cluster.config.election_max);
+        let transport = cluster.transport.clone();
+        run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
+        run("peer disk monitor", Box::pin(cluster.clone().watch_peer_disks()));
+        run("node monitor", Box::pin(cluster.clone().watch_itself()));
+        run("metrics history", Box::pin(cluster.clone().record_history()));
+        run("memory limits", Box::pin(cluster.clone().keep_bounds()));
+        run("tag invalidation", Box::pin(cluster.clone().remove_invalidated()));
+        run("keyspace events", Box::pin(cluster.clone().tell_key_events(self.redis.clone())));
+        run("cluster join", Box::pin(cluster.clone().come_in()));
+        if cluster.gate.is_on() {
+            run("token refresh", Box::pin(cluster.clone().confirm_tokens()));
+        }
+    }
+}
+
+/// Returns the address that others use for a listener bound to `bound`, if there is one.
+fn advertised(advertised: &Option<String>, bound: Option<SocketAddr>) -> Option<String> {
+    bound.map(|bound| advertised.clone().unwrap_or_else(|| bound.to_string()))
+}
+
+/// Returns a number that is new after each boot. If the kernel does not tell, each start counts as one.
+fn boot_id() -> u64 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
+}
+
+/// Returns the options with which the log is opened.
+pub(crate) fn log_options(config: &Config, boot_id: u64) -> WalOptions {
+    let (log_memory, default) = (log_memory_max(config.memory_max), WalOptions::default());
+    WalOptions {
+        segment_bytes: config.log_segment,
+        cache_bytes: log_memory,
+        queue_bytes: default.queue_bytes.min(log_memory as usize),
+        salt: random::bits64(),
+        clock: boot_ns,
+        sync_within: Duration::from_millis(config.sync_within),
+        boot_id,
+        ..default
+    }
+}
+
+/// Opens the log and the snapshots.
+///
+/// A `member` of a cluster must have a log. If it is gone, for example because its volume is not mounted, the
+/// node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is certain
+/// that the log is there, the snapshots are opened and loaded while the log is read.
+async fn open_stores(
+    config: &Config,
+    member: bool,
+    progress: Arc<StartProgress>,
+) -> anyhow::Result<(SharedLog, SnapshotStore, Loads)> {
+    let options = log_options(config, boot_id());
+    let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
+    let (tell, found) = oneshot::channel();
+    let log = blocking::run(move || {
+        progress.at(StartPhase::Log(0, 0));
+        let read = |done, all| progress.at(StartPhase::Log(done, all));
+        let log = open_log(&data_dir, member, |dir| {
+            // The receiver lives until the log is open, so sending cannot fail.
+            let _ = tell.send(());
+            SharedLog::open_with(dir, options, &read)
+        });
+        progress.at(StartPhase::Snapshots);
+        log
+    });
+    let snapshots = async {
+        found.await.context("there is no log")?;
+        let snapshots = blocking::run(move || SnapshotStore::open(snapshot_dir)).await??;
+        let loads = Loads::begin(&snapshots);
+        anyhow::Ok((snapshots, loads))
+    };
+    let (log, snapshots) = tokio::join!(log, snapshots);
+    let opened = log?.and_then(|log| snapshots.map(|(snapshots, loads)| (log, snapshots, loads)));
+    opened.with_context(|| format!("opening {}", config.data_dir.display()))
+}

@@ -1,0 +1,200 @@
+//! The progress of a node that is starting. People and load balancers can ask for it before there is a node.
+//!
+//! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`]. Once the node has
+//! started, [`Starting::node`] returns it. The progress is logged too: at the end of every phase, with its
+//! duration, and every [`START_REPORT_INTERVAL`] in between.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::Node;
+use quorate_common::client_memory::ClientMemory;
+use quorate_common::config::Config;
+use quorate_common::limits::START_REPORT_INTERVAL;
+use quorate_net::tls::Security;
+use quorate_common::api_types::{ReadyCheck, ReadyView};
+
+/// The phase of a starting node, and the progress in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartPhase {
+    /// Nothing has begun yet.
+    Begin,
+    /// The node reads its log: the bytes read so far, and all bytes.
+    Log(u64, u64),
+    /// The node opens the snapshot store.
+    Snapshots,
+    /// The groups load their snapshots: the groups loaded so far, and all groups.
+    Groups(usize, usize),
+}
+
+impl fmt::Display for StartPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Begin => write!(f, "beginning"),
+            Self::Log(done, all) => write!(f, "log: {} of {} MiB", done >> 20, all.div_ceil(1 << 20)),
+            Self::Snapshots => write!(f, "snapshots: opening the store"),
+            Self::Groups(done, all) => write!(f, "groups: {done} of {all} loaded"),
+        }
+    }
+}
+
+/// The progress of a starting node. The parts of the node write it, and the HTTP API reads it.
+#[derive(Debug)]
+pub(crate) struct StartProgress {
+    state: Mutex<(StartPhase, Instant)>,
+}
+
+impl StartProgress {
+    /// Returns the progress of a node on which nothing has begun yet.
+    pub(crate) fn new() -> Self {
+        Self { state: Mutex::new((StartPhase::Begin, Instant::now())) }
+    }
+
+    /// Notes the current phase and its progress. The first call with a new phase ends the previous one.
+    pub(crate) fn at(&self, phase: StartPhase) {
+        let mut state = self.state.lock();
+        if std::mem::discriminant(&state.0) != std::mem::discriminant(&phase) {
+            report_end(state.0, state.1.elapsed());
+            state.1 = Instant::now();
+        }
+        state.0 = phase;
+    }
+
+    fn end(&self) {
+        let (phase, since) = *self.state.lock();
+        report_end(phase, since.elapsed());
+    }
+
+    fn phase(&self) -> StartPhase {
+        self.state.lock().0
+    }
+
+    async fn report(&self) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(START_REPORT_INTERVAL).await;
+            tracing::info!(at = %self.phase(), "starting");
+        }
+    }
+}
+
+fn report_end(phase: StartPhase, took: Duration) {
+    if phase != StartPhase::Begin {
+        tracing::info!(took_ms = took.as_millis() as u64, "start: {phase}");
+    }
+}
+
+/// A node, from the moment its process begins. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Starting {
+    progress: Arc<StartProgress>,
+    node: Arc<OnceLock<Node>>,
+    security: Option<Security>,
+    client_memory: Arc<ClientMemory>,
+}
+
+impl Default for Starting {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl From<Node> for Starting {
+    fn from(node: Node) -> Self {
+        let client_memory = node.parts.client_memory.clone();
+        Self { node: Arc::new(OnceLock::from(node)), client_memory, ..Self::new() }
+    }
+}
+
+impl Starting {
+    /// Returns a node on which nothing has begun yet.
+    pub fn new() -> Self {
+        Self {
+            progress: Arc::new(StartProgress::new()),
+            node: Arc::default(),
+            security: None,
+            client_memory: Arc::default(),
+        }
+    }
+
+    /// Returns a node on which nothing has begun yet, but whose listeners already use these certificates.
+    /// Without them, the node reads the certificates that its configuration names when it starts.
+    pub fn secured(security: Security) -> Self {
+        Self { security: Some(security), ..Self::new() }
+    }
+
+    /// Starts the node as [`Node::start`] does. From then on, [`Self::node`] returns it.
+    ///
+    /// # Errors
+    /// If the node cannot start: see [`Node::start`].
+    pub async fn start(&self, config: Config, http: SocketAddr) -> anyhow::Result<Node> {
+        let security = match &self.security {
+            Some(security) => security.clone(),
+            None => Security::load(&config)?,
+        };
+        let client_memory = self.client_memory.clone();
+        let node = tokio::select! {
+            node = Node::start_reporting(config, http, security, client_memory, self.progress.clone()) => node?,
+            never = self.progress.report() => match never {},
+        };
+        self.progress.end();
+        Ok(self.node.get_or_init(|| node).clone())
+    }
+
+    /// Returns the accounting of client memory. It also covers connections that are accepted while the node starts.
+    pub fn client_memory(&self) -> &Arc<ClientMemory> {
+        &self.client_memory
+    }
+
+    /// Returns the node, once it has started.
+    pub fn node(&self) -> Option<&Node> {
+        self.node.get()
+    }
+
+    /// Returns whether the node can serve. Before it has started it cannot, and the only check, `start`,
+    /// shows the progress.
+    pub fn ready(&self) -> ReadyView {
+        if let Some(node) = self.node() {
+            return node.ready();
+        }
+        let detail = self.progress.phase().to_string();
+        ReadyView { ready: false, checks: vec![ReadyCheck { name: "start".into(), ok: false, detail }] }
+    }
+}
+
+impl Node {
+    /// Opens the data folder, binds the peer listener and recovers every group. Then forms, joins or rejoins
+    /// the cluster in the background. `http` is the address to which the HTTP listener is bound.
+    ///
+    /// # Errors
+    /// If the folder belongs to another node, is in use or is damaged, or if the peer address cannot be
+    /// bound.
+    pub async fn start(config: Config, http: SocketAddr) -> anyhow::Result<Self> {
+        Starting::new().start(config, http).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_reads_as_a_person_would_say_it() {
+        assert_eq!(StartPhase::Log(120 << 20, 512 << 20).to_string(), "log: 120 of 512 MiB");
+        assert_eq!(StartPhase::Groups(3, 8).to_string(), "groups: 3 of 8 loaded");
+    }
+
+    #[tokio::test]
+    async fn a_starting_node_is_not_ready_and_says_how_far_it_is() {
+        let starting = Starting::new();
+        starting.progress.at(StartPhase::Groups(3, 8));
+        let view = starting.ready();
+        assert!(!view.ready && starting.node().is_none());
+        let shown = view.checks.iter().map(|check| (check.name.as_str(), check.ok, check.detail.as_str()));
+        assert_eq!(shown.collect::<Vec<_>>(), [("start", false, "groups: 3 of 8 loaded")]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Stops a node within a given time: hands over its leaderships, ends its groups and connections, and closes
+//! the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorate_base::blocking;
+use tokio::time::{Instant, timeout_at};
+
+use crate::NodeParts;
+use crate::cluster::Cluster;
+use quorate_common::limits::{HAND_OVER_TIMEOUT, REQUEST_TIMEOUT_MAX};
+
+/// What a node had not finished when the time to stop was over. All acknowledged writes are on disk
+/// nevertheless.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StopError {
+    /// The groups took too long to stop, so the log was not closed.
+    #[error("{0} groups had not stopped in time, and the log was not closed")]
+    Groups(usize),
+    /// The connections to other nodes took too long to end, so the log was not closed.
+    #[error("connections to other nodes had not ended in time, and the log was not closed")]
+    Connections,
+    /// The log took too long to close: its disk may hang.
+    #[error("the log was not closed in time")]
+    LogLate,
+    /// The log could not be closed.
+    #[error("the log was not closed cleanly: {0}")]
+    Log(String),
+}
+
+impl Cluster {
+    /// Hands over every leadership that another node can take, and stops every replica.
+    pub(crate) async fn leave_groups(self: &Arc<Self>) {
+        if let Err(error) = self.leave_groups_by(Instant::now() + REQUEST_TIMEOUT_MAX).await {
+            tracing::warn!(%error, "some groups did not stop in time");
+        }
+    }
+
+    async fn leave_groups_by(self: &Arc<Self>, deadline: Instant) -> Result<(), StopError> {
+        let replicas = &self.storage.replicas;
+        let groups = replicas.all();
+        let leads = groups.iter().any(|group| group.leads());
+        let heirs = if leads { self.nodes_with_room().await } else { BTreeSet::new() };
+        let handing = groups.iter().map(|group| group.hand_over(HAND_OVER_TIMEOUT, &heirs));
+        // All groups hand over in parallel. The time limit keeps them from delaying the node for ever.
+        let handed_by = deadline.min(Instant::now() + 2 * HAND_OVER_TIMEOUT);
+        let _ = timeout_at(handed_by, join_all(handing)).await;
+        let closed = timeout_at(deadline, replicas.close_all()).await;
+        closed.map_err(|_| StopError::Groups(groups.len()))
+    }
+}
+
+impl NodeParts {
+    /// Stops the node in good order, or gives up at `deadline`.
+    pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
+        let cluster = &self.cluster;
+        cluster.drain();
+        cluster.tasks.lock().drain(..).for_each(|task| task.abort());
+        // These hold the adapters, and the adapters hold the node. If they stayed, neither would ever be dropped.
+        self.exposed.lock().clear();
+        *self.redis.lock() = None;
+        cluster.leave_groups_by(deadline).await?;
+        timeout_at(deadline, cluster.transport.shutdown()).await.map_err(|_| StopError::Connections)?;
+        let log = self.storage.replicas.deps().log.clone();
+        let closed = timeout_at(deadline, blocking::run(move || log.close())).await;
+        match closed.map_err(|_| StopError::LogLate)? {
+            Ok(Ok(())) => tracing::info!("stopped"),
+            Ok(Err(error)) => return Err(StopError::Log(error.to_string())),
+            Err(error) => return Err(StopError::Log(error.to_string())),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,172 @@
+//! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
+
+mod disk;
+pub(crate) mod identity;
+mod replicas;
+pub mod snapshot_policy;
+mod snapshots;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use quorate_base::{GroupId, NodeId};
+use tokio::sync::{Notify, watch};
+
+use crate::backup::Cuts;
+use crate::cluster::META_GROUP;
+use crate::metrics::LeaderChanges;
+use quorate_common::config::Config;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Group, GroupDeps, SnapshotReceiver};
+use quorate_net::transport::Transport;
+use snapshots::Snapshots;
+
+pub(crate) use disk::{DiskWatch, free_bytes};
+pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
+pub(crate) use replicas::Replicas;
+
+/// The addresses of nodes.
+pub(crate) type Addresses = BTreeMap<NodeId, String>;
+
+/// This node's storage.
+pub(crate) struct Storage {
+    pub(crate) id: NodeId,
+    config: Arc<Config>,
+    pub(crate) transport: Transport,
+    pub(crate) replicas: Replicas,
+    pub(crate) identity: Mutex<IdentityFile>,
+    pub(crate) disk: DiskWatch,
+    pub(crate) snapshots: Snapshots,
+    /// The groups as they were when backups began.
+    pub(crate) cuts: Arc<Cuts>,
+    /// The group that is repaired now, and the receiver of the snapshot for it.
+    pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
+    pub(crate) leader_changes: LeaderChanges,
+    /// Bytes that maps and log hold, as last measured.
+    memory: AtomicU64,
+    /// Whether the log failed. If so, this node's state and its disk may differ.
+    pub(crate) log_failed: AtomicBool,
+    /// Wakes the task that watches the disk, after an operation failed.
+    pub(crate) check_disk: Notify,
+    /// Wakes the reconciliation, after a replica was repaired.
+    pub(crate) repaired: Notify,
+    /// The reason why the node cannot go on, or `None` if it can.
+    pub(crate) failure: watch::Sender<Option<String>>,
+}
+
+impl Storage {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        deps: GroupDeps,
+        identity: IdentityFile,
+        disk: DiskWatch,
+    ) -> Self {
+        Self {
+            id: config.id,
+            config,
+            transport: deps.transport.clone(),
+            replicas: Replicas::new(deps, identity.identity.floors.clone()),
+            identity: Mutex::new(identity),
+            disk,
+            snapshots: Snapshots::default(),
+            cuts: Arc::default(),
+            repairing: Mutex::default(),
+            leader_changes: LeaderChanges::default(),
+            memory: AtomicU64::new(0),
+            log_failed: AtomicBool::new(false),
+            check_disk: Notify::new(),
+            repaired: Notify::new(),
+            failure: watch::Sender::new(None),
+        }
+    }
+
+    /// Returns the id of this node's disk.
+    pub(crate) fn store_id(&self) -> String {
+        self.identity.lock().identity.store.clone()
+    }
+
+    /// Returns the id of the node's cluster, once it has entered one.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
+    }
+
+    /// Returns this node's replica of a group, or an error that says why there is none.
+    pub(crate) fn replica(&self, group: GroupId) -> Result<Arc<Group>> {
+        self.replicas.get(group).ok_or_else(|| {
+            if let Some(why) = self.replicas.repair_of(group) {
+                let detail = format!("node {} repairs its replica: {why}", self.id);
+                return Error::not_applied(ErrorKind::NotReady, detail).group(group);
+            }
+            let what =
+                if group == META_GROUP { "the meta group".to_owned() } else { format!("group {group}") };
+            let detail = format!("node {} holds no replica of {what}", self.id);
+            Error::not_applied(ErrorKind::UnknownGroup, detail).group(group)
+        })
+    }
+
+    /// Returns whether this node leads a group, as far as it knows.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.replicas.get(group).is_some_and(|replica| replica.leads())
+    }
+
+    /// Returns the open groups that hold clients' keys.
+    pub(crate) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
+        self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
+    }
+
+    /// Returns the bytes that maps and log hold, as last measured.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory.load(Ordering::Relaxed)
+    }
+
+    /// Measures the bytes that maps and log hold.
+    pub(crate) fn measure_memory(&self) -> u64 {
+        let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
+        let held = maps + self.replicas.deps().log.stats().memory_bytes();
+        self.memory.store(held, Ordering::Relaxed);
+        held
+    }
+
+    /// Counts changes of leaders, and stops the node when a replica has stopped by itself.
+    pub(crate) fn watch_replicas(&self) {
+        for group in self.replicas.all() {
+            if let Some(leadership) = group.leadership_seen() {
+                self.leader_changes.see(group.id(), leadership);
+            }
+            // `watch_disk` reports a failed log, and knows more of it.
+            if let Some(why) = group.failure().filter(|_| self.replicas.deps().log.health().is_ok()) {
+                self.fail(format!("group {} stopped: {why}", group.id()));
+            }
+        }
+    }
+
+    /// Notes why the node cannot go on. The first reason stays.
+    pub(crate) fn fail(&self, why: String) {
+        self.failure.send_if_modified(|failure| {
+            let first = failure.is_none();
+            failure.get_or_insert(why);
+            first
+        });
+    }
+
+    /// Returns the other members, and where they were last known to listen.
+    pub(crate) fn peers(&self) -> Addresses {
+        let file = self.identity.lock();
+        let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
+        known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
+    }
+
+    /// Returns the members without a connection to this node, and where they were last known to listen.
+    pub(crate) fn unreached(&self) -> Addresses {
+        self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
+    }
+
+    /// Returns the text that names these members to people, as the end of a sentence.
+    pub(crate) fn name_unreached(&self) -> String {
+        let unreached = self.unreached().into_iter();
+        let named: Vec<String> = unreached.map(|(node, addr)| format!("node {node} at {addr}")).collect();
+        if named.is_empty() { String::new() } else { format!("; it does not reach {}", named.join(", ")) }
+    }
+}

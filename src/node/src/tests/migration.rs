@@ -1,0 +1,242 @@
+//! Slots that change hands while clients use them, and groups that come and go.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_base::GroupId;
+use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};
+use quorate_base::key::Key;
+use quorate_state::map::ValuePart;
+use quorate_base::slot::SLOTS;
+use tokio::time::Instant;
+
+use crate::cluster::new_operation;
+use quorate_common::config::consistency::Consistency;
+use crate::{GroupChange, Node, Read, ReadOk, Scope};
+use super::fakes::{key, within};
+use super::harness;
+use super::harness::{LONG, Three, until};
+use quorate_common::error::Result;
+use quorate_common::limits::OPERATION_POLL;
+use quorate_net::transport::PeerState;
+use quorate_common::api_types::{Operation, OperationState};
+
+const COUNTERS: usize = 40;
+/// How much earlier a key may expire that went to another group, ms.
+const EARLY_MS_MAX: u64 = 100;
+
+fn counter(number: usize) -> Key {
+    key(&format!("counter:{number}"))
+}
+
+fn add(key: Key) -> Command {
+    Command::Incr(Incr { key, by: 1, init: Some(0), condition: Condition::None })
+}
+
+async fn read(node: &Node, key: Key, consistency: Consistency) -> Result<ReadOk> {
+    let read = Read { key, consistency, max_staleness: None, part: ValuePart::Whole };
+    node.read(read, within(LONG)).await
+}
+
+async fn value(node: &Node, key: Key) -> u64 {
+    let found = read(node, key, Consistency::Linearizable).await.unwrap().entry;
+    found.map_or(0, |entry| std::str::from_utf8(&entry.value).unwrap().parse().unwrap())
+}
+
+/// Waits for the end of an operation that has begun.
+async fn done(node: &Node, begun: Result<Operation>) -> Operation {
+    let ended = node.await_operation(&begun.unwrap().id, Instant::now() + LONG).await.unwrap();
+    assert_eq!(ended.state, OperationState::Done, "{ended:?}");
+    ended
+}
+
+fn slots_of(node: &Node, group: GroupId) -> usize {
+    node.parts.requests.doc().unwrap().table().slots_of(group).len()
+}
+
+/// Clients count on all nodes, while all slots go around among the groups. No count is lost, none is there twice,
+/// versions only grow, and nobody is refused.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn slots_change_hands_while_clients_write_their_keys() {
+    let cluster = Three::start().await;
+    let ends = Arc::new(AtomicBool::new(false));
+    let counting = (1..=3).map(|id| {
+        let (node, ends) = (cluster.at(id).clone(), ends.clone());
+        tokio::spawn(async move {
+            let (mut counts, mut newest) = (vec![0; COUNTERS], vec![0; COUNTERS]);
+            for turn in (0..COUNTERS).cycle() {
+                if ends.load(Ordering::Relaxed) {
+                    break;
+                }
+                let done = node.write(add(counter(turn)), within(LONG)).await.unwrap();
+                let Reply::Written(written) = done.reply else { panic!("{done:?}") };
+                assert!(written.version > newest[turn], "versions of a key grow");
+                newest[turn] = written.version;
+                counts[turn] += 1;
+            }
+            counts
+        })
+    });
+    let counting: Vec<_> = counting.collect();
+    let third = SLOTS / 3;
+    for turn in 0..6u16 {
+        let (first, to) = (turn % 3 * third, GroupId::from((turn + 1) % 3 + 1));
+        let node = cluster.at(u64::from(turn % 3) + 1);
+        // The group that gives the slots loses a replica meanwhile, and gets it again.
+        let from = GroupId::from(turn % 3 + 1);
+        let other = cluster.leader(from).await % 3 + 1;
+        let moving = node.move_slots((first, first + third - 1), to).await;
+        for change in
+            [GroupChange::RemoveVoter(other), GroupChange::AddVoter(other)].into_iter().filter(|_| turn < 3)
+        {
+            done(node, node.change_group(from, change).await).await;
+        }
+        done(node, moving).await;
+    }
+    ends.store(true, Ordering::Relaxed);
+    let mut counts = vec![0; COUNTERS];
+    for client in counting {
+        let counted = client.await.unwrap();
+        counts.iter_mut().zip(counted).for_each(|(all, own)| *all += own);
+    }
+    for (number, count) in counts.into_iter().enumerate() {
+        assert_eq!(value(cluster.at(1), counter(number)).await, count, "counter {number}");
+    }
+}
+
+/// Keys on their way between groups are dropped by a flush as well.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_flush_while_slots_move_leaves_nothing_behind() {
+    let cluster = Three::start().await;
+    let (node, ends) = (cluster.at(1).clone(), Arc::new(AtomicBool::new(false)));
+    let moving = tokio::spawn({
+        let ends = ends.clone();
+        async move {
+            for turn in (0..3).cycle() {
+                if ends.load(Ordering::Relaxed) {
+                    break;
+                }
+                done(&node, node.move_slots((0, SLOTS - 1), turn + 1).await).await;
+            }
+        }
+    });
+    for round in 0..6 {
+        let node = cluster.at(round % 3 + 1);
+        for number in 0..COUNTERS {
+            harness::write(node, add(counter(number))).await.unwrap();
+        }
+        node.flush(None, Scope::All, within(LONG)).await.unwrap();
+        for number in 0..COUNTERS {
+            let found = read(cluster.at((round + 1) % 3 + 1), counter(number), Consistency::Linearizable);
+            assert_eq!(found.await.unwrap().entry, None, "counter {number} after round {round}");
+        }
+    }
+    ends.store(true, Ordering::Relaxed);
+    moving.await.unwrap();
+}
+
+/// What a client remembers of a key stays true: its version, that it was absent, and when it expires.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn versions_and_deadlines_go_along_with_their_keys() {
+    let cluster = Three::start().await;
+    let node = cluster.at(1);
+    let (brief, absent) = (key("{tag}brief"), key("{tag}absent"));
+    let set = |key: &Key, expiry, condition| {
+        let (value, content) = (bytes::Bytes::from_static(b"v"), Content::Octets);
+        Command::Set(Set { key: key.clone(), value, content, expiry, condition })
+    };
+    let ttl_ms = 3_000;
+    let written = Instant::now();
+    harness::write(node, set(&brief, Expiry::AfterMs(ttl_ms), Condition::None)).await.unwrap();
+    let before = read(node, brief.clone(), Consistency::Linearizable).await.unwrap();
+    let was_absent = read(node, absent.clone(), Consistency::Linearizable).await.unwrap();
+    let from = node.group_of(&brief).unwrap();
+    let to = from % 3 + 1;
+    done(node, node.move_slots((brief.slot(), brief.slot()), to).await).await;
+    until("the table shows the new owner", || node.group_of(&brief).unwrap() == to).await;
+    let after = read(node, brief.clone(), Consistency::Linearizable).await.unwrap();
+    let (old, new) = (before.entry.clone().unwrap(), after.entry.unwrap());
+    assert_eq!((after.group, new.version, &new.value), (to, old.version, &old.value));
+    for (key, read) in [(&brief, &before), (&absent, &was_absent)] {
+        let done = harness::write(node, set(key, Expiry::Keep, read.unchanged())).await.unwrap();
+        assert!(matches!(done.reply, Reply::Written(_)), "{key:?}: {done:?}");
+    }
+    let is_there =
+        async || read(node, brief.clone(), Consistency::Linearizable).await.unwrap().entry.is_some();
+    while is_there().await {
+        assert!(written.elapsed() < Duration::from_millis(ttl_ms) + LONG / 10, "it never expires");
+        tokio::time::sleep(OPERATION_POLL).await;
+    }
+    let least_ms = ttl_ms - EARLY_MS_MAX;
+    assert!(written.elapsed() >= Duration::from_millis(least_ms), "it expired too early");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn groups_come_and_go_with_their_share_of_the_slots() {
+    let cluster = Three::start().await;
+    let node = cluster.at(2);
+    for number in 0..COUNTERS {
+        harness::write(node, add(counter(number))).await.unwrap();
+    }
+    done(node, node.add_groups(2).await).await;
+    let share = usize::from(SLOTS) / 5;
+    until("each group has its share", || (1..=5).all(|group| slots_of(node, group) >= share)).await;
+    for id in 1..=3 {
+        cluster.ready(id).await;
+    }
+    assert!(node.group(5, false, false).await.unwrap().summary.voters.len() == 3);
+    for group in [1, 4] {
+        done(node, node.remove_group(group).await).await;
+    }
+    for id in 1..=3 {
+        let other = cluster.at(id);
+        let is_gone = |group| other.parts.storage.replicas.get(group).is_none();
+        until("the replicas are gone", || is_gone(1) && is_gone(4)).await;
+        let keys = other
+            .count(Scope::All, within(LONG))
+            .await
+            .unwrap()
+            .values()
+            .map(|count| count.keys)
+            .sum::<u64>();
+        assert_eq!(keys, COUNTERS as u64);
+    }
+    for number in 0..COUNTERS {
+        assert_eq!(value(node, counter(number)).await, 1);
+    }
+    node.flush(None, Scope::All, within(LONG)).await.unwrap();
+    assert!(node.count(Scope::All, within(LONG)).await.unwrap().is_empty());
+    assert!(node.remove_group(1).await.is_err(), "its number does not come back");
+}
+
+/// A group with too few replicas gets no slots, and nobody is told that all is done.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_group_that_gets_no_slots_yet_is_not_done() {
+    let mut cluster = Three::start().await;
+    cluster.stop(3).await;
+    let node = cluster.at(1);
+    let is_down = || {
+        let health = node.parts.cluster.transport.health(3);
+        health.is_some_and(|health| health.state != PeerState::Alive)
+    };
+    until("the others know that node 3 is down", is_down).await;
+    let begun = node.add_groups(1).await.unwrap();
+    let ended = node.await_operation(&begun.id, Instant::now() + LONG).await.unwrap();
+    assert_eq!(ended.state, OperationState::Failed, "{ended:?}");
+    assert!(ended.detail.contains("once another node is up") && slots_of(node, 4) == 0, "{ended:?}");
+}
+
+/// Whoever stops an operation by stopping its node can ask for it again at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_operation_ends_with_the_process_that_carried_it_out() {
+    let cluster = Three::start().await;
+    for by in 1..=3 {
+        let before = new_operation(by, "move-slots", None, None);
+        let node = cluster.at(by % 3 + 1);
+        node.parts.cluster.record(before.clone()).await.unwrap();
+        let ended = node.await_operation(&before.id, Instant::now() + LONG).await.unwrap();
+        assert_eq!(ended.state, OperationState::Failed, "{ended:?}");
+        done(node, node.move_slots((0, 9), 1).await).await;
+    }
+}

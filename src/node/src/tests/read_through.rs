@@ -1,0 +1,129 @@
+//! Keys that a namespace fetches by itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_base::key::Key;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
+
+use crate::{LoadedKey, Node};
+use super::fakes::{anywhere, within};
+use super::harness::{LONG, Three, until};
+use quorate_common::error::{ErrorKind, Result};
+use quorate_common::limits::ORIGIN_FAILURES_MAX;
+use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
+
+/// An HTTP server that answers each path in its own way, and counts the requests.
+#[derive(Default)]
+struct Origin {
+    asked: AtomicUsize,
+    value: AtomicU64,
+}
+
+impl Origin {
+    async fn start() -> (Arc<Self>, LoaderSettings) {
+        let (origin, listener) = (Arc::new(Self::default()), TcpListener::bind(anywhere()).await.unwrap());
+        let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
+        let served = origin.clone();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let origin = served.clone();
+                tokio::spawn(async move {
+                    let mut request = vec![0; 4096];
+                    let read = stream.read(&mut request).await.unwrap_or(0);
+                    let request = String::from_utf8_lossy(&request[..read]).into_owned();
+                    let answer = origin.answer(request.split(' ').nth(1).unwrap_or_default()).await;
+                    let _ = stream.write_all(&answer).await;
+                });
+            }
+        });
+        (
+            origin,
+            LoaderSettings {
+                timeout_ms: Some(30_000),
+                absent_ttl_ms: Some(60_000),
+                ..LoaderSettings::at(url)
+            },
+        )
+    }
+
+    async fn answer(&self, path: &str) -> Vec<u8> {
+        self.asked.fetch_add(1, SeqCst);
+        let (status, body) = match path {
+            "/none" => ("404 Not Found", String::new()),
+            "/broken" => ("500 Internal Server Error", String::new()),
+            "/garbage" => return b"\0\0 what?".to_vec(),
+            "/huge" => ("200 OK", "x".repeat(3 << 20)),
+            "/slow" => {
+                sleep(LONG).await;
+                return Vec::new();
+            }
+            _ => {
+                sleep(Duration::from_millis(50)).await;
+                ("200 OK", self.value.load(SeqCst).to_string())
+            }
+        };
+        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncache-control: max-age=60\r\n");
+        format!("{head}content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
+    }
+}
+
+/// A cluster with a namespace that loads its keys, and the number of that namespace.
+async fn loading(settings: LoaderSettings) -> (Three, u16) {
+    let cluster = Three::start().await;
+    let loader = Some(settings);
+    let wanted = NamespaceSettings { loader, ..NamespaceSettings::default() };
+    cluster.at(1).change_namespace("loaded", |own| *own = wanted.clone()).await.unwrap();
+    let knows = |node: &Node| node.namespace("loaded").is_ok_and(|id| node.has_loader(id));
+    until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
+    let namespace = cluster.at(1).namespace("loaded").unwrap();
+    (cluster, namespace)
+}
+
+async fn load(node: &Node, namespace: u16, name: &str) -> Result<bool> {
+    let key = Key::new(namespace, name.as_bytes()).unwrap();
+    node.load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_namespace_fetches_each_missing_key_once() {
+    let (origin, settings) = Origin::start().await;
+    let (cluster, namespace) = loading(LoaderSettings { refresh_ms: Some(59_000), ..settings }).await;
+    let readers = (0..100).map(|reader| load(cluster.at(reader % 3 + 1), namespace, "a"));
+    let fetched = join_all(readers).await.into_iter().map(Result::unwrap).filter(|fetched| *fetched).count();
+    assert_eq!((fetched, origin.asked.load(SeqCst)), (1, 1));
+    for node in [1, 2, 3] {
+        assert!(load(cluster.at(node), namespace, "none").await.is_ok());
+    }
+    assert_eq!(origin.asked.load(SeqCst), 2);
+    // After its first second the value is fetched anew, and nobody waits for that.
+    let before = Instant::now();
+    let again = async || {
+        while origin.asked.load(SeqCst) == 2 {
+            assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    again().await;
+    assert!(before.elapsed() < LONG);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_origin_that_fails_is_left_alone_after_a_while() {
+    let (origin, settings) = Origin::start().await;
+    let (cluster, namespace) = loading(LoaderSettings { timeout_ms: Some(3000), ..settings }).await;
+    for name in ["broken", "garbage", "huge", "slow"] {
+        let failed = load(cluster.at(1), namespace, name).await.unwrap_err();
+        assert_eq!(failed.kind, ErrorKind::OriginFailed, "{name}: {failed}");
+    }
+    while load(cluster.at(1), namespace, "broken").await.unwrap_err().retry_after_ms.is_none() {}
+    assert!(origin.asked.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
+    // Other nodes and other namespaces find out for themselves.
+    assert_eq!(load(cluster.at(2), namespace, "a").await, Ok(true));
+    assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
+    assert_eq!(load(cluster.at(1), 0, "b").await, Ok(false));
+}

@@ -1,0 +1,203 @@
+//! Writes and reads of keys in several groups: all or nothing, at one moment, whoever dies.
+
+use std::time::Duration;
+
+use quorate_base::GroupId;
+use quorate_state::command::{Branch, Command, Condition, Decide, Get, Incr, Prepare, Rejection, Rename, Reply, Txn, TxnId};
+use quorate_base::key::Key;
+use quorate_state::map::ValuePart;
+
+use quorate_common::config::consistency::Consistency;
+use crate::{Node, Read};
+use super::fakes::{Alone, key, within};
+use super::harness;
+use super::harness::{LONG, Three};
+use quorate_group::Batch;
+use quorate_common::limits::TXN_OVERDUE;
+
+/// One key of each group, in ascending order of the groups.
+fn one_of_each_group(node: &Node) -> Vec<Key> {
+    let groups = 1..=3;
+    let first = |group: GroupId| {
+        (0..).map(|n| key(&format!("key:{n}"))).find(|key| node.group_of(key).unwrap() == group).unwrap()
+    };
+    groups.map(first).collect()
+}
+
+fn set(key: &Key, value: &str) -> Command {
+    harness::set(std::str::from_utf8(key.user_key()).unwrap(), value.to_owned())
+}
+
+fn txn(watched: &[(&Key, Condition)], commands: Vec<Command>) -> Txn {
+    Txn { watched: watched.iter().map(|(key, condition)| ((*key).clone(), *condition)).collect(), commands }
+}
+
+/// What keys hold together.
+async fn values(node: &Node, keys: &[Key]) -> Vec<Option<String>> {
+    let read = |key: &Key| Read {
+        key: key.clone(),
+        consistency: Consistency::Linearizable,
+        max_staleness: None,
+        part: ValuePart::Whole,
+    };
+    let found = node.read_together(keys.iter().map(read).collect(), within(LONG)).await;
+    let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
+    found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
+}
+
+fn some(values: &[&str]) -> Vec<Option<String>> {
+    values.iter().map(|value| Some((*value).to_owned()).filter(|value| !value.is_empty())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_happens_in_all_groups_or_in_none() {
+    let alone = Alone::start().await;
+    let node = &alone.node;
+    let keys = one_of_each_group(node);
+    let write_all = |value: &str| keys.iter().map(|key| set(key, value)).collect::<Vec<_>>();
+    let absent = keys.iter().map(|key| (key, Condition::Absent)).collect::<Vec<_>>();
+    let done = harness::write(node, Command::Txn(txn(&absent, write_all("one")))).await.unwrap();
+    assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 3), "{done:?}");
+    assert_eq!(values(node, &keys).await, some(&["one", "one", "one"]));
+    // Whichever group's condition fails, nothing changes.
+    for key in &keys {
+        let refused = txn(&[(key, Condition::Absent)], write_all("two"));
+        let done = harness::write(node, Command::Txn(refused)).await.unwrap();
+        assert!(matches!(done.reply, Reply::Rejected(Rejection::VersionMismatch { .. })), "{done:?}");
+    }
+    assert_eq!(values(node, &keys).await, some(&["one", "one", "one"]));
+    // Replies come in the order of the commands.
+    let get = |key: &Key| Command::Get(Get::whole(key.clone()));
+    let mixed = vec![get(&keys[2]), set(&keys[0], "zero"), get(&keys[0]), get(&keys[1])];
+    let Reply::Many(replies) = harness::write(node, Command::Txn(txn(&[], mixed))).await.unwrap().reply else {
+        panic!("it was carried out")
+    };
+    let found = |reply: &Reply| match reply {
+        Reply::Found(Some(entry)) => String::from_utf8(entry.value.to_vec()).unwrap(),
+        other => format!("{other:?}").split('(').next().unwrap().to_owned(),
+    };
+    assert_eq!(replies.iter().map(found).collect::<Vec<_>>(), ["one", "Written", "zero", "one"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_whose_keys_depend_on_each_other_cross_groups_too() {
+    let alone = Alone::start().await;
+    let node = &alone.node;
+    let keys = one_of_each_group(node);
+    harness::write(node, set(&keys[0], "value")).await.unwrap();
+    let rename = |from: &Key, to: &Key, if_absent| {
+        Command::Rename(Rename { from: from.clone(), to: to.clone(), if_absent })
+    };
+    let done = harness::write(node, rename(&keys[0], &keys[1], false)).await.unwrap();
+    assert!(matches!(done.reply, Reply::Written(_)), "{done:?}");
+    assert_eq!(values(node, &keys).await, some(&["", "value", ""]));
+    let missing = harness::write(node, rename(&keys[0], &keys[2], false)).await.unwrap();
+    assert_eq!(missing.reply, Reply::Rejected(Rejection::Missing));
+    // Within a transaction, a command finds what those before it did.
+    let steps =
+        vec![set(&keys[0], "new"), rename(&keys[0], &keys[2], true), rename(&keys[1], &keys[0], true)];
+    harness::write(node, Command::Txn(txn(&[], steps))).await.unwrap();
+    assert_eq!(values(node, &keys).await, some(&["value", "", "new"]));
+
+    let branch = |condition| {
+        let compared = vec![(keys[0].clone(), Condition::Present), (keys[1].clone(), condition)];
+        let (then, otherwise) = (vec![set(&keys[1], "then")], vec![set(&keys[2], "else")]);
+        Command::Branch(Branch { compared, then, otherwise })
+    };
+    for (condition, expected) in [(Condition::Absent, true), (Condition::Absent, false)] {
+        let done = harness::write(node, branch(condition)).await.unwrap();
+        let Reply::Branched { succeeded, replies } = done.reply else { panic!("{done:?}") };
+        assert_eq!((succeeded, replies.len()), (expected, 1));
+    }
+    assert_eq!(values(node, &keys).await, some(&["value", "then", "else"]));
+}
+
+/// Money moves between accounts of all groups, by clients of all nodes. Whoever looks at all accounts at once
+/// finds the same sum, also after transfers that a busy machine did not end in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn transfers_between_groups_keep_the_sum() {
+    const ACCOUNTS: usize = 6;
+    const TRANSFERS: usize = 40;
+    let cluster = Three::start().await;
+    let accounts: Vec<Key> = (0..ACCOUNTS).map(|n| key(&format!("account:{n}"))).collect();
+    let full = accounts.iter().map(|key| set(key, "100")).collect();
+    harness::write(cluster.at(1), Command::Txn(txn(&[], full))).await.unwrap();
+    let add =
+        |key: &Key, by| Command::Incr(Incr { key: key.clone(), by, init: None, condition: Condition::None });
+    let movers = (1..=3).map(|id| {
+        let (node, accounts) = (cluster.at(id).clone(), accounts.clone());
+        tokio::spawn(async move {
+            let mut transferred = 0;
+            for turn in 0..TRANSFERS {
+                let (from, to) = (turn % ACCOUNTS, (turn * 5 + id as usize) % ACCOUNTS);
+                let transfer = txn(&[], vec![add(&accounts[from], -7), add(&accounts[to], 7)]);
+                if let Ok(done) = harness::write(&node, Command::Txn(transfer)).await {
+                    assert!(matches!(done.reply, Reply::Many(_)), "{done:?}");
+                    transferred += 1;
+                }
+            }
+            transferred
+        })
+    });
+    let movers: Vec<_> = movers.collect();
+    let mut looks = 0;
+    while !movers.iter().all(|mover| mover.is_finished()) || looks == 0 {
+        let held = values(cluster.at(looks % 3 + 1), &accounts).await;
+        let sum: i64 = held.iter().map(|held| held.as_ref().unwrap().parse::<i64>().unwrap()).sum();
+        assert_eq!(sum, 100 * ACCOUNTS as i64, "{held:?}");
+        looks += 1;
+    }
+    for mover in movers {
+        assert!(mover.await.unwrap() > 0);
+    }
+}
+
+/// The node that coordinated a transaction is gone, before the decision or after it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn what_nobody_ends_is_ended_by_the_groups() {
+    let cluster = Three::start().await;
+    let node = cluster.at(1);
+    let requests = &node.parts.requests;
+    let keys = one_of_each_group(node);
+    for (number, is_decided) in [(1, false), (2, true)] {
+        let id = TxnId(number);
+        let old = harness::write(node, set(&keys[0], "old")).await.unwrap();
+        let txn = |place: usize| txn(&[], vec![set(&keys[place], "new")]);
+        let prepare = Command::Prepare(Prepare { id, decider: 3, in_order: false, txn: txn(0) });
+        requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
+        let decide = Command::Decide(Decide {
+            id,
+            begun_ms: old.time_ms,
+            participants: vec![1],
+            in_order: false,
+            txn: txn(2),
+        });
+        if is_decided {
+            requests.write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG)).await.unwrap();
+        }
+        let began = std::time::Instant::now();
+        let expected = if is_decided { "new" } else { "old" };
+        assert_eq!(values(node, &keys[..1]).await, some(&[expected]));
+        assert!(began.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", began.elapsed());
+        if !is_decided {
+            let late = requests.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
+            assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "it was given up");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() {
+    let alone = Alone::start().await;
+    let keys = one_of_each_group(&alone.node);
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+    let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
+    let mut reads = vec![read(&keys[0]); quorate_base::limits::TXN_COMMANDS_MAX + 1];
+    reads.push(read(&keys[1]));
+    // This is the last step of a read whose keys keep changing.
+    let results = alone.parts().requests.read_by_transaction(&reads, within(LONG)).await;
+    assert_eq!(results.len(), reads.len());
+    for result in results {
+        assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);
+    }
+}

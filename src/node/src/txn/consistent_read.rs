@@ -1,0 +1,183 @@
+//! Reads of several keys at one moment, although they may be in several groups.
+//!
+//! The groups answer at slightly different moments. A key that was already as it was found when the read began
+//! stayed so until its group answered. If that is true of all keys, they were all so when the read began.
+//! Otherwise the groups are asked a second time, whether the keys are still as they were found. If so, all were
+//! so at one moment: between the two looks.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quorate_state::command::{Command, Condition, Get, Reply, Txn};
+use quorate_base::key::Key;
+use quorate_base::limits::{REPLY_BYTES_MAX, TXN_COMMANDS_MAX};
+use quorate_base::{GroupId, mutant};
+use tokio::time::Instant;
+
+use crate::routing::Requests;
+use crate::routing::router::millis_until;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_group::{Findings, GroupQuery};
+use quorate_common::limits::LOOKS_TOGETHER_MAX;
+use crate::rpc::GroupRead;
+use quorate_common::config::consistency::Consistency;
+use crate::{Read, ReadOk, WriteOk};
+
+/// For each group, the newest version that an answer has told this node: at most `GROUPS_MAX` entries.
+#[derive(Debug, Default)]
+pub(crate) struct KnownVersions(Mutex<BTreeMap<GroupId, u64>>);
+
+impl KnownVersions {
+    fn learn(&self, found: &[&ReadOk]) {
+        let mut known = self.0.lock();
+        for found in found {
+            let version = known.entry(found.group).or_default();
+            *version = found.version.max(*version);
+        }
+    }
+}
+
+/// Returns whether keys were surely as they were found at one moment. `before` are versions that the groups had
+/// reached when the read began.
+///
+/// An absent key proves nothing: it may have expired since, which gives no version.
+fn are_of_one_moment(before: &BTreeMap<GroupId, u64>, found: &[&ReadOk]) -> bool {
+    let state = |found: &ReadOk| (found.group, found.version, found.time_ms);
+    let was_there = |found: &&ReadOk| {
+        let known = before.get(&found.group).copied().unwrap_or(0);
+        // A transaction over several groups leaves entries with versions from before it took effect.
+        found.entry.as_ref().is_some_and(|entry| entry.version.max(found.parted) <= known)
+    };
+    found.windows(2).all(|pair| state(pair[0]) == state(pair[1])) || found.iter().all(was_there)
+}
+
+impl Requests {
+    /// Reads keys as they are together at one moment. Local reads promise nothing of that kind.
+    pub(crate) async fn read_together(
+        &self,
+        reads: &[Read],
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
+        for _ in 0..LOOKS_TOGETHER_MAX {
+            let before = self.versions.0.lock().clone();
+            let results = self.read_many(reads, deadline).await;
+            let found: Vec<&ReadOk> = results.iter().flatten().collect();
+            self.versions.learn(&found);
+            let is_local = reads.iter().any(|read| read.consistency == Consistency::Local);
+            let is_whole = found.len() == reads.len();
+            if is_local || !is_whole || mutant!(ReadBetweenCommits) || are_of_one_moment(&before, &found) {
+                return results;
+            }
+            let keys = reads.iter().map(|read| &read.key);
+            let found: Vec<_> = keys.cloned().zip(found.iter().map(|found| found.unchanged())).collect();
+            if self.are_unchanged(&found, deadline).await.unwrap_or(false) {
+                return results;
+            }
+        }
+        self.read_by_transaction(reads, deadline).await
+    }
+
+    /// Asks the groups whether these conditions hold now. If all of them do, they held together at one moment:
+    /// after the last of them was learnt, and before this returns.
+    pub(crate) async fn are_unchanged(
+        &self,
+        watched: &[(Key, Condition)],
+        deadline: Instant,
+    ) -> Result<bool> {
+        let mut groups: BTreeMap<GroupId, Vec<(&Key, Condition)>> = BTreeMap::new();
+        for (key, condition) in watched {
+            groups.entry(self.group_of(key.slot())?).or_default().push((key, *condition));
+        }
+        let asked = groups.into_iter().map(async |(group, keys)| {
+            let (consistency, timeout_ms) = (Consistency::Linearizable, millis_until(deadline));
+            let query = GroupQuery::Compare(keys);
+            let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
+            let answer = self.read_group(read, deadline).await;
+            answer.map(|answer| answer.answer.findings == Findings::Compared(true))
+        });
+        let answers: Result<Vec<bool>> = join_all(asked).await.into_iter().collect();
+        Ok(answers?.into_iter().all(|is_unchanged| is_unchanged))
+    }
+
+    /// Reads keys that change all the time by a transaction, which holds them for a moment.
+    pub(crate) async fn read_by_transaction(
+        &self,
+        reads: &[Read],
+        deadline: Instant,
+    ) -> Vec<Result<ReadOk>> {
+        let commands = reads
+            .iter()
+            .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
+            .collect();
+        let done = self.commit(&Txn { watched: Vec::new(), commands }, deadline).await;
+        let (group, time_ms, replies) = match done {
+            Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
+            Ok(_) => return too_large(reads),
+            Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
+        };
+        let of = |(read, reply): (&Read, Reply)| {
+            let Reply::Found(found) = reply else { return None };
+            let entry = found.map(|entry| *entry);
+            let (consistency, version) = (read.consistency, entry.as_ref().map_or(0, |entry| entry.version));
+            Some(Ok(ReadOk { group, entry, version, parted: 0, time_ms, consistency, staleness_ms: None }))
+        };
+        let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
+        found.unwrap_or_else(|| too_large(reads))
+    }
+}
+
+/// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
+fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
+    let detail = format!(
+        "the {} keys kept changing, and are too large to read in one transaction (at most {TXN_COMMANDS_MAX} keys per group, \
+         and {REPLY_BYTES_MAX} bytes); retry, or read fewer keys at once",
+        reads.len()
+    );
+    vec![Err(Error::of_read(ErrorKind::TooLarge, detail)); reads.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_state::command::Content;
+    use quorate_state::map::Entry;
+
+    use super::*;
+
+    /// What group `group` answers at `version`: a key with an entry of version `entry`, or an absent one.
+    fn found(group: GroupId, version: u64, entry: Option<u64>) -> ReadOk {
+        let (content, created_ms, modified_ms) = (Content::Text, 1, 1);
+        let value = Bytes::new();
+        let entry = entry.map(|version| Entry {
+            value,
+            len: 0,
+            content,
+            version,
+            deadline: None,
+            created_ms,
+            modified_ms,
+        });
+        let consistency = Consistency::Linearizable;
+        ReadOk { group, entry, version, parted: 0, time_ms: 9, consistency, staleness_ms: None }
+    }
+
+    #[test]
+    fn keys_of_several_groups_are_of_one_moment_only_if_none_may_have_changed_since_the_read_began() {
+        let before = BTreeMap::from([(1, 10), (2, 20)]);
+        let old = found(1, 15, Some(10));
+        let of_txn = ReadOk { parted: 21, ..found(2, 21, Some(20)) };
+        let cases = [
+            ("both were there before", found(2, 25, Some(20)), true),
+            ("one was written since", found(2, 25, Some(21)), false),
+            ("one is absent, and may have expired since", found(2, 20, None), false),
+            ("one was prepared before and took effect since", of_txn, false),
+            ("nothing is known of its group", found(3, 7, Some(1)), false),
+            ("both are from one state", found(1, 15, None), true),
+            ("they are from two states of one group", found(1, 16, None), false),
+        ];
+        for (case, other, expected) in cases {
+            assert_eq!(are_of_one_moment(&before, &[&old, &other]), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! `SORT`: the parts of a collection in an order of their own, or in that of other keys.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use quorate_state::budget::ReplyBudget;
+use quorate_state::collection::parse_double;
+use quorate_base::limits::KEY_BYTES_MAX;
+
+use crate::plan::{StepCall, StepsPlan};
+use crate::protocol::Value;
+use super::super::args::{Planned, at_least, integer, is, syntax};
+use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
+use super::{strings, wrong_type};
+
+/// The commands of this file.
+pub(super) const COMMANDS: &[DataCommand] = &[
+    Spec::new("generic", "sort", -2, GROW, KeyPositions::ONE)
+        .docs(
+            "1.0.0",
+            "O(N log N) for N parts",
+            "The parts of a collection in order, which may be kept in a list.",
+        )
+        .planned_by(|_, args| sort(args, true)),
+    Spec::new("generic", "sort_ro", -2, READ, KeyPositions::ONE)
+        .docs("7.0.0", "O(N log N) for N parts", "The parts of a collection in order.")
+        .planned_by(|_, args| sort(args, false)),
+];
+
+/// What a client asked for.
+#[derive(Debug, Default)]
+struct SortOptions {
+    by: Option<Bytes>,
+    /// Whether the elements are not sorted, because a `BY` pattern has no `*` and so gives all of them the same weight.
+    keeps_order: bool,
+    get: Vec<Bytes>,
+    limit: Option<(i64, i64)>,
+    is_descending: bool,
+    is_alpha: bool,
+    target: Option<Bytes>,
+}
+
+impl SortOptions {
+    fn read(mut rest: &[Bytes], may_store: bool) -> Result<Self, Value> {
+        let mut options = Self::default();
+        loop {
+            rest = match rest {
+                [] => return Ok(options),
+                [word, rest @ ..] if is(word, "asc") => {
+                    options.is_descending = false;
+                    rest
+                }
+                [word, rest @ ..] if is(word, "desc") => {
+                    options.is_descending = true;
+                    rest
+                }
+                [word, rest @ ..] if is(word, "alpha") => {
+                    options.is_alpha = true;
+                    rest
+                }
+                [word, start, count, rest @ ..] if is(word, "limit") => {
+                    options.limit = Some((integer(start)?, integer(count)?));
+                    rest
+                }
+                [word, pattern, rest @ ..] if is(word, "by") => {
+                    options.by = Some(pattern.clone());
+                    options.keeps_order |= !pattern.contains(&b'*');
+                    rest
+                }
+                [word, pattern, rest @ ..] if is(word, "get") => {
+                    options.get.push(pattern.clone());
+                    rest
+                }
+                [word, target, rest @ ..] if may_store && is(word, "store") => {
+                    options.target = Some(target.clone());
+                    rest
+                }
+                _ => return Err(syntax()),
+            };
+        }
+    }
+
+    fn limited<T>(&self, parts: Vec<T>) -> Vec<T> {
+        let Some((start, count)) = self.limit else { return parts };
+        let start = usize::try_from(start).unwrap_or(0);
+        parts.into_iter().skip(start).take(usize::try_from(count).unwrap_or(usize::MAX)).collect()
+    }
+}
+
+fn sort(args: &[Bytes], may_store: bool) -> Planned {
+    let ([key], rest) = at_least(args)?;
+    let (key, options) = (key.clone(), SortOptions::read(rest, may_store)?);
+    Ok(StepsPlan::plan(move |call| {
+        let parts = parts(call, key, &options)?;
+        let parts = if options.keeps_order { parts } else { ordered(call, parts, &options)? };
+        let parts = options.limited(parts);
+        let (mut columns, mut budget) = (Vec::new(), ReplyBudget::default());
+        for pattern in &options.get {
+            let column = looked_up(call, pattern, &parts)?;
+            for value in &column {
+                budget.charge(value.as_ref().map_or(0, Bytes::len)).map_err(Value::err)?;
+            }
+            columns.push(column);
+        }
+        let answer: Vec<Option<Bytes>> = match columns.is_empty() {
+            true => parts.into_iter().map(Some).collect(),
+            false => {
+                (0..parts.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
+            }
+        };
+        let Some(target) = options.target else {
+            return Ok(Value::Array(answer.into_iter().map(Value::bulk_or_null).collect()));
+        };
+        call("del", vec![target.clone()])?;
+        if answer.is_empty() {
+            return Ok(Value::Int(0));
+        }
+        call("rpush", [target].into_iter().chain(answer.into_iter().map(Option::unwrap_or_default)).collect())
+    }))
+}
+
+fn parts(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+    let all = |key| vec![key, Bytes::from_static(b"0"), Bytes::from_static(b"-1")];
+    let kind = call("type", vec![key.clone()])?;
+    let mut elements = strings(match kind {
+        Value::Simple("list") => call("lrange", all(key))?,
+        Value::Simple("set") => call("smembers", vec![key])?,
+        Value::Simple("zset") => call("zrange", all(key))?,
+        Value::Simple("none") => Value::Null,
+        _ => return Err(wrong_type()),
+    });
+    if kind == Value::Simple("set") {
+        // A set has no order. Redis uses this one when it stores the result or runs a script.
+        elements.sort_unstable();
+    }
+    if options.keeps_order && options.is_descending {
+        elements.reverse();
+    }
+    Ok(elements)
+}
+
+/// Parses a weight. Redis uses C's `strtod`, which skips leading blanks, stops at a NUL byte and reads nothing as 0.
+fn parse_weight(text: &[u8]) -> Option<f64> {
+    match text.split(|byte| *byte == 0).next().unwrap_or_default() {
+        b"" => Some(0.0),
+        text => parse_double(text.trim_ascii_start()).filter(|number| !number.is_subnormal()),
+    }
+}
+
+fn ordered(call: &mut StepCall<'_>, parts: Vec<Bytes>, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+    let weights = match &options.by {
+        Some(pattern) => looked_up(call, pattern, &parts)?,
+        None => parts.iter().cloned().map(Some).collect(),
+    };
+    let mut numbers = Vec::new();
+    if !options.is_alpha {
+        for weight in &weights {
+            let number = weight.as_deref().map_or(Some(0.0), parse_weight);
+            numbers
+                .push(number.ok_or_else(|| Value::err("One or more scores can't be converted into double"))?);
+        }
+    }
+    let compare = |&one: &usize, &other: &usize| {
+        let order = if options.is_alpha {
+            weights[one].cmp(&weights[other])
+        } else {
+            let by_weight = numbers[one].partial_cmp(&numbers[other]).unwrap_or(Ordering::Equal);
+            by_weight.then_with(|| parts[one].cmp(&parts[other]))
+        };
+        if options.is_descending { order.reverse() } else { order }
+    };
+    let mut places: Vec<usize> = (0..parts.len()).collect();
+    places.sort_by(compare);
+    Ok(places.into_iter().map(|place| parts[place].clone()).collect())
+}
+
+/// Returns for each part the value that a pattern names: `#` is the part itself, `*` stands for it, and a field of a hash
+/// comes behind `->`.
+fn looked_up(call: &mut StepCall<'_>, pattern: &Bytes, parts: &[Bytes]) -> Result<Vec<Option<Bytes>>, Value> {
+    if pattern == "#" {
+        return Ok(parts.iter().cloned().map(Some).collect());
+    }
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+        return Ok(vec![None; parts.len()]);
+    };
+    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = behind.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < behind.len());
+    let (behind, field) = arrow.map_or((behind, None), |at| (&behind[..at], Some(&behind[at + 2..])));
+    let (mut keys, mut budget) = (Vec::new(), ReplyBudget::default());
+    for part in parts {
+        budget.charge(before.len() + part.len() + behind.len()).map_err(Value::err)?;
+        keys.push(Bytes::from([before, part, behind].concat()));
+    }
+    // A key of an invalid length does not exist, which is not an error here.
+    let is_valid = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
+    let valid: Vec<Bytes> = keys.iter().filter(|key| is_valid(key)).cloned().collect();
+    if valid.is_empty() {
+        return Ok(vec![None; parts.len()]);
+    }
+    // This reads all of them together.
+    let Value::Array(values) = call("mget", valid)? else { return Err(syntax()) };
+    let (mut values, field) = (values.into_iter(), field.map(Bytes::copy_from_slice));
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys {
+        let value = match &field {
+            _ if !is_valid(&key) => None,
+            None => values.next(),
+            Some(field) => match call("hget", vec![key, field.clone()]) {
+                Err(error) if error == wrong_type() => None,
+                reply => Some(reply?),
+            },
+        };
+        found.push(value.and_then(|value| strings(value).pop()));
+    }
+    Ok(found)
+}

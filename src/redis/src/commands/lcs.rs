@@ -1,0 +1,157 @@
+//! `LCS`: the longest common subsequence of two values. The algorithm fills a table with the lengths of the
+//! longest common subsequences of all their prefixes (Wagner and Fischer, 1974).
+
+use bytes::Bytes;
+use quorate_state::map::ValuePart;
+
+use crate::plan::{Context, Plan, ReadShape};
+use crate::protocol::Value;
+use super::args::{Planned, at_least, integer, is, is_collection, key, syntax};
+use super::spec::{DataCommand, KeyPositions, READ, Spec};
+use quorate_common::limits::LCS_CELLS_MAX;
+
+/// The commands of this file.
+pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, READ, KeyPositions::TWO)
+    .docs("7.0.0", "O(N*M) for values of N and M bytes", "The longest common subsequence of two values.")
+    .differs("Bounded to 4 Mi cells (N*M).")
+    .planned_by(lcs)];
+
+/// The options of the command.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct LcsOptions {
+    /// Whether to return only the length of the subsequence.
+    len: bool,
+    /// Whether to return the positions of its pieces.
+    pieces: bool,
+    /// The shortest piece to return, in bytes.
+    piece_len_min: usize,
+    /// Whether to return the length of each piece.
+    with_len: bool,
+}
+
+fn lcs(context: &Context, args: &[Bytes]) -> Planned {
+    let ([a, b], rest) = at_least(args)?;
+    // Redis checks the types of the keys before the options.
+    let options = LcsOptions::read(rest);
+    let keys = [key(context, a)?, key(context, b)?].into_iter().collect();
+    let shape = ReadShape::new(move |_, found| {
+        if found.iter().filter_map(|found| found.entry.as_ref()).any(is_collection) {
+            return Value::err("The specified keys must contain string values");
+        }
+        let mut values =
+            found.into_iter().map(|found| found.entry.map(|entry| entry.value).unwrap_or_default());
+        let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+        options.map_or_else(|error| error, |options| to_value(&a, &b, options))
+    });
+    Ok(Plan::Read { keys, part: ValuePart::Whole, shape })
+}
+
+impl LcsOptions {
+    fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
+        let mut options = Self::default();
+        while let [word, after @ ..] = rest {
+            rest = after;
+            match (word, after) {
+                (word, _) if is(word, "idx") => options.pieces = true,
+                (word, _) if is(word, "len") => options.len = true,
+                (word, _) if is(word, "withmatchlen") => options.with_len = true,
+                (word, [min, after @ ..]) if is(word, "minmatchlen") => {
+                    options.piece_len_min = usize::try_from(integer(min)?).unwrap_or(0);
+                    rest = after;
+                }
+                _ => return Err(syntax()),
+            }
+        }
+        if options.len && options.pieces {
+            return Err(Value::err("If you want both the length and indexes, please just use IDX."));
+        }
+        Ok(options)
+    }
+}
+
+fn to_value(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
+    let Some(table) = LcsTable::of(a, b) else {
+        return Value::err("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+    };
+    let len = Value::count(table.at(a.len(), b.len()));
+    if options.len {
+        return len;
+    }
+    let pieces = table.pieces();
+    if options.pieces {
+        let long = pieces.iter().filter(|piece| piece.len >= options.piece_len_min);
+        let matches = long.map(|piece| piece.to_value(options.with_len)).collect();
+        return Value::Map(vec![(Value::text("matches"), Value::Array(matches)), (Value::text("len"), len)]);
+    }
+    Value::Bulk(pieces.iter().rev().flat_map(|piece| &a[piece.a..piece.a + piece.len]).copied().collect())
+}
+
+/// The lengths of the longest common subsequences of all prefixes of two values.
+struct LcsTable<'a> {
+    a: &'a [u8],
+    b: &'a [u8],
+    lens: Vec<u32>,
+}
+
+/// A piece of the subsequence: bytes that stand together in both values.
+struct LcsPiece {
+    a: usize,
+    b: usize,
+    len: usize,
+}
+
+impl<'a> LcsTable<'a> {
+    /// Fills the table for two values. Returns `None` if it would be too large.
+    fn of(a: &'a [u8], b: &'a [u8]) -> Option<Self> {
+        let cells = (a.len() + 1).checked_mul(b.len() + 1).filter(|cells| *cells <= LCS_CELLS_MAX)?;
+        let mut table = Self { a, b, lens: vec![0; cells] };
+        for i in 1..=a.len() {
+            for j in 1..=b.len() {
+                let len = if a[i - 1] == b[j - 1] {
+                    table.at(i - 1, j - 1) + 1
+                } else {
+                    table.at(i - 1, j).max(table.at(i, j - 1))
+                };
+                // A length is less than the number of cells, which is far below the limit of 32 bits.
+                table.lens[i * (b.len() + 1) + j] = len as u32;
+            }
+        }
+        Some(table)
+    }
+
+    fn at(&self, i: usize, j: usize) -> usize {
+        self.lens[i * (self.b.len() + 1) + j] as usize
+    }
+
+    /// Returns the pieces from the last to the first. If there are several longest subsequences, returns the
+    /// one that Redis finds.
+    fn pieces(&self) -> Vec<LcsPiece> {
+        let (mut i, mut j) = (self.a.len(), self.b.len());
+        let mut pieces: Vec<LcsPiece> = Vec::new();
+        while i > 0 && j > 0 {
+            if self.a[i - 1] != self.b[j - 1] {
+                (i, j) = if self.at(i - 1, j) > self.at(i, j - 1) { (i - 1, j) } else { (i, j - 1) };
+                continue;
+            }
+            match pieces.last_mut() {
+                Some(piece) if (piece.a, piece.b) == (i, j) => {
+                    *piece = LcsPiece { a: i - 1, b: j - 1, len: piece.len + 1 };
+                }
+                _ => pieces.push(LcsPiece { a: i - 1, b: j - 1, len: 1 }),
+            }
+            (i, j) = (i - 1, j - 1);
+        }
+        pieces
+    }
+}
+
+impl LcsPiece {
+    fn to_value(&self, with_len: bool) -> Value {
+        let range = |from: usize| Value::Array(vec![Value::count(from), Value::count(from + self.len - 1)]);
+        let mut to_value = vec![range(self.a), range(self.b)];
+        if with_len {
+            to_value.push(Value::count(self.len));
+        }
+        Value::Array(to_value)
+    }
+}

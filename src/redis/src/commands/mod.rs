@@ -1,0 +1,71 @@
+//! What the Redis commands about data mean: turns arguments into a [`Plan`](crate::plan::Plan), and results
+//! into an answer.
+//!
+//! Pure, like the store below: no clock, no socket, no cluster. Semantics, answers and error texts are those
+//! of Redis 7.0. Where a command differs, its [`Spec`](spec::Spec) says so. `docs/redis-commands.md` is made
+//! from these descriptions.
+
+pub mod args;
+mod bitfield;
+mod bits;
+pub mod collections;
+mod dump;
+mod edit;
+mod expire;
+mod getex;
+pub mod glob;
+mod hyperloglog;
+mod incr;
+pub mod keys;
+pub mod keyspace;
+mod lcs;
+mod memory;
+mod mset;
+mod object;
+pub mod unsupported;
+pub mod set;
+pub mod spec;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod time;
+mod ttl;
+mod txn;
+
+use spec::DataCommand;
+
+/// The commands of each family.
+const FAMILIES: &[&[DataCommand]] = &[
+    strings::COMMANDS,
+    set::COMMANDS,
+    getex::COMMANDS,
+    mset::COMMANDS,
+    incr::COMMANDS,
+    edit::COMMANDS,
+    bits::COMMANDS,
+    bitfield::COMMANDS,
+    hyperloglog::COMMANDS,
+    lcs::COMMANDS,
+    keys::COMMANDS,
+    expire::COMMANDS,
+    ttl::COMMANDS,
+    memory::COMMANDS,
+    object::COMMANDS,
+    dump::COMMANDS,
+    keyspace::COMMANDS,
+];
+
+/// Returns every data command.
+pub fn commands() -> impl Iterator<Item = &'static DataCommand> {
+    FAMILIES.iter().chain(collections::FAMILIES).copied().flatten()
+}
+
+/// Returns the command that is a step of another one.
+pub fn find_step(name: &str) -> Option<&'static DataCommand> {
+    collections::find_step(name).or_else(|| find(name.as_bytes()))
+}
+
+/// Returns the data command with this name, in upper or lower case.
+pub fn find(name: &[u8]) -> Option<&'static DataCommand> {
+    commands().find(|command| command.spec.is_named(name))
+}

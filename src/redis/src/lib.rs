@@ -1,0 +1,6 @@
+//! TODO
+
+pub mod commands;
+pub mod errors;
+pub mod plan;
+pub mod protocol;

@@ -1,0 +1,209 @@
+//! Encodes answers as bytes, in RESP2 or RESP3.
+//!
+//! Guarantees: whatever a [`Value`] holds, it is written as exactly one answer. Text on a line of its own
+//! never contains line ends.
+
+use bytes::{BufMut, BytesMut};
+
+use super::Value;
+
+/// The most characters of a 64-bit number: its digits and its sign.
+const DIGITS_MAX: usize = 20;
+/// The prefix that marks a verbatim string as plain text.
+const VERBATIM_KIND: &[u8] = b"txt:";
+
+/// The version of the protocol a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RespVersion {
+    /// Version 2, with which every connection begins.
+    #[default]
+    Resp2,
+    /// Version 3, chosen with `HELLO 3`.
+    Resp3,
+}
+
+impl RespVersion {
+    /// Returns the number of the version.
+    pub fn number(self) -> i64 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+}
+
+/// Appends `value` to `out`.
+pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
+    match (value, protocol) {
+        (Value::Simple(text), _) => line(out, b'+', text.as_bytes()),
+        (Value::Encoded(bytes), _) => out.put_slice(bytes),
+        (Value::Status(text), _) => line(out, b'+', text.as_bytes()),
+        (Value::Error(text), _) => line(out, b'-', text.as_bytes()),
+        (Value::Int(number), _) => head(out, b':', *number),
+        (Value::Bulk(bytes), _) => bulk(out, bytes),
+        (Value::Null, RespVersion::Resp2) => out.put_slice(b"$-1\r\n"),
+        (Value::NullArray, RespVersion::Resp2) => out.put_slice(b"*-1\r\n"),
+        (Value::Null | Value::NullArray, RespVersion::Resp3) => out.put_slice(b"_\r\n"),
+        (Value::Set(values), RespVersion::Resp3) => many(out, b'~', values, protocol),
+        (Value::Push(values), RespVersion::Resp3) => many(out, b'>', values, protocol),
+        (Value::Several(values), _) => values.iter().for_each(|value| put(out, value, protocol)),
+        (Value::Array(values) | Value::Set(values) | Value::Push(values), _) => {
+            many(out, b'*', values, protocol)
+        }
+        (Value::Map(pairs), _)
+        | (Value::Pairs(pairs), RespVersion::Resp2)
+        | (Value::Named(pairs), RespVersion::Resp3) => map(out, pairs, protocol),
+        (Value::Pairs(pairs), RespVersion::Resp3) | (Value::Named(pairs), RespVersion::Resp2) => {
+            length(out, b'*', pairs.len());
+            for (one, other) in pairs {
+                array(out, 2);
+                put(out, one, protocol);
+                put(out, other, protocol);
+            }
+        }
+        (Value::Double(number), RespVersion::Resp2) => bulk(out, double(*number).as_bytes()),
+        (Value::Double(number), RespVersion::Resp3) => line(out, b',', double(*number).as_bytes()),
+        (Value::Bool(is), RespVersion::Resp2) => head(out, b':', i64::from(*is)),
+        (Value::Bool(is), RespVersion::Resp3) => line(out, b'#', if *is { b"t" } else { b"f" }),
+        (Value::Verbatim(text), RespVersion::Resp2) => bulk(out, text.as_bytes()),
+        (Value::Verbatim(text), RespVersion::Resp3) => verbatim(out, text),
+    }
+}
+
+/// Appends a line with a type byte and a number.
+fn head(out: &mut BytesMut, kind: u8, number: i64) {
+    out.put_u8(kind);
+    if number < 0 {
+        out.put_u8(b'-');
+    }
+    let (mut digits, mut at, mut left) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
+    loop {
+        at -= 1;
+        digits[at] = b'0' + (left % 10) as u8;
+        left /= 10;
+        if left == 0 {
+            break;
+        }
+    }
+    out.put_slice(&digits[at..]);
+    out.put_slice(b"\r\n");
+}
+
+fn length(out: &mut BytesMut, kind: u8, len: usize) {
+    head(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
+}
+
+/// Appends a line with a type byte and text. Replaces line ends in the text, since they would begin another
+/// answer.
+fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
+    out.put_u8(kind);
+    let start = out.len();
+    out.put_slice(text);
+    out[start..].iter_mut().filter(|byte| matches!(byte, b'\r' | b'\n')).for_each(|byte| *byte = b' ');
+    out.put_slice(b"\r\n");
+}
+
+/// Appends a bulk string, as [`put`] does.
+pub fn bulk(out: &mut BytesMut, bytes: &[u8]) {
+    length(out, b'$', bytes.len());
+    out.put_slice(bytes);
+    out.put_slice(b"\r\n");
+}
+
+fn verbatim(out: &mut BytesMut, text: &str) {
+    length(out, b'=', VERBATIM_KIND.len() + text.len());
+    out.put_slice(VERBATIM_KIND);
+    out.put_slice(text.as_bytes());
+    out.put_slice(b"\r\n");
+}
+
+/// Appends the beginning of an array. `len` values must follow.
+pub fn array(out: &mut BytesMut, len: usize) {
+    length(out, b'*', len);
+}
+
+/// Appends the beginning of a push message. `len` values must follow.
+pub fn push(out: &mut BytesMut, len: usize, protocol: RespVersion) {
+    length(out, if protocol == RespVersion::Resp3 { b'>' } else { b'*' }, len);
+}
+
+/// Appends the beginning of a bulk string. `len` bytes and a line end must follow.
+pub fn bulk_length(out: &mut BytesMut, len: usize) {
+    length(out, b'$', len);
+}
+
+fn many(out: &mut BytesMut, kind: u8, values: &[Value], protocol: RespVersion) {
+    length(out, kind, values.len());
+    values.iter().for_each(|value| put(out, value, protocol));
+}
+
+fn map(out: &mut BytesMut, pairs: &[(Value, Value)], protocol: RespVersion) {
+    match protocol {
+        RespVersion::Resp2 => length(out, b'*', 2 * pairs.len()),
+        RespVersion::Resp3 => length(out, b'%', pairs.len()),
+    }
+    for (key, value) in pairs {
+        put(out, key, protocol);
+        put(out, value, protocol);
+    }
+}
+
+pub fn double(number: f64) -> String {
+    match number {
+        number if number.is_nan() => "nan".to_owned(),
+        number if number.is_infinite() => if number > 0.0 { "inf" } else { "-inf" }.to_owned(),
+        // C's `%g` writes large and small numbers with an exponent.
+        number if number != 0.0 && !(1e-4..1e17).contains(&number.abs()) => {
+            let text = format!("{number:e}");
+            let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+            let (sign, exponent) =
+                exponent.strip_prefix('-').map_or(('+', exponent), |exponent| ('-', exponent));
+            format!("{digits}e{sign}{exponent:0>2}")
+        }
+        number => number.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn assert_put(value: &Value, two: &str, three: &str) {
+        for (protocol, expected) in [(RespVersion::Resp2, two), (RespVersion::Resp3, three)] {
+            let mut out = BytesMut::new();
+            put(&mut out, value, protocol);
+            assert_eq!(out, expected.as_bytes(), "{protocol:?}");
+        }
+    }
+
+    #[test]
+    fn every_value_has_a_form_in_both_versions() {
+        let same = |value: &Value, text| assert_put(value, text, text);
+        same(&Value::OK, "+OK\r\n");
+        same(&Value::err("no"), "-ERR no\r\n");
+        same(&Value::Int(0), ":0\r\n");
+        same(&Value::Int(i64::MIN), ":-9223372036854775808\r\n");
+        same(&Value::Int(i64::MAX), ":9223372036854775807\r\n");
+        same(&Value::text("a\r\nb"), "$4\r\na\r\nb\r\n");
+        same(&Value::Array(vec![Value::Int(1), Value::text("")]), "*2\r\n:1\r\n$0\r\n\r\n");
+        assert_put(&Value::Null, "$-1\r\n", "_\r\n");
+        assert_put(&Value::NullArray, "*-1\r\n", "_\r\n");
+        assert_put(&Value::Set(vec![Value::Int(1)]), "*1\r\n:1\r\n", "~1\r\n:1\r\n");
+        let pair = Value::Map(vec![(Value::text("a"), Value::Null)]);
+        assert_put(&pair, "*2\r\n$1\r\na\r\n$-1\r\n", "%1\r\n$1\r\na\r\n_\r\n");
+        assert_put(&Value::Double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n");
+        assert_put(&Value::Double(f64::NEG_INFINITY), "$4\r\n-inf\r\n", ",-inf\r\n");
+        assert_put(&Value::Double(-1.5e20), "$8\r\n-1.5e+20\r\n", ",-1.5e+20\r\n");
+        assert_put(&Value::Double(2e-7), "$5\r\n2e-07\r\n", ",2e-07\r\n");
+        let pairs = Value::Pairs(vec![(Value::text("a"), Value::Int(1))]);
+        assert_put(&pairs, "*2\r\n$1\r\na\r\n:1\r\n", "*1\r\n*2\r\n$1\r\na\r\n:1\r\n");
+        assert_put(&Value::Bool(true), ":1\r\n", "#t\r\n");
+        assert_put(&Value::Verbatim("ab".into()), "$2\r\nab\r\n", "=6\r\ntxt:ab\r\n");
+    }
+
+    #[test]
+    fn an_error_is_one_line_whatever_it_quotes() {
+        assert_put(&Value::err("no 'a\r\n+OK'"), "-ERR no 'a  +OK'\r\n", "-ERR no 'a  +OK'\r\n");
+    }
+}

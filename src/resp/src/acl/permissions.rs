@@ -1,0 +1,188 @@
+//! The permission that each command needs, before the keys of its plan are checked.
+//!
+//! Access is denied by default: a new server command does not compile until it is listed here, and a subcommand that
+//! is not listed needs `admin`.
+
+use bytes::Bytes;
+use quorate_base::key::NamespaceId;
+
+use super::channels::{may_inspect, may_publish, may_subscribe};
+use quorate_net::auth::{Caller, Verb};
+use quorate_redis::commands::args::parse_integer;
+use quorate_redis::commands::spec::Spec;
+use crate::pubsub::TopicKind;
+use crate::server::Server;
+use crate::command_table::What;
+
+/// The permission that a command needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permission {
+    /// None: clients authenticate or disconnect with this command.
+    Nothing,
+    /// Any token. The command affects only its own connection and reveals nothing about other clients.
+    Token,
+    /// `admin`.
+    Admin,
+    /// A rule for some key, or `admin`. The keys are checked once the arguments are parsed.
+    Data,
+    /// A rule for some key or channel.
+    Scripting,
+    /// The same, and `read` or `write` for each declared key. The commands of the script are checked as it runs.
+    ScriptKeys,
+    /// `read` for every argument.
+    ReadArguments,
+    /// `read` for some key. Invalidations are filtered key by key.
+    ReadSome,
+    /// `read` for the whole namespace.
+    ReadNamespace,
+    /// `publish` for the first argument.
+    Publish,
+    /// `subscribe` for every argument.
+    Subscribe(TopicKind),
+    /// A rule for some channel, or `admin`. The reply is filtered channel by channel.
+    ListChannels,
+    /// A rule for every argument after the subcommand, or `admin`.
+    CountSubscribers,
+}
+
+/// What a caller lacks the permission for. Each has its own error in Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingPermission {
+    Command,
+    Key,
+    Channel,
+}
+
+impl Permission {
+    /// Returns the permission that a command with these arguments needs.
+    pub(super) fn of(what: What, spec: &Spec, arguments: &[Bytes]) -> Self {
+        let subcommand = arguments.first().filter(|_| !spec.subcommands.is_empty());
+        let subcommand = subcommand.map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+        match what {
+            _ if subcommand == b"help" => Self::Token,
+            What::Data(_) => Self::Data,
+            What::Server(server) => Self::of_server(server, &subcommand),
+        }
+    }
+
+    fn of_server(server: Server, subcommand: &[u8]) -> Self {
+        match server {
+            Server::Auth | Server::Hello | Server::Quit | Server::Reset => Self::Nothing,
+            Server::Asking
+            | Server::Command
+            | Server::Discard
+            | Server::Echo
+            | Server::Exec
+            // `INFO` omits the sections that the token may not see.
+            | Server::Info
+            | Server::Multi
+            | Server::Ping
+            | Server::Punsubscribe
+            | Server::Readonly
+            | Server::Readwrite
+            | Server::Select
+            | Server::Sunsubscribe
+            | Server::Time
+            | Server::Unsubscribe
+            | Server::Unwatch
+            | Server::Wait => Self::Token,
+            Server::Debug | Server::Slowlog => Self::Admin,
+            Server::CacheAbsent
+            | Server::CacheGet
+            | Server::CacheInvalidate
+            | Server::CacheOnce
+            | Server::CacheSet
+            | Server::LockAcquire
+            | Server::LockRelease => Self::Data,
+            Server::Eval | Server::EvalRo | Server::Evalsha | Server::EvalshaRo => Self::ScriptKeys,
+            Server::Watch => Self::ReadArguments,
+            Server::Publish | Server::Spublish => Self::Publish,
+            Server::Subscribe => Self::Subscribe(TopicKind::Channel),
+            Server::Psubscribe => Self::Subscribe(TopicKind::Pattern),
+            Server::Ssubscribe => Self::Subscribe(TopicKind::Shard),
+            Server::Acl
+            | Server::Client
+            | Server::Cluster
+            | Server::Config
+            | Server::Function
+            | Server::Pubsub
+            | Server::Script => Self::of_subcommand(server, subcommand),
+        }
+    }
+
+    fn of_subcommand(server: Server, subcommand: &[u8]) -> Self {
+        match (server, subcommand) {
+            (Server::Acl, b"cat" | b"whoami")
+            | (
+                Server::Client,
+                b"caching" | b"consistency" | b"getname" | b"getredir" | b"id" | b"info" | b"no-evict"
+                | b"no-touch" | b"reply" | b"setinfo" | b"setname" | b"trackinginfo",
+            )
+            // Client libraries read the topology and settings when they connect.
+            | (
+                Server::Cluster,
+                b"info" | b"keyslot" | b"myid" | b"nodes" | b"replicas" | b"shards" | b"slaves" | b"slots",
+            )
+            | (Server::Config, b"get")
+            | (Server::Function, b"list") => Self::Token,
+            (Server::Client, b"tracking") => Self::ReadSome,
+            (Server::Cluster, b"countkeysinslot" | b"getkeysinslot") => Self::ReadNamespace,
+            (Server::Pubsub, b"channels" | b"shardchannels") => Self::ListChannels,
+            (Server::Pubsub, b"numsub" | b"shardnumsub") => Self::CountSubscribers,
+            (Server::Script, b"exists" | b"load") => Self::Scripting,
+            _ => Self::Admin,
+        }
+    }
+
+    /// Checks whether the caller has this permission for a command with these arguments.
+    pub(super) fn check(
+        self,
+        caller: &Caller,
+        namespace: NamespaceId,
+        spec: &Spec,
+        arguments: &[Bytes],
+    ) -> Result<(), MissingPermission> {
+        use MissingPermission::{Channel, Command, Key};
+        let require = |is_allowed: bool, missing| if is_allowed { Ok(()) } else { Err(missing) };
+        let is_admin = || caller.cluster(Verb::Admin).is_ok();
+        let may = |verb, prefix: &[u8]| caller.keys(verb, namespace, prefix).is_ok();
+        let may_script = || caller.some_keys().is_ok() || caller.some_channels().is_ok();
+        let may_list = || is_admin() || caller.some_channels().is_ok();
+        match self {
+            Self::Nothing | Self::Token => Ok(()),
+            Self::Admin => require(is_admin(), Command),
+            Self::Data => require(
+                caller.some_keys().is_ok() || is_admin(),
+                if spec.keys.first == 0 { Command } else { Key },
+            ),
+            Self::Scripting => require(may_script(), Command),
+            Self::ScriptKeys => {
+                require(may_script(), Command)?;
+                require(
+                    declared_keys(arguments).all(|key| may(Verb::Read, key) || may(Verb::Write, key)),
+                    Key,
+                )
+            }
+            Self::ReadArguments => require(arguments.iter().all(|key| may(Verb::Read, key)), Key),
+            Self::ReadSome => require(caller.has_rule(|rule| rule.names(Verb::Read)), Command),
+            Self::ReadNamespace => require(may(Verb::Read, b""), Command),
+            Self::Publish => {
+                require(arguments.first().is_some_and(|name| may_publish(caller, name)), Channel)
+            }
+            Self::Subscribe(kind) => {
+                require(arguments.iter().all(|name| may_subscribe(caller, kind, name)), Channel)
+            }
+            Self::ListChannels => require(may_list(), Command),
+            Self::CountSubscribers => {
+                require(may_list(), Command)?;
+                require(arguments.iter().skip(1).all(|name| may_inspect(caller, name)), Channel)
+            }
+        }
+    }
+}
+
+/// Returns the keys in the arguments of `EVAL` and its variants.
+fn declared_keys(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+    let count = arguments.get(1).and_then(|count| parse_integer(count));
+    arguments.iter().skip(2).take(count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0))
+}

@@ -1,0 +1,214 @@
+//! The connections of a listener. `CLIENT LIST` shows them and `CLIENT KILL` ends them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::command_table;
+use quorate_redis::protocol::Value;
+use quorate_net::auth::Caller;
+use quorate_common::client_memory::{ClientAccount, ClientMemory};
+
+/// The value that stands for no command called yet.
+const NO_COMMAND: usize = usize::MAX;
+
+/// One connection.
+#[derive(Debug)]
+pub(crate) struct RespClient {
+    /// The number of the connection, never used again in this process.
+    pub(crate) id: u64,
+    /// The address of the client.
+    pub(crate) addr: SocketAddr,
+    /// The local address that the client connected to.
+    pub(crate) local: SocketAddr,
+    /// The name that the client gave itself.
+    pub(crate) name: Mutex<Bytes>,
+    /// The name of the user.
+    pub(crate) user: Mutex<Bytes>,
+    /// The permissions of the connection, or `None` while it is not authenticated.
+    pub(crate) caller: Mutex<Option<Caller>>,
+    /// The memory of the connection.
+    pub(crate) account: Arc<ClientAccount>,
+    /// The library that the client says it uses: name and version.
+    pub(crate) library: Mutex<[Bytes; 2]>,
+    /// The protocol version that the connection speaks.
+    pub(crate) protocol: AtomicI64,
+    /// The database that the connection works in.
+    pub(crate) database: AtomicU16,
+    /// The number of commands that wait for `EXEC`. Negative if there is no transaction.
+    pub(crate) queued: AtomicI64,
+    /// The number of channels, of patterns and of shard channels that the connection hears.
+    pub(crate) subscriptions: [AtomicUsize; 3],
+    /// Notified when the connection must end.
+    ended: Notify,
+    /// The answer with which a waiting command ends, if somebody wants it to, and who is told of that.
+    unblocked: watch::Sender<Option<Value>>,
+    since: Instant,
+    /// When the client last sent commands, in ms after `since`.
+    last_ms: AtomicU64,
+    /// The last command, by its row in the command table.
+    last_command: AtomicUsize,
+}
+
+impl RespClient {
+    /// Returns whether the connection is authenticated and its permissions pass a check.
+    pub(crate) fn may(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
+        self.caller.lock().as_ref().is_some_and(check)
+    }
+
+    /// Returns whether two connections have the same rules, so that either may see the keys of the other.
+    pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
+        let other = other.caller.lock().clone();
+        other.is_some_and(|other| self.may(|caller| caller.rules() == other.rules()))
+    }
+
+    /// Returns an unrestricted client that belongs to no listener.
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Arc<Self> {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Clients::new(Arc::default()).enter(addr, addr);
+        *client.caller.lock() = Some(Caller::Trusted);
+        client
+    }
+
+    /// Records that commands came, the last of them in this row of the command table.
+    pub(crate) fn called(&self, row: Option<usize>) {
+        self.last_ms.store(self.since.elapsed().as_millis() as u64, Relaxed);
+        self.last_command.store(row.unwrap_or(NO_COMMAND), Relaxed);
+    }
+
+    /// Ends the connection at its next pause between two batches of commands.
+    pub(crate) fn end(&self) {
+        self.ended.notify_one();
+    }
+
+    /// Waits until the connection is killed.
+    pub(crate) async fn killed(&self) {
+        self.ended.notified().await;
+    }
+
+    /// Waits until somebody ends the command that waits here. Returns its answer.
+    pub(crate) async fn unblocked(&self) -> Value {
+        let mut unblocked = self.unblocked.subscribe();
+        unblocked.mark_unchanged();
+        match unblocked.changed().await {
+            Ok(()) => unblocked.borrow().clone().unwrap_or(Value::NullArray),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Returns whether a command waits here.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.unblocked.receiver_count() > 0
+    }
+
+    /// Returns whether the connection hears any channel.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
+    }
+
+    /// Ends the command that waits here with this answer. Returns whether there is one.
+    pub(crate) fn unblock(&self, answer: Value) -> bool {
+        self.unblocked.send(Some(answer)).is_ok()
+    }
+
+    /// Returns the line of `CLIENT LIST` about this connection.
+    pub(crate) fn line(&self) -> String {
+        let Self { id, addr, local, .. } = self;
+        let age_ms = self.since.elapsed().as_millis() as u64;
+        let idle = age_ms.saturating_sub(self.last_ms.load(Relaxed)) / 1000;
+        let queued = self.queued.load(Relaxed);
+        let flags = match queued {
+            _ if self.is_blocked() => "b",
+            0.. => "x",
+            _ if self.is_subscriber() => "P",
+            _ => "N",
+        };
+        let [channels, patterns, shards] = self.subscriptions.each_ref().map(|count| count.load(Relaxed));
+        let [library, version] = self.library.lock().clone();
+        let mut line = format!("id={id} addr={addr} laddr={local} fd=-1 name={}", text(&self.name.lock()));
+        // Writing to a string cannot fail.
+        let _ = write!(
+            line,
+            " age={} idle={idle} flags={flags} db={} sub={channels} psub={patterns} ssub={shards} multi={queued}",
+            age_ms / 1000,
+            self.database.load(Relaxed),
+        );
+        let _ = write!(
+            line,
+            " cmd={} user={} redir=-1 resp={}",
+            command_table::name_of(self.last_command.load(Relaxed)),
+            text(&self.user.lock()),
+            self.protocol.load(Relaxed)
+        );
+        let _ = writeln!(line, " lib-name={} lib-ver={}", text(&library), text(&version));
+        line
+    }
+}
+
+fn text(bytes: &Bytes) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(bytes)
+}
+
+/// All open connections of a listener.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    memory: Arc<ClientMemory>,
+    open: Mutex<BTreeMap<u64, Arc<RespClient>>>,
+    last_id: AtomicU64,
+}
+
+impl Clients {
+    /// Creates an empty list, whose connections are charged to `memory`.
+    pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
+        Self { memory, open: Mutex::default(), last_id: AtomicU64::new(0) }
+    }
+
+    /// Adds a new connection.
+    pub(crate) fn enter(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
+        let client = Arc::new(RespClient {
+            id: self.last_id.fetch_add(1, Relaxed) + 1,
+            addr,
+            local,
+            name: Mutex::default(),
+            user: Mutex::new(Bytes::from_static(crate::session::USER_DEFAULT.as_bytes())),
+            caller: Mutex::new(None),
+            account: self.memory.open_account(),
+            library: Mutex::default(),
+            protocol: AtomicI64::new(quorate_redis::protocol::encode::RespVersion::Resp2.number()),
+            database: AtomicU16::new(0),
+            queued: AtomicI64::new(-1),
+            subscriptions: [const { AtomicUsize::new(0) }; 3],
+            ended: Notify::new(),
+            unblocked: watch::Sender::new(None),
+            since: Instant::now(),
+            last_ms: AtomicU64::new(0),
+            last_command: AtomicUsize::new(NO_COMMAND),
+        });
+        self.open.lock().insert(client.id, client.clone());
+        client
+    }
+
+    /// Removes a connection from the list, and ends it at its next pause between two batches of commands.
+    pub(crate) fn kill(&self, client: &RespClient) {
+        self.leave(client.id);
+        client.end();
+    }
+
+    /// Removes a connection that ended.
+    pub(crate) fn leave(&self, id: u64) {
+        self.open.lock().remove(&id);
+    }
+
+    /// Returns every connection, the oldest first.
+    pub(crate) fn all(&self) -> Vec<Arc<RespClient>> {
+        self.open.lock().values().cloned().collect()
+    }
+}

@@ -1,0 +1,92 @@
+//! Fetches the keys that `GET` and `MGET` miss, in namespaces with a loader.
+
+use bytes::{Bytes, BytesMut};
+use quorate_base::key::Key;
+
+use super::Runner;
+use quorate_net::auth::Verb;
+use quorate_common::limits::LOADS_AT_ONCE_MAX;
+use quorate_node::{LoadedKey, Read, ReadOk};
+use crate::pubsub::PushedMessage;
+use quorate_redis::protocol::parse::Frame;
+use quorate_redis::protocol::Value;
+use quorate_redis::errors;
+use crate::acl;
+
+impl Runner<'_> {
+    /// Fetches what the reads at the front of `frames` miss. Returns how many commands can be carried out then.
+    ///
+    /// # Errors
+    /// The answer to the first one, if a key of it could not be fetched.
+    pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
+        if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
+            return Ok(frames.len());
+        }
+        let others = frames.iter().take_while(|frame| !is_get(frame)).count();
+        if others > 0 {
+            return Ok(others);
+        }
+        let may_read = |key: &Key| acl::may(&self.caller, Verb::Read, key.into());
+        let (mut keys, mut ends) = (Vec::new(), Vec::new());
+        for frame in frames.iter().take_while(|frame| is_get(frame)) {
+            let read = frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok());
+            keys.extend(read.filter(may_read));
+            ends.push(keys.len());
+            if keys.len() >= LOADS_AT_ONCE_MAX {
+                break;
+            }
+        }
+        let loaded = self.node.load(&keys, self.deadline()).await;
+        for (key, loaded) in keys.into_iter().zip(&loaded) {
+            if let Ok(uncached @ LoadedKey::Uncached(..)) = loaded {
+                self.uncached.insert(key, uncached.clone());
+            }
+        }
+        let failed = loaded.iter().position(Result::is_err);
+        match failed.map(|failed| ends.partition_point(|end| *end <= failed)) {
+            Some(0) => Err(loaded
+                .into_iter()
+                .find_map(Result::err)
+                .map_or(Value::Null, |error| errors::answer(&error))),
+            Some(before) => Ok(before),
+            None => Ok(ends.len()),
+        }
+    }
+
+    /// Returns the uncached values for these reads, with their indexes.
+    pub(super) fn uncached_for(&self, reads: &[Read]) -> UncachedValues {
+        let mut values = Vec::new();
+        if !self.uncached.is_empty() {
+            for (index, read) in reads.iter().enumerate() {
+                values.extend(self.uncached.get(&read.key).map(|value| (index, value.clone())));
+            }
+        }
+        UncachedValues(values)
+    }
+
+    /// Invalidates the uncached values for a tracking client. No write would ever do that.
+    pub(super) fn invalidate_uncached(&mut self, out: &mut BytesMut) {
+        if self.session.tracking.is_some() && !self.uncached.is_empty() {
+            let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
+            self.session.hear(PushedMessage::Changed(Some(keys)), &self.shared.hub, out);
+        }
+    }
+}
+
+/// Values that the origin forbids caching, each with the index of its read.
+pub(super) struct UncachedValues(Vec<(usize, LoadedKey)>);
+
+impl UncachedValues {
+    /// Puts the values into the reads that missed.
+    pub(super) fn complete(self, found: &mut [quorate_common::error::Result<ReadOk>]) {
+        for (index, value) in self.0 {
+            if let Some(Ok(found)) = found.get_mut(index) {
+                value.complete(found);
+            }
+        }
+    }
+}
+
+fn is_get(frame: &Frame) -> bool {
+    [&b"get"[..], b"mget"].iter().any(|name| frame[0].eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,59 @@
+//! The libraries that scripts have, as in Redis 7.0.
+
+pub(crate) mod budget;
+mod convert;
+pub(crate) mod vm;
+mod bits;
+mod calls;
+mod json;
+mod msgpack;
+mod struct_pack;
+mod patterns;
+mod redis;
+mod standard;
+#[cfg(test)]
+mod tests;
+
+use mlua::{Lua, Table};
+use tokio::time::Instant;
+
+use budget::LimitExceeded;
+use vm::ScriptDeadline;
+
+pub(crate) use calls::raised;
+pub(crate) use json::significant;
+
+/// Checks the time limit. Rust code calls this while it works, because Lua counts no instructions meanwhile.
+///
+/// # Errors
+/// Fails if the script has taken too long.
+pub(crate) fn spend(lua: &Lua) -> mlua::Result<()> {
+    match lua.app_data_ref::<ScriptDeadline>() {
+        Some(deadline) if Instant::now() >= deadline.0 => Err(mlua::Error::runtime(LimitExceeded::Time)),
+        _ => Ok(()),
+    }
+}
+
+/// Restores what one script may change for the next.
+pub(crate) fn reset(lua: &Lua) {
+    lua.remove_app_data::<json::JsonSettings>();
+}
+
+/// Returns the libraries by their names.
+pub(crate) fn libraries(lua: &Lua) -> mlua::Result<Table> {
+    let globals = lua.globals();
+    let string: Table = globals.get("string")?;
+    patterns::install(lua, &string)?;
+    standard::install(lua)?;
+    let libraries = lua.create_table()?;
+    libraries.set("string", string)?;
+    for name in ["math", "table"] {
+        libraries.set(name, globals.get::<Table>(name)?)?;
+    }
+    libraries.set("bit", bits::table(lua)?)?;
+    libraries.set("cjson", json::table(lua)?)?;
+    libraries.set("cmsgpack", msgpack::table(lua)?)?;
+    libraries.set("redis", redis::table(lua)?)?;
+    libraries.set("struct", struct_pack::table(lua)?)?;
+    Ok(libraries)
+}

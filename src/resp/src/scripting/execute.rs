@@ -1,0 +1,123 @@
+//! Executes a batch of jobs on a worker thread, within their limits on time and reply size.
+//!
+//! A transaction has one time limit and one reply budget for all its commands. Outside of a transaction, each
+//! command has its own. No command runs past the request deadline of the batch.
+
+use std::sync::Arc;
+
+use quorate_state::budget::ReplyBudget;
+use tokio::time::Instant;
+
+use crate::lua::budget::{LimitExceeded, charge_reply};
+use super::scheduler::{JobAnswers, JobStep, ScriptJob, StepWork, timed_out};
+use crate::lua::vm;
+use crate::lua::vm::ScriptFailure;
+use super::overlay::{Actor, Workspace};
+use quorate_common::limits::{SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX};
+use quorate_redis::protocol::Value;
+
+/// Executes jobs in order, each on the changes of those before it. Returns the replies of each job.
+///
+/// # Errors
+/// The reason why the batch must not be committed. Its commands may still succeed one at a time.
+pub(super) fn batch(
+    jobs: &[Arc<ScriptJob>],
+    mut workspace: Workspace,
+) -> Result<(Workspace, Vec<JobAnswers>), Value> {
+    let mut all = Vec::with_capacity(jobs.len());
+    let mut reply_bytes = 0;
+    for job in jobs {
+        let steps_per_limit = if job.is_transaction { job.steps.len().max(1) } else { 1 };
+        let mut replies = Vec::with_capacity(job.steps.len());
+        let mut aborted = None;
+        for steps in job.steps.chunks(steps_per_limit) {
+            if reply_bytes > SCRIPT_BATCH_REPLY_BYTES_MAX {
+                // No client sees this error: the caller executes the commands one at a time instead.
+                return Err(Value::err("the replies are too large for one batch"));
+            }
+            let mut budget = ReplyBudget::default();
+            let result;
+            (workspace, result) = within_limits(job, steps, workspace, &mut budget);
+            if let Some(failed) = workspace.failed() {
+                return Err(failed.clone());
+            }
+            if Instant::now() >= workspace.deadline() {
+                return Err(timed_out());
+            }
+            reply_bytes += budget.used_bytes();
+            match result {
+                Ok(more) => replies.extend(more),
+                Err(limit) if job.is_transaction => {
+                    aborted = Some(Value::Error(format!("EXECABORT Transaction discarded: {limit}")));
+                }
+                Err(limit) => replies.push(Value::err(format_args!("{limit}. Nothing was changed"))),
+            }
+        }
+        all.push(aborted.map_or(Ok(replies), Err));
+    }
+    Ok((workspace, all))
+}
+
+/// Executes steps that share their limits. If they exceed one, all their changes are rolled back.
+fn within_limits(
+    job: &ScriptJob,
+    steps: &[JobStep],
+    mut workspace: Workspace,
+    budget: &mut ReplyBudget,
+) -> (Workspace, Result<Vec<Value>, LimitExceeded>) {
+    let is_plain_command = !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
+    workspace.limit_time((!is_plain_command).then_some(SCRIPT_TIME_MAX));
+    let start = workspace.done();
+    let mut replies = Vec::with_capacity(steps.len());
+    for step in steps {
+        let mut result;
+        (workspace, result) = execute(&job.actor, step, workspace, budget);
+        if let Ok(reply) = &result
+            && let Err(too_large) = charge_reply(budget, reply)
+        {
+            result = Err(too_large.into());
+        }
+        match workspace.check_time().and(result) {
+            Ok(reply) => replies.push(reply),
+            Err(limit) => {
+                workspace.go_back(start);
+                return (workspace, Err(limit));
+            }
+        }
+        if workspace.failed().is_some() {
+            break;
+        }
+    }
+    (workspace, Ok(replies))
+}
+
+/// Executes one step. `budget` is what remains for its reply.
+fn execute(
+    actor: &Actor,
+    step: &JobStep,
+    mut workspace: Workspace,
+    budget: &ReplyBudget,
+) -> (Workspace, Result<Value, LimitExceeded>) {
+    match &step.work {
+        StepWork::Ready(reply) => (workspace, Ok(reply.clone())),
+        StepWork::Data(command, arguments) => {
+            workspace.begin(actor, step.context, false);
+            let reply = workspace.run(command, arguments).unwrap_or_else(|refused| refused);
+            (workspace, Ok(reply))
+        }
+        StepWork::Script(call) => {
+            workspace.begin(actor, step.context, call.is_read_only);
+            let start = workspace.done();
+            let (mut workspace, result) = vm::run(call, workspace, budget.clone());
+            let result = match result {
+                Ok(reply) => Ok(reply),
+                Err(ScriptFailure::Limit(limit)) => Err(limit),
+                Err(ScriptFailure::Error(error)) => {
+                    workspace.go_back(start);
+                    Ok(error)
+                }
+            };
+            (workspace, result)
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The cluster as Redis Cluster would describe it.
+//!
+//! A node leads the slots of some groups and is a replica for others. To clients, a node is either a master
+//! or a replica. If a node were shown as both, redis-py would take a leader for a replica and leave its keys
+//! out of `SCAN` and `DBSIZE`. So a node that leads any slots is shown only as a master. A voter that leads
+//! none is shown as a replica of the slots it holds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use quorate_base::NodeId;
+use quorate_base::slot::SLOTS;
+
+use quorate_net::transport::health::PeerState;
+use quorate_node::{ServedSlots, Sign, Topology};
+use quorate_redis::protocol::Value;
+
+/// The cluster as clients see it now.
+pub(super) struct ClusterReport<'a> {
+    pub(super) cluster: String,
+    pub(super) topology: &'a Topology,
+}
+
+impl ClusterReport<'_> {
+    /// Returns the id of a node: 40 hex digits that name the cluster and the node.
+    pub(super) fn id(&self, node: NodeId) -> String {
+        let (first, second) = (fnv(&self.cluster, 0), fnv(&self.cluster, 1) as u32);
+        format!("{first:016x}{second:08x}{node:016x}")
+    }
+
+    /// Returns the host and the port where clients reach a node. If the node has no such address, returns the
+    /// address of this node.
+    pub(super) fn address(&self, node: NodeId) -> (String, u16) {
+        let of = |node: NodeId| self.topology.nodes.get(&node).and_then(|member| member.resp_cluster.clone());
+        host_and_port(&of(node).or_else(|| of(self.topology.me)).unwrap_or_default())
+    }
+
+    fn leads(&self, node: NodeId) -> bool {
+        self.topology.slots.iter().any(|range| range.contact == Some(node))
+    }
+
+    /// Returns the replicas of a range that are not shown as masters.
+    fn replicas(&self, range: &ServedSlots) -> impl Iterator<Item = NodeId> {
+        range.replicas.iter().copied().filter(|&node| !self.leads(node))
+    }
+
+    /// Returns the master of a replica. A master has none. A replica of several masters can name only one.
+    pub(super) fn master_of(&self, node: NodeId) -> Option<NodeId> {
+        let holds = |range: &&ServedSlots| self.replicas(range).any(|replica| replica == node);
+        self.topology.slots.iter().find(holds)?.contact
+    }
+
+    /// Returns the state of a node, as this node sees it. This node itself is always alive.
+    fn state(&self, node: NodeId) -> PeerState {
+        self.topology.signs.get(&node).map_or(PeerState::Alive, |sign| sign.state)
+    }
+
+    /// Returns every range of slots with its master and its reachable replicas.
+    pub(super) fn slots(&self) -> Value {
+        let ranges = self.topology.slots.iter().filter_map(|range| {
+            let living = self.replicas(range).filter(|&node| self.state(node) != PeerState::Down);
+            let nodes = [range.contact?].into_iter().chain(living);
+            let node = |node| {
+                let (host, port) = self.address(node);
+                let id = Value::Bulk(self.id(node).into());
+                Value::Array(vec![
+                    Value::Bulk(host.into()),
+                    Value::Int(port.into()),
+                    id,
+                    Value::Array(Vec::new()),
+                ])
+            };
+            let bounds = [range.from, range.to].map(|slot| Value::Int(slot.into()));
+            Some(Value::Array(bounds.into_iter().chain(nodes.map(node)).collect()))
+        });
+        Value::Array(ranges.collect())
+    }
+
+    /// Returns every group with its nodes.
+    pub(super) fn shards(&self) -> Value {
+        let groups: BTreeSet<_> = self.topology.slots.iter().map(|range| range.group).collect();
+        let shard = |group| {
+            let ranges = || self.topology.slots.iter().filter(move |range| range.group == group);
+            let slots = ranges().flat_map(|range| [range.from, range.to]).map(|slot| Value::Int(slot.into()));
+            let first = ranges().next();
+            let master = first.and_then(|range| range.contact).map(|node| self.shard_node(node, "master"));
+            let replicas = first.into_iter().flat_map(|range| self.replicas(range));
+            let replicas = replicas.map(|node| self.shard_node(node, "replica"));
+            Value::Map(vec![
+                (Value::text("slots"), Value::Array(slots.collect())),
+                (Value::text("nodes"), Value::Array(master.into_iter().chain(replicas).collect())),
+            ])
+        };
+        Value::Array(groups.into_iter().map(shard).collect())
+    }
+
+    fn shard_node(&self, node: NodeId, role: &'static str) -> Value {
+        let (host, port) = self.address(node);
+        let host = Value::Bulk(host.into());
+        let health = if self.state(node) == PeerState::Down { "fail" } else { "online" };
+        Value::Map(vec![
+            (Value::text("id"), Value::Bulk(self.id(node).into())),
+            (Value::text("port"), Value::Int(port.into())),
+            (Value::text("ip"), host.clone()),
+            (Value::text("endpoint"), host),
+            (Value::text("role"), Value::text(role)),
+            (Value::text("health"), Value::text(health)),
+        ])
+    }
+
+    /// Returns a line for every node.
+    pub(super) fn nodes(&self) -> String {
+        self.topology.nodes.keys().map(|&node| self.line(node) + "\n").collect()
+    }
+
+    /// Returns the lines of the replicas of a node.
+    pub(super) fn replicas_of(&self, id: &[u8]) -> Value {
+        let nodes = || self.topology.nodes.keys().copied();
+        let Some(master) = nodes().find(|&node| self.id(node).as_bytes() == id) else {
+            return Value::err(format_args!("Unknown node {}", crate::reply::quoted(id)));
+        };
+        if self.master_of(master).is_some() {
+            return Value::err("The specified node is not a master");
+        }
+        let replicas = nodes().filter(|&node| self.master_of(node) == Some(master));
+        Value::Array(replicas.map(|node| Value::Bulk(self.line(node).into())).collect())
+    }
+
+    /// Returns the line of a node: its id, addresses, flags, master, 0 for no unanswered ping, last sign of
+    /// life, epoch, connection and slots.
+    fn line(&self, node: NodeId) -> String {
+        let (id, (host, port)) = (self.id(node), self.address(node));
+        let peers = self.topology.nodes.get(&node).map_or(0, |member| host_and_port(&member.peer).1);
+        let master = self.master_of(node);
+        let role = if master.is_some() { "slave" } else { "master" };
+        let me = if node == self.topology.me { "myself," } else { "" };
+        let (fails, contact_ms, link) = match self.topology.signs.get(&node) {
+            None => ("", 0, "connected"),
+            Some(&Sign { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
+            Some(&Sign { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
+            Some(&Sign { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
+            Some(&Sign { state: PeerState::Suspect, contact_ms }) => (",fail?", contact_ms, "disconnected"),
+        };
+        let master = master.map_or_else(|| "-".to_owned(), |master| self.id(master));
+        let epoch = self.topology.epoch;
+        let mut line =
+            format!("{id} {host}:{port}@{peers} {me}{role}{fails} {master} 0 {contact_ms} {epoch} {link}");
+        for range in self.topology.slots.iter().filter(|range| range.contact == Some(node)) {
+            // Writing to a string cannot fail.
+            let _ = match range.from == range.to {
+                true => write!(line, " {}", range.from),
+                false => write!(line, " {}-{}", range.from, range.to),
+            };
+        }
+        line
+    }
+
+    /// Returns a summary of the cluster.
+    pub(super) fn info(&self) -> String {
+        let ranges = &self.topology.slots;
+        let count = |counts: &dyn Fn(&ServedSlots) -> bool| {
+            let counted = ranges.iter().filter(|range| counts(range));
+            counted.map(|range| u32::from(range.to - range.from) + 1).sum::<u32>()
+        };
+        let led_by_one =
+            |state| move |range: &ServedSlots| range.leader.is_some_and(|leader| self.state(leader) == state);
+        let (assigned, ok) = (count(&|_| true), count(&led_by_one(PeerState::Alive)));
+        let suspected = count(&led_by_one(PeerState::Suspect));
+        let leaders: BTreeSet<_> = ranges.iter().filter_map(|range| range.leader).collect();
+        let state = if ok + suspected == u32::from(SLOTS) { "ok" } else { "fail" };
+        let lines = BTreeMap::from([
+            ("cluster_current_epoch", self.topology.epoch.to_string()),
+            ("cluster_enabled", "1".to_owned()),
+            ("cluster_known_nodes", self.topology.nodes.len().to_string()),
+            ("cluster_my_epoch", self.topology.epoch.to_string()),
+            ("cluster_size", leaders.len().to_string()),
+            ("cluster_slots_assigned", assigned.to_string()),
+            ("cluster_slots_fail", (assigned - ok - suspected).to_string()),
+            ("cluster_slots_ok", ok.to_string()),
+            ("cluster_slots_pfail", suspected.to_string()),
+            ("cluster_state", state.to_owned()),
+        ]);
+        lines.iter().map(|(key, value)| format!("{key}:{value}\r\n")).collect()
+    }
+}
+
+fn host_and_port(address: &str) -> (String, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+    (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().unwrap_or(0))
+}
+
+/// Returns the 64-bit FNV-1a hash of `salt` and `text`.
+fn fnv(text: &str, salt: u8) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    [salt].into_iter().chain(text.bytes()).fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+#[cfg(test)]
+mod tests;

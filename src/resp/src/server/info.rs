@@ -1,0 +1,190 @@
+//! `INFO`: the server and its metrics, in the sections and under the names that Redis clients look for.
+//! Unknown values are left out.
+
+use std::fmt::{Display, Write};
+
+use quorate_base::key::NamespaceId;
+use tokio::time::Instant;
+
+use super::client_args::is;
+use super::connection::REDIS_VERSION;
+use super::{Call, cluster, config};
+use quorate_net::auth::Verb;
+use quorate_common::limits::VIEW_TIMEOUT;
+use quorate_node::KeyCount;
+use crate::keyspace;
+use crate::metrics::totals::Totals;
+use crate::session::Face;
+use quorate_redis::protocol::Value;
+
+/// Lines with a name and a value each.
+type InfoLines = Vec<String>;
+
+/// A section: its name, whether a client that names no section gets it, and the function that returns its
+/// lines.
+type Section = (&'static str, bool, fn(&Call<'_>, &Totals) -> InfoLines);
+
+/// All sections except the last one, for which this node must ask the groups.
+const SECTIONS: &[Section] = &[
+    ("Server", true, server),
+    ("Clients", true, clients),
+    ("Memory", true, memory),
+    ("Persistence", true, persistence),
+    ("Stats", true, stats),
+    ("Replication", true, replication),
+    ("Commandstats", false, commandstats),
+    ("Errorstats", true, errorstats),
+    ("Cluster", true, cluster_mode),
+    ("Quorate", true, quorate),
+];
+const KEYSPACE: &str = "Keyspace";
+/// The sections that show the activity of other clients. They need `metrics` or `admin`.
+const RESTRICTED: [&str; 3] = ["Stats", "Commandstats", "Errorstats"];
+
+/// `INFO [section …]`.
+pub(super) async fn run(call: &Call<'_>) -> Value {
+    let all = |word: &[u8]| is(word, "all") || is(word, "everything");
+    let asked = |name: &str, default: bool| {
+        let named = |word: &[u8]| is(word, name) || all(word) || default && is(word, "default");
+        call.arguments.is_empty() && default || call.arguments.iter().any(|word| named(word))
+    };
+    let mut text = String::new();
+    let mut section = |name: &str, lines: InfoLines| {
+        let gap = if text.is_empty() { "" } else { "\r\n" };
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{gap}# {name}\r\n");
+        lines.iter().for_each(|line| text.extend([line.as_str(), "\r\n"]));
+    };
+    let totals = call.shared.metrics.since_reset(call.node);
+    for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| asked(name, *default)) {
+        if !RESTRICTED.contains(name) || may_see_metrics(call) {
+            section(name, lines(call, &totals));
+        }
+    }
+    if asked(KEYSPACE, true) {
+        section(KEYSPACE, keys(call).await);
+    }
+    Value::Verbatim(text)
+}
+
+fn may_see_metrics(call: &Call<'_>) -> bool {
+    call.session
+        .client
+        .may(|caller| caller.cluster(Verb::Metrics).is_ok() || caller.cluster(Verb::Admin).is_ok())
+}
+
+fn line(name: &str, value: impl Display) -> String {
+    format!("{name}:{value}")
+}
+
+fn mode(call: &Call<'_>) -> &'static str {
+    match call.session.face {
+        Face::Plain => "standalone",
+        Face::Cluster => "cluster",
+    }
+}
+
+fn server(call: &Call<'_>, _: &Totals) -> InfoLines {
+    let up = call.shared.since.elapsed().as_secs();
+    vec![
+        line("redis_version", REDIS_VERSION),
+        line("redis_mode", mode(call)),
+        line("os", std::env::consts::OS),
+        line("arch_bits", usize::BITS),
+        line("process_id", std::process::id()),
+        line("tcp_port", call.session.client.local.port()),
+        line("uptime_in_seconds", up),
+        line("uptime_in_days", up / 86_400),
+    ]
+}
+
+fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
+    let clients = call.shared.clients(call.session.face).all();
+    let [tracking, ..] = call.shared.tracker.counts();
+    vec![
+        line("connected_clients", clients.len()),
+        line("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count()),
+        line("tracking_clients", tracking),
+        line("maxclients", call.shared.config.resp_connections),
+    ]
+}
+
+fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
+    vec![
+        line("used_memory", call.node.memory_bytes()),
+        line("maxmemory", config::maxmemory(call)),
+        line("maxmemory_policy", config::policy_name(call.node.settings_of(call.session.namespace).eviction)),
+        line("mem_clients_normal", call.shared.starting.client_memory().used()),
+        line("number_of_cached_scripts", call.shared.scripts.count()),
+    ]
+}
+
+/// Returns fixed values. A node that is loading answers every command with `LOADING`, and every write is in
+/// the log.
+fn persistence(_: &Call<'_>, _: &Totals) -> InfoLines {
+    vec![line("loading", 0), line("aof_enabled", 1)]
+}
+
+fn stats(call: &Call<'_>, totals: &Totals) -> InfoLines {
+    let [_, keys, items, prefixes] = call.shared.tracker.counts();
+    let tracked = [
+        line("tracking_total_keys", keys),
+        line("tracking_total_items", items),
+        line("tracking_total_prefixes", prefixes),
+    ];
+    totals.stats.iter().map(|(name, count)| line(name, count)).chain(tracked).collect()
+}
+
+fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
+    match cluster::master(call) {
+        None => vec![line("role", "master")],
+        Some((host, port)) => {
+            vec![line("role", "slave"), line("master_host", host), line("master_port", port)]
+        }
+    }
+}
+
+fn commandstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
+    let lines = totals.commands.iter().map(|(name, of)| {
+        let each_us = of.total_us as f64 / of.calls.max(1) as f64;
+        format!(
+            "cmdstat_{name}:calls={},usec={},usec_per_call={each_us:.2},rejected_calls={},failed_calls={}",
+            of.calls, of.total_us, of.refused, of.failed
+        )
+    });
+    lines.collect()
+}
+
+fn errorstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
+    totals.errors.iter().map(|(code, count)| format!("errorstat_{code}:count={count}")).collect()
+}
+
+fn cluster_mode(call: &Call<'_>, _: &Totals) -> InfoLines {
+    vec![line("cluster_enabled", u8::from(call.session.face == Face::Cluster))]
+}
+
+fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
+    vec![
+        line("quorate_version", env!("CARGO_PKG_VERSION")),
+        line("quorate_node", call.node.id()),
+        line("quorate_ready", u8::from(call.node.ready().ready)),
+        line("quorate_consistency", call.session.consistency.name()),
+    ]
+}
+
+/// Returns the number of keys in each database, as `DBSIZE` counts them. The wait is short, because operators need an answer
+/// even while a group has no leader.
+async fn keys(call: &Call<'_>) -> InfoLines {
+    let scope = keyspace::scope(call.session.face);
+    let line = |(number, KeyCount { keys, expiring, ttl_ms, .. }): (NamespaceId, KeyCount)| {
+        format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
+    };
+    let is_visible = |number: NamespaceId| {
+        let may_read = call.session.client.may(|caller| caller.keys(Verb::Read, number, b"").is_ok());
+        number < call.context.databases && (may_read || may_see_metrics(call))
+    };
+    match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {
+        Ok(counts) => counts.into_iter().filter(|(number, _)| is_visible(*number)).map(line).collect(),
+        Err(error) => vec![format!("# Not known now: {}", error.detail)],
+    }
+}

@@ -1,0 +1,66 @@
+//! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fences, as at `/v1/locks`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::TTL_MS_MAX;
+use tokio::time::Instant;
+
+use super::Call;
+use super::client_args::{is, millis};
+use quorate_net::auth::Verb;
+use quorate_common::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
+use quorate_node::{LockAnswer, WantedLock, lock_key};
+use quorate_redis::protocol::Value;
+use quorate_redis::errors;
+use crate::acl;
+
+/// `LOCK.ACQUIRE name owner ms [WAIT ms]`: the fence, or null if somebody else has the lock.
+pub(super) async fn acquire(call: &mut Call<'_>) -> Value {
+    let [name, owner, ttl, options @ ..] = call.arguments else { return Value::err("syntax error") };
+    let wait = match options {
+        [] => Some(0),
+        [word, wait] if is(word, "wait") => millis(wait, 0, REQUEST_TIMEOUT_MAX.as_millis() as u64),
+        _ => return Value::err("syntax error"),
+    };
+    let (Some(ttl_ms), Some(wait_ms)) = (millis(ttl, 1, TTL_MS_MAX), wait) else {
+        return Value::err("value is not an integer or out of range");
+    };
+    let (key, owner) = match lock_of(call, name, owner) {
+        Ok(named) => named,
+        Err(refused) => return refused,
+    };
+    let wait_until = Instant::now() + Duration::from_millis(wait_ms);
+    let wanted = WantedLock { key, owner, ttl_ms, wait_until };
+    match call.node.take_lock(&wanted, wait_until + REQUEST_TIMEOUT_DEFAULT).await {
+        Ok(LockAnswer::Yours(held)) => Value::Int(held.fence as i64),
+        Ok(LockAnswer::Others(_)) => Value::Null,
+        Err(error) => errors::answer(&error),
+    }
+}
+
+/// `LOCK.RELEASE name owner`: whether this owner had the lock.
+pub(super) async fn release(call: &mut Call<'_>) -> Value {
+    let [name, owner] = call.arguments else { return Value::err("syntax error") };
+    let (key, owner) = match lock_of(call, name, owner) {
+        Ok(named) => named,
+        Err(refused) => return refused,
+    };
+    match call.node.release_lock(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
+        Ok(released) => Value::Int(released.into()),
+        Err(error) => errors::answer(&error),
+    }
+}
+
+/// Returns the key of a lock and the name of its owner, if the caller may write that key.
+fn lock_of(call: &mut Call<'_>, name: &[u8], owner: &Bytes) -> Result<(Key, String), Value> {
+    let key = lock_key(call.context.namespace, name).map_err(|error| errors::answer(&error))?;
+    let caller = acl::caller(call.node.gate(), call.session, &call.context);
+    if !acl::may(&caller, Verb::Write, (&key).into()) {
+        return Err(Value::Error(acl::NO_KEY.to_owned()));
+    }
+    let fits = !owner.is_empty() && owner.len() <= LOCK_OWNER_BYTES_MAX;
+    let owner = String::from_utf8(owner.to_vec()).ok().filter(|_| fits);
+    Ok((key, owner.ok_or_else(|| Value::err("an owner is a text of 1 to 256 bytes"))?))
+}

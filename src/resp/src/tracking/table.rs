@@ -1,0 +1,147 @@
+//! The table of the keys that clients have cached. Its memory counts towards the node's limit for client memory.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use quorate_common::client_memory::MemoryCharge;
+
+/// The memory of a key in the table besides its name and its clients, in bytes.
+const KEY_BYTES: usize = 96;
+
+/// The state of a key in one client's cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KnownKey {
+    /// A command of the client is reading or writing the key.
+    Asks {
+        /// The newest version that the key got since the command began.
+        newest: u64,
+        /// The version of an earlier reply that the client still has. A client caches each command separately, so
+        /// the new reply does not replace that one.
+        cached: Option<u64>,
+    },
+    /// The oldest reply in the client's cache has this version of the key's group.
+    AsOf(u64),
+}
+
+/// The clients that have cached a key, sorted by the numbers of their mailboxes.
+#[derive(Debug, Default)]
+pub(super) struct Knowing(SmallVec<[(u64, KnownKey); 1]>);
+
+impl Knowing {
+    pub(super) fn get(&self, number: u64) -> Option<KnownKey> {
+        let index = self.0.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        Some(self.0[index].1)
+    }
+
+    pub(super) fn set(&mut self, number: u64, known: KnownKey) {
+        match self.0.binary_search_by_key(&number, |(number, _)| *number) {
+            Ok(index) => self.0[index].1 = known,
+            Err(index) => self.0.insert(index, (number, known)),
+        }
+    }
+
+    pub(super) fn remove(&mut self, number: u64) {
+        self.0.retain(|(other, _)| *other != number);
+    }
+
+    /// Records a change with this version for the clients that `is_affected` selects. Calls `notify` for each of them
+    /// that has an older copy.
+    pub(super) fn invalidate(
+        &mut self,
+        version: u64,
+        is_affected: impl Fn(u64) -> bool,
+        mut notify: impl FnMut(u64),
+    ) {
+        self.0.retain(|(number, known)| match known {
+            _ if !is_affected(*number) => true,
+            KnownKey::AsOf(as_of) if *as_of >= version => true,
+            KnownKey::AsOf(_) => {
+                notify(*number);
+                false
+            }
+            KnownKey::Asks { newest, cached } => {
+                *newest = version.max(*newest);
+                if cached.take_if(|cached| *cached < version).is_some() {
+                    notify(*number);
+                }
+                true
+            }
+        });
+    }
+
+    /// Returns the memory of the table's entry for this key, in bytes. A key without clients has no entry.
+    fn bytes(&self, key: &[u8]) -> usize {
+        if self.0.is_empty() {
+            0
+        } else {
+            KEY_BYTES + key.len() + self.0.capacity() * size_of::<(u64, KnownKey)>()
+        }
+    }
+}
+
+/// The cached keys of all clients.
+#[derive(Debug)]
+pub(super) struct TrackedKeys {
+    keys: BTreeMap<Bytes, Knowing>,
+    bytes: usize,
+    charge: MemoryCharge,
+}
+
+impl TrackedKeys {
+    pub(super) fn new(charge: MemoryCharge) -> Self {
+        Self { keys: BTreeMap::new(), bytes: 0, charge }
+    }
+
+    /// Returns the number of keys.
+    pub(super) fn count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the number of pairs of a key and a client.
+    pub(super) fn pairs(&self) -> usize {
+        self.keys.values().map(|knowing| knowing.0.len()).sum()
+    }
+
+    /// Returns the memory of the table, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the state of a key in one client's cache.
+    pub(super) fn get(&self, key: &[u8], number: u64) -> Option<KnownKey> {
+        self.keys.get(key)?.get(number)
+    }
+
+    /// Returns the key after this one, or the first key.
+    pub(super) fn next_after(&self, key: Option<&[u8]>) -> Option<Bytes> {
+        let after = key.and_then(|key| self.keys.range::<[u8], _>((Excluded(key), Unbounded)).next());
+        after.or_else(|| self.keys.first_key_value()).map(|(key, _)| key.clone())
+    }
+
+    /// Changes the clients of a key.
+    pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Knowing)) {
+        let (stored, mut knowing) = self.keys.remove_entry(key).unwrap_or_default();
+        self.bytes -= knowing.bytes(key);
+        change(&mut knowing);
+        self.bytes += knowing.bytes(key);
+        if !knowing.0.is_empty() {
+            // A new key is copied, because the argument shares the buffer it was read into.
+            self.keys.insert(if stored == key { stored } else { Bytes::copy_from_slice(key) }, knowing);
+        }
+        self.charge.set(self.bytes);
+    }
+
+    /// Changes the clients of every key.
+    pub(super) fn update_all(&mut self, mut change: impl FnMut(&[u8], &mut Knowing)) {
+        self.bytes = 0;
+        self.keys.retain(|key, knowing| {
+            change(key, knowing);
+            self.bytes += knowing.bytes(key);
+            !knowing.0.is_empty()
+        });
+        self.charge.set(self.bytes);
+    }
+}

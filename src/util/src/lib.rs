@@ -1,0 +1,6 @@
+//! TODO
+
+pub mod clock;
+pub mod outcome;
+pub mod random;
+pub mod redact;
