@@ -1,6 +1,6 @@
-//! Small pieces of the hot path by themselves: the store's map, the codec of entries, slots and the ring.
+//! Microbenchmarks of the hot path: the map, the entry codec, slot hashing and the slot table.
 //!
-//! `cargo bench -p bench`; some of them: `cargo bench -p bench -- codec`.
+//! Run all with `cargo bench -p bench`, or a subset with `cargo bench -p bench -- codec`.
 
 use std::cell::Cell;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
 use quorate_node::ring::SlotTable;
-use quorate_state::command::{Command, Condition, Content, Expiry, PackedEntry, Packer, Set};
+use quorate_state::command::{Command, Condition, Content, Expiry, CommandBatch, BatchBuilder, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::TtlMap;
 use quorate_base::slot::slot_of;
@@ -17,7 +17,7 @@ use quorate_base::slot::slot_of;
 const KEYS: u64 = 100_000;
 /// Bytes of a value.
 const VALUE_BYTES: usize = 100;
-/// A number without a common divisor with [`KEYS`]: stepping by it visits every key, no neighbours in a row.
+/// A stride coprime with [`KEYS`], which visits every key in a scattered order.
 const STEP: u64 = 61_803;
 /// Commands in an entry.
 const BATCHES: [u64; 2] = [1, 64];
@@ -42,8 +42,8 @@ fn set(number: u64) -> Command {
     })
 }
 
-fn packed(first: u64, count: u64) -> PackedEntry {
-    let mut packer = Packer::new();
+fn packed(first: u64, count: u64) -> CommandBatch {
+    let mut packer = BatchBuilder::new();
     (first..first + count).for_each(|number| packer.push(&set(number * STEP)));
     packer.finish(1, 1)
 }
@@ -92,7 +92,7 @@ mod codec {
     fn encode(bencher: Bencher<'_, '_>, batch: u64) {
         let commands: Vec<Command> = (0..batch).map(set).collect();
         bencher.counter(ItemsCount::new(batch)).bench_local(|| {
-            let mut packer = Packer::new();
+            let mut packer = BatchBuilder::new();
             commands.iter().for_each(|command| packer.push(command));
             packer.finish(1, 1)
         });
@@ -117,7 +117,7 @@ mod ring {
 
     #[divan::bench]
     fn group_of_slot(bencher: Bencher<'_, '_>) {
-        let table = SlotTable::default().shared_among(&(1..=64).collect());
+        let table = SlotTable::default().balanced_among(&(1..=64).collect());
         let next = Cell::new(0_u16);
         bencher.bench_local(|| {
             next.set(next.get().wrapping_add(7919));
@@ -127,6 +127,6 @@ mod ring {
 
     #[divan::bench(args = [3, 64, 1024])]
     fn table(groups: u32) -> SlotTable {
-        SlotTable::default().shared_among(&(1..=groups).collect())
+        SlotTable::default().balanced_among(&(1..=groups).collect())
     }
 }

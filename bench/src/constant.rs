@@ -1,5 +1,5 @@
-//! A bare axum server that answers every key with the same: what the HTTP of this ecosystem costs when nothing is behind
-//! it, so that Quorate's own share can be told.
+//! A bare axum server that returns a constant response for every key. It is the HTTP baseline against which
+//! Quorate's own overhead is measured.
 
 use std::net::SocketAddr;
 
@@ -12,17 +12,17 @@ use axum::serve::ListenerExt as _;
 use clap::Args;
 use tokio::net::TcpListener;
 
-/// As long as what Quorate answers for a value of 100 bytes.
+/// The same length as Quorate's response for a 100-byte value.
 const BODY: &str = concat!(
     r#"{"key":"0123456789abcdef","value":"0123456789012345678901234567890123456789012345678901234567890123456789"#,
     r#"012345678901234567890123456789","version":123456,"ttl_ms":null,"created_ms":1700000000000,"#,
     r#""modified_ms":1700000000000,"group":1,"consistency":"lease"}"#,
 );
 
-/// Where to listen.
+/// Arguments of the `constant` command.
 #[derive(Debug, Args)]
 pub(crate) struct ConstantArguments {
-    /// Address it listens on.
+    /// Address to listen on.
     #[arg(long, default_value = "127.0.0.1:18070")]
     listen: SocketAddr,
 }
@@ -33,16 +33,17 @@ pub(crate) fn run(arguments: &ConstantArguments) -> anyhow::Result<()> {
     runtime.block_on(async {
         let listening = TcpListener::bind(arguments.listen).await;
         let listener = listening.with_context(|| format!("listen on {}", arguments.listen))?;
-        let routes = Router::new().route("/v1/kv/{namespace}/{key}", get(answer).put(answer));
-        // As every server measured beside it: else answers to a pipeline wait for acknowledgements that come late.
+        let routes = Router::new().route("/v1/kv/{namespace}/{key}", get(respond).put(respond));
+        // Set `TCP_NODELAY` like the other measured servers; otherwise pipelined responses wait for delayed
+        // ACKs.
         let listener = listener.tap_io(|stream| {
-            // Where it cannot be set, its connection is slow; nothing else depends on it.
+            // A failure only makes this connection slower.
             let _ = stream.set_nodelay(true);
         });
         Ok(axum::serve(listener, routes).await?)
     })
 }
 
-async fn answer() -> impl IntoResponse {
+async fn respond() -> impl IntoResponse {
     ([(CONTENT_TYPE, "application/json")], BODY)
 }

@@ -1,8 +1,8 @@
-//! `quorate-bench`: measures a running server, Quorate or another, and what the store costs.
+//! `quorate-bench`: benchmarks a running server (Quorate or another), or the storage layer in process.
 //!
-//! [`load`] pushes, in a closed loop (what so many callers get) or an open one (what callers see at a given rate).
-//! What is measured speaks through [`driver::Driver`], so that all protocols share load, clock and report.
-//! [`store`] needs no server: it drives the store's own code in this process.
+//! [`load`] generates load in a closed loop (throughput for a number of clients) or an open loop (latency at
+//! a given rate). Each protocol implements [`driver::Driver`], so all share the same load, timing and
+//! reports. [`store`] needs no server.
 
 mod constant;
 mod driver;
@@ -31,23 +31,23 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures a running server, or the store.
+/// Benchmarks a running server, or Quorate's storage layer.
 #[derive(Debug, Parser)]
 #[command(version)]
 enum Arguments {
-    /// A running server: Quorate, Redis, etcd, memcached.
+    /// Generate load against a running server: Quorate, Redis, etcd or memcached.
     Load(Box<LoadArguments>),
-    /// Serves a constant by bare axum, to compare HTTP with.
+    /// Serve a constant response with bare axum, as an HTTP baseline.
     Constant(ConstantArguments),
-    /// How long writes stop when the leader goes.
+    /// Measure write downtime when the leader fails.
     Failover(FailoverArguments),
-    /// Systems beside each other, from the reports of one session.
+    /// Compare systems, using the reports of one session.
     Ratios(RatioArguments),
-    /// The store in this process, without a cluster.
+    /// Benchmark the storage layer in process, without a cluster.
     Store {
         #[command(subcommand)]
         command: StoreCommand,
-        /// Prints a JSON array in place of tables.
+        /// Print a JSON array instead of tables.
         #[arg(long, global = true)]
         json: bool,
     },

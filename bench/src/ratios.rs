@@ -1,5 +1,5 @@
-//! `quorate-bench ratios`: the reports of one session beside each other. For each workload the median of the repeats
-//! with the smallest and the largest, and how many times the baseline that is.
+//! `quorate-bench ratios`: compares the reports of one session. For each workload it shows the median,
+//! minimum and maximum of the repeats, and the ratio to a baseline system.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,17 +11,17 @@ use clap::Args;
 use crate::report::json;
 use crate::report::summary::Report;
 
-/// What to compare.
+/// Arguments of the `ratios` command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RatioArguments {
-    /// Folder with the reports (`load --json`, with a `--label`) of one session.
-    folder: PathBuf,
+    /// Directory with the reports of one session (from `load --json` with a `--label`).
+    dir: PathBuf,
     /// The system all others are compared with.
     #[arg(long, default_value = "quorate-resp")]
     baseline: String,
 }
 
-/// One system under one workload, a figure for each repeat.
+/// One system's results for one workload, with one value per repeat.
 #[derive(Debug, Default)]
 struct Repeats {
     per_second: Vec<f64>,
@@ -38,17 +38,17 @@ type Session = BTreeMap<String, BTreeMap<String, Repeats>>;
 /// Prints the table.
 pub(crate) fn run(arguments: &RatioArguments) -> anyhow::Result<String> {
     let mut session = Session::new();
-    read_folder(&arguments.folder, &mut session)?;
-    ensure!(!session.is_empty(), "no reports with a label in {}", arguments.folder.display());
+    read_reports(&arguments.dir, &mut session)?;
+    ensure!(!session.is_empty(), "no reports with a label in {}", arguments.dir.display());
     Ok(table(&session, &arguments.baseline))
 }
 
-fn read_folder(folder: &Path, session: &mut Session) -> anyhow::Result<()> {
-    let entries = fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))?;
+fn read_reports(dir: &Path, session: &mut Session) -> anyhow::Result<()> {
+    let entries = fs::read_dir(dir).with_context(|| format!("read {}", dir.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.is_dir() {
-            read_folder(&path, session)?;
+            read_reports(&path, session)?;
         } else if path.extension().is_some_and(|extension| extension == "json") {
             let report = fs::read(&path).map_err(Into::into).and_then(|bytes| json::read(&bytes));
             add(session, &report.with_context(|| format!("read {}", path.display()))?);
@@ -57,10 +57,10 @@ fn read_folder(folder: &Path, session: &mut Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs of a sweep are of different rates, so of those none counts.
+/// Sweeps are skipped, because their runs have different rates.
 fn add(session: &mut Session, report: &Report) {
     if let (Some(label), [run]) = (&report.label, &report.runs[..])
-        && let Some(row) = run.whole()
+        && let Some(row) = run.overall()
     {
         let systems = session.entry(label.workload.clone()).or_default();
         let repeats = systems.entry(label.system.clone()).or_default();
@@ -74,7 +74,7 @@ fn add(session: &mut Session, report: &Report) {
 }
 
 fn table(session: &Session, baseline: &str) -> String {
-    let mut text = format!("ratio: operations a second of {baseline} for one of the system\n");
+    let mut text = format!("ratio: operations per second of {baseline} divided by those of the system\n");
     for (workload, systems) in session {
         text += &format!(
             "\n{workload:<26}{:>9}{:>21}{:>9}{:>9}{:>9}{:>10}{:>7}  RATIO\n",
@@ -94,7 +94,7 @@ fn row(system: &str, repeats: &Repeats, ratio: &str) -> String {
     let [_, p99, _] = spread(&repeats.p99_us);
     let range = format!("{min:.0}–{max:.0}");
     let known =
-        |figures: &[f64]| if figures.is_empty() { "-".into() } else { format!("{:.1}", spread(figures)[1]) };
+        |values: &[f64]| if values.is_empty() { "-".into() } else { format!("{:.1}", spread(values)[1]) };
     let (cpu, switches) = (known(&repeats.cpu_us), known(&repeats.switches));
     let errors = repeats.errors;
     format!(
@@ -102,16 +102,16 @@ fn row(system: &str, repeats: &Repeats, ratio: &str) -> String {
     )
 }
 
-/// Of the medians, and the least and the most that any two repeats give.
+/// Returns the ratio of the medians, and the range of ratios between any two repeats.
 fn ratio(base: &Repeats, other: &Repeats) -> String {
     let ([base_min, base_median, base_max], [min, median, max]) =
         (spread(&base.per_second), spread(&other.per_second));
     format!("{:.2} ({:.2}–{:.2})", base_median / median, base_min / max, base_max / min)
 }
 
-/// Smallest, median (of an even number the lower one) and largest.
-fn spread(figures: &[f64]) -> [f64; 3] {
-    let mut sorted = figures.to_vec();
+/// Returns the minimum, the (lower) median and the maximum.
+fn spread(values: &[f64]) -> [f64; 3] {
+    let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
     [at(0), at(sorted.len().saturating_sub(1) / 2), at(sorted.len().saturating_sub(1))]
@@ -124,8 +124,8 @@ mod tests {
 
     fn session() -> Session {
         let mut session = Session::new();
-        for (system, figures) in [("ours", [90.0, 100.0, 110.0]), ("theirs", [60.0, 40.0, 50.0])] {
-            for per_second in figures {
+        for (system, values) in [("ours", [90.0, 100.0, 110.0]), ("theirs", [60.0, 40.0, 50.0])] {
+            for per_second in values {
                 add(&mut session, &sample(system, "set-64", per_second, None));
             }
         }
@@ -151,16 +151,16 @@ mod tests {
     }
 
     #[test]
-    fn reports_are_read_from_folders_and_others_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("ours")).unwrap();
+    fn reports_are_read_recursively_and_other_files_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("ours")).unwrap();
         let mut bytes = Vec::new();
         json::write(&sample("ours", "get", 7.0, None), &mut bytes).unwrap();
-        fs::write(folder.path().join("ours/get.1.json"), bytes).unwrap();
-        fs::write(folder.path().join("notes.txt"), "not a report").unwrap();
-        let arguments = |path: &Path| RatioArguments { folder: path.into(), baseline: "ours".into() };
-        assert!(run(&arguments(folder.path())).unwrap().contains("ours"));
-        fs::write(folder.path().join("broken.json"), "{").unwrap();
-        assert!(run(&arguments(folder.path())).unwrap_err().to_string().contains("broken.json"));
+        fs::write(dir.path().join("ours/get.1.json"), bytes).unwrap();
+        fs::write(dir.path().join("notes.txt"), "not a report").unwrap();
+        let arguments = |path: &Path| RatioArguments { dir: path.into(), baseline: "ours".into() };
+        assert!(run(&arguments(dir.path())).unwrap().contains("ours"));
+        fs::write(dir.path().join("broken.json"), "{").unwrap();
+        assert!(run(&arguments(dir.path())).unwrap_err().to_string().contains("broken.json"));
     }
 }

@@ -1,9 +1,9 @@
-//! Open-loop schedules: work comes due at a fixed rate, whether or not the work before it is done, and a latency
-//! counts from when the work was due. So what waits behind a stall is counted as late, each piece of it.
+//! Open-loop schedules: operations are due at a fixed rate, whether or not earlier ones have finished.
+//! Latency is measured from the scheduled time, so every operation delayed by a stall counts as late.
 
 use std::time::{Duration, Instant};
 
-/// A fixed rate from a start on. Piece `k` is due at `start + k / rate`.
+/// A fixed-rate schedule. Operation `k` is due at `start + k / rate`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Schedule {
     start: Instant,
@@ -12,35 +12,35 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// `per_second` pieces each second from `start` on; at least one.
+    /// Creates a schedule of `per_second` operations per second (at least one) from `start` on.
     pub(crate) fn new(start: Instant, per_second: u64) -> Self {
         Self { start, per_second: per_second.max(1), taken: 0 }
     }
 
-    /// When piece `k` is due.
+    /// Returns when operation `k` is due.
     pub(crate) fn due_at(&self, k: u64) -> Instant {
         let nanoseconds = u128::from(k) * 1_000_000_000 / u128::from(self.per_second);
         self.start + Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
     }
 
-    /// When the next piece is due that was not taken.
+    /// Returns when the next operation not yet taken is due.
     pub(crate) fn next_at(&self) -> Instant {
         self.due_at(self.taken)
     }
 
-    /// Pieces taken so far.
+    /// Returns the number of operations taken so far.
     pub(crate) fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// Pieces due before `at`.
+    /// Returns the number of operations due before `at`.
     pub(crate) fn due_before(&self, at: Instant) -> u64 {
         let nanoseconds = at.saturating_duration_since(self.start).as_nanos();
-        let pieces = (nanoseconds * u128::from(self.per_second)).div_ceil(1_000_000_000);
-        u64::try_from(pieces).unwrap_or(u64::MAX)
+        let operations = (nanoseconds * u128::from(self.per_second)).div_ceil(1_000_000_000);
+        u64::try_from(operations).unwrap_or(u64::MAX)
     }
 
-    /// Takes the pieces due at `now`, at most `max`; none is ever skipped.
+    /// Takes at most `max` operations that are due at `now`. None is ever skipped.
     pub(crate) fn take_due(&mut self, now: Instant, max: u64) -> std::ops::Range<u64> {
         let first = self.taken;
         while self.taken - first < max && self.next_at() <= now {
@@ -57,7 +57,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn pieces_come_due_at_the_rate() {
+    fn operations_are_due_at_the_rate() {
         let start = Instant::now();
         let mut schedule = Schedule::new(start, 1000);
         assert_eq!(schedule.take_due(start, 100), 0..1);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_before_a_time_is_counted() {
+    fn counts_operations_due_before_a_time() {
         let start = Instant::now();
         let schedule = Schedule::new(start, 1000);
         assert_eq!(schedule.due_before(start), 0);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_skips_nothing_and_makes_what_waited_late() {
+    fn stall_skips_nothing_and_delays_waiting_operations() {
         let start = Instant::now();
         let mut schedule = Schedule::new(start, 1000);
         let after_stall = start + 100 * MS;

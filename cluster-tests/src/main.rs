@@ -1,5 +1,5 @@
-//! `cluster-tests`: workloads, crash rounds, nemesis rounds, disk scenarios, judgements and reports from the command
-//! line.
+//! `cluster-tests`: the command line for workloads, crash and nemesis rounds, disk scenarios, history checks
+//! and reports.
 
 mod commands;
 
@@ -15,37 +15,38 @@ use quorate_checker;
 use quorate_checker::{edn, history};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs real nodes under faults, and judges histories.
+/// Runs real nodes under faults and checks their histories.
 #[derive(Debug, Parser)]
 enum Arguments {
-    /// Judges a history of Quorate, such as a failed test leaves behind.
+    /// Check a Quorate history, such as one left by a failed test.
     Check {
         /// JSON lines, or EDN for transactions over lists.
         file: PathBuf,
     },
-    /// Runs workloads against a cluster to which nothing is done, judges every answer, prints a table.
+    /// Run workloads against a fault-free cluster, check every result, and print a summary.
     Run(commands::Run),
-    /// Judges the history in a run's folder and writes report.html and report.json beside it.
+    /// Check the history in a run's directory and write report.html and report.json next to it.
     Report {
-        /// The folder.
-        folder: PathBuf,
+        /// The run's directory.
+        dir: PathBuf,
     },
-    /// Kills nodes at random moments, with or without their power, while clients write; checks that nothing is lost.
+    /// Kill nodes at random, with or without power loss, while clients write, and check that nothing is lost.
     Crash(commands::Crash),
-    /// Writes far more than fits into a cluster's memory while its nodes are killed, and watches what they take.
+    /// Write far more than fits in memory while killing nodes, and check their memory usage.
     Memory(commands::Memory),
-    /// Does everything at once to nodes, networks, disks, clocks and members while clients write; judges each round.
+    /// Inject process, network, disk, clock and membership faults concurrently while clients write, and check
+    /// each round.
     Nemesis(commands::Nemesis),
-    /// Runs whole clusters in one thread each, every choice from a seed, under all kinds of faults.
+    /// Run deterministic, single-threaded simulations of whole clusters under all kinds of faults.
     Sim(commands::Sim),
-    /// Lets the simulator catch seeded bugs, and prints how many seeds each took.
+    /// Check that the simulator catches seeded bugs, and print how many seeds each took.
     #[cfg(feature = "mutants")]
     Mutants(commands::Mutants),
-    /// Runs single faults of disks, each with what must come of it.
+    /// Run individual disk fault scenarios and check their expected outcomes.
     Disk {
-        /// Which; all when none is named.
+        /// The scenarios to run. Default: all.
         scenarios: Vec<Scenario>,
-        /// Where every choice comes from; from QUORATE_SEED or drawn when not given.
+        /// Random seed. Default: QUORATE_SEED, or a random one.
         #[arg(long)]
         seed: Option<u64>,
     },
@@ -53,7 +54,7 @@ enum Arguments {
 
 fn main() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
-    let good = match Arguments::parse() {
+    let passed = match Arguments::parse() {
         Arguments::Check { file } if file.extension().is_some_and(|end| end == "edn") => {
             let verdict = transactions::check(&edn::parse_transactions(&std::fs::read_to_string(file)?)?);
             write!(out, "{verdict}")?;
@@ -68,9 +69,9 @@ fn main() -> anyhow::Result<ExitCode> {
             until_interrupted(run.run(&mut out))?;
             true
         }
-        Arguments::Report { folder } => {
-            let report = report::write(&folder)?;
-            writeln!(out, "{}{}", report.summary, folder.join(report::PAGE).display())?;
+        Arguments::Report { dir } => {
+            let report = report::write(&dir)?;
+            writeln!(out, "{}{}", report.summary, dir.join(report::PAGE).display())?;
             report.valid
         }
         Arguments::Crash(crash) => {
@@ -93,12 +94,12 @@ fn main() -> anyhow::Result<ExitCode> {
             true
         }
     };
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs to the end, to Ctrl-C or to SIGTERM: all end processes and unmount disks.
+/// Runs until completion, Ctrl-C or SIGTERM. In every case, processes are killed and disks unmounted.
 fn until_interrupted(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    // Building the program may take minutes, which are no round's.
+    // Build the binary first. That may take minutes, which must not count against a round's timeout.
     binary::quorate()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {

@@ -1,15 +1,15 @@
-//! Short simulations, in every run of the tests, each in a process of its own.
+//! Short deterministic simulations that run with every `cargo test`, each in its own process.
 
 use std::path::{Path, PathBuf};
 
-use quorate_sim::profiles::Focus;
+use quorate_sim::profiles::Profile;
 use quorate_sim::sweep::Sweep;
-use quorate_sim::{Options, run_apart};
+use quorate_sim::{Options, run_in_subprocess};
 
-/// Simulated seconds of faults in each of these.
+/// Simulated seconds of fault injection per run.
 const SECONDS: u64 = 3;
 
-fn program() -> PathBuf {
+fn binary_path() -> PathBuf {
     env!("CARGO_BIN_EXE_cluster-tests").into()
 }
 
@@ -19,13 +19,13 @@ fn options() -> Options {
 
 fn sweep(seeds: std::ops::Range<u64>, keep: &Path) -> Sweep {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    Sweep { program: program(), seeds, jobs, resume: None, keep: keep.to_owned(), options: options() }
+    Sweep { binary: binary_path(), seeds, jobs, resume: None, keep: keep.to_owned(), options: options() }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = |seed| run_apart(&program(), seed, &options(), folder.path()).unwrap().trace_hash;
+    let dir = tempfile::tempdir().unwrap();
+    let trace = |seed| run_in_subprocess(&binary_path(), seed, &options(), dir.path()).unwrap().trace_hash;
     for seed in 1..=2 {
         assert_eq!(trace(seed), trace(seed), "seed {seed}");
     }
@@ -33,54 +33,56 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn a_few_seeds_find_nothing_wrong() {
-    let mut told = Vec::new();
-    let summary = sweep(100..114, &std::env::temp_dir()).run(&mut told).unwrap();
-    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&told));
+fn short_seed_sweep_finds_no_violation() {
+    let mut output = Vec::new();
+    let summary = sweep(100..114, &std::env::temp_dir()).run(&mut output).unwrap();
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
     assert_eq!(summary.seeds, 14);
 }
 
 #[test]
-fn transactions_over_groups_are_strictly_serialisable() {
-    let mut told = Vec::new();
-    let options = Options { focus: Focus::Transactions, ..options() };
-    let summary = Sweep { options, ..sweep(0..4, &std::env::temp_dir()) }.run(&mut told).unwrap();
-    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&told));
+fn cross_group_transactions_are_strictly_serialisable() {
+    let mut output = Vec::new();
+    let options = Options { profile: Profile::Transactions, ..options() };
+    let summary = Sweep { options, ..sweep(0..4, &std::env::temp_dir()) }.run(&mut output).unwrap();
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
 #[test]
-fn semi_sync_and_async_lose_no_more_than_they_say() {
-    for focus in [Focus::SemiSync, Focus::Blackout, Focus::Async] {
-        let (mut told, options) = (Vec::new(), Options { focus, ..options() });
-        let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut told).unwrap();
-        assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&told));
+fn semi_sync_and_async_lose_no_more_than_documented() {
+    for focus in [Profile::SemiSync, Profile::Blackout, Profile::Async] {
+        let (mut output, options) = (Vec::new(), Options { profile: focus, ..options() });
+        let summary = Sweep { options, ..sweep(0..2, &std::env::temp_dir()) }.run(&mut output).unwrap();
+        assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
     }
 }
 
-/// A leader's snapshot store failed, and requests that waited for the next leader never let go of the node's thread.
+/// Regression test: after a leader's snapshot store failed, requests waiting for the next leader spun without
+/// yielding.
 #[test]
-fn requests_pause_at_a_leader_that_has_failed() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = Options { seconds: Some(1), focus: Focus::SemiSync, ..Options::default() };
-    let outcome = run_apart(&program(), 163, &options, folder.path()).unwrap();
+fn requests_yield_at_a_failed_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { seconds: Some(1), profile: Profile::SemiSync, ..Options::default() };
+    let outcome = run_in_subprocess(&binary_path(), 163, &options, dir.path()).unwrap();
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
 }
 
-/// One of three founders asked for votes and lost its disk before it told the others who the voters are.
+/// Regression test: one of three bootstrap nodes requested votes and lost its disk before it had replicated
+/// the initial membership.
 #[test]
-fn founders_begin_a_group_whose_candidate_was_lost() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = Options { seconds: Some(4), focus: Focus::Rest, ..Options::default() };
-    let outcome = run_apart(&program(), 70_258, &options, folder.path()).unwrap();
+fn group_bootstraps_after_its_first_candidate_is_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { seconds: Some(4), profile: Profile::Quiescence, ..Options::default() };
+    let outcome = run_in_subprocess(&binary_path(), 70_258, &options, dir.path()).unwrap();
     assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
 }
 
 #[test]
-fn a_sweep_goes_on_where_it_was_broken_off() {
-    let folder = tempfile::tempdir().unwrap();
-    let resume = folder.path().join("done");
+fn interrupted_sweep_resumes() {
+    let dir = tempfile::tempdir().unwrap();
+    let resume = dir.path().join("done");
     std::fs::write(&resume, "7 00ff ok\n8 00ff liveness\n9 00").unwrap();
-    let sweep = Sweep { resume: Some(resume), ..sweep(7..9, folder.path()) };
+    let sweep = Sweep { resume: Some(resume), ..sweep(7..9, dir.path()) };
     let summary = sweep.run(&mut Vec::new()).unwrap();
     assert_eq!((summary.seeds, summary.failed), (0, vec![8]));
 }

@@ -1,6 +1,5 @@
-//! openraft's own storage conformance suite, run on the real log and the real state machine together. There
-//! are also tests for what it leaves out: a start from disk with a snapshot, a purged log, and entries after
-//! both.
+//! Runs openraft's storage conformance suite on the real log store and state machine. Further tests cover
+//! what it omits: startup from a snapshot, a purged log, and later entries.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use openraft::{StorageError, StorageHelper};
 use tempfile::TempDir;
 
 use crate::*;
-use quorate_state::command::{Command, Condition, Incr, Packer};
+use quorate_state::command::{Command, Condition, Incr, BatchBuilder};
 use quorate_base::key::Key;
 use quorate_state::map::Lookup;
 use quorate_snapshots::SnapshotStore;
@@ -59,7 +58,7 @@ fn counter() -> Key {
 fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<RaftEntry> {
     let add_one = Command::Incr(Incr { key: counter(), by: 1, init: Some(0), condition: Condition::None });
     let entry = |index| {
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         packer.push(&add_one);
         RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
     };
@@ -80,7 +79,7 @@ async fn count(machine: &mut GroupStateMachine) -> (Option<String>, Option<u64>)
 }
 
 #[tokio::test]
-async fn a_start_takes_the_snapshot_and_then_the_entries_behind_it() {
+async fn startup_loads_the_snapshot_and_then_later_entries() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut machine) = open(dir.path());
     log.blocking_append(entries(1..=30)).await.unwrap();
@@ -103,7 +102,7 @@ async fn a_start_takes_the_snapshot_and_then_the_entries_behind_it() {
 /// The entries are applied before openraft starts. openraft would apply them only after another node or an
 /// election confirms that they are committed.
 #[tokio::test]
-async fn a_start_applies_what_the_log_knows_to_be_committed() {
+async fn startup_applies_entries_known_to_be_committed() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, mut machine) = open(dir.path());
     log.blocking_append(entries(1..=10)).await.unwrap();
@@ -115,7 +114,7 @@ async fn a_start_applies_what_the_log_knows_to_be_committed() {
     drop((log, machine));
 
     let (mut log, mut machine) = open(dir.path());
-    machine.restore(&mut log, &Loads::default()).await.unwrap();
+    machine.restore(&mut log, &SnapshotPreloads::default()).await.unwrap();
     assert_eq!(count(&mut machine).await, (Some("8".into()), Some(8)));
     let start = StorageHelper::new(&mut log, &mut machine).with_id(1).get_initial_state().await.unwrap();
     assert_eq!(start.snapshot_meta.last_log_id, Some(log_id(4)));
@@ -123,7 +122,7 @@ async fn a_start_applies_what_the_log_knows_to_be_committed() {
 }
 
 #[tokio::test]
-async fn a_crash_between_installing_and_purging_is_mended_at_the_start() {
+async fn crash_between_install_and_purge_is_repaired_at_startup() {
     let (source_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (_, mut source) = open(source_dir.path());
     apply(&mut source, entries(1..=50)).await;

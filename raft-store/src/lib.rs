@@ -1,6 +1,6 @@
-//! The adapters to openraft: its type configuration, and the log store and state machine of one group.
+//! The openraft adapters: the type configuration, and one group's log store and state machine.
 //!
-//! openraft's API still changes. So only this module and the server's group layer use its names.
+//! openraft's API is not stable yet, so only this module and the server's group layer depend on it.
 
 #[cfg(any(test, feature = "simulation"))]
 mod random;
@@ -25,8 +25,8 @@ pub use log_store::{GroupLog, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]
 pub use runtime::Runtime;
 pub use state_machine::{
-    ApplyObserver, CommitGate, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, Loads, SharedMap,
-    SnapshotPin, Takeover, replay_offline, snapshot_meta, stored_meta,
+    ApplyObserver, CommitGuard, GroupSnapshot, GroupSnapshotBuilder, GroupStateMachine, SnapshotPreloads, SharedMap,
+    SnapshotPin, LiveInstall, replay_offline, snapshot_meta, stored_meta,
 };
 pub use types::*;
 

@@ -1,4 +1,4 @@
-//! The byte encodings of Raft's own values and messages, for the log and for peers.
+//! Binary encodings of Raft types and RPC messages, used in the log and on the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use openraft::vote::RaftLeaderId as _;
 
 use crate::types::*;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_state::command::PackedEntry;
+use quorate_state::command::CommandBatch;
 
-/// The bytes of an entry in front of its commands: log id, kind and length.
-const ENTRY_HEAD_BYTES_MAX: usize = 30;
+/// The maximum size of an entry's header: log id, kind and length.
+const ENTRY_HEADER_BYTES_MAX: usize = 30;
 
 type Out = Vec<u8>;
 type MessageResult<T> = Result<T, DecodeError>;
@@ -89,21 +89,21 @@ pub fn entry(input: &mut Decoder) -> MessageResult<RaftEntry> {
     let log_id = log_id(input)?;
     let payload = match input.u8()? {
         0 => Payload::Blank,
-        1 => Payload::Normal(PackedEntry::from_bytes(input.bytes()?)?),
+        1 => Payload::Normal(CommandBatch::from_bytes(input.bytes()?)?),
         2 => Payload::Membership(membership(input)?),
         kind => return Err(DecodeError::Unknown { what: "entry kind", value: kind.into() }),
     };
     Ok(RaftEntry { log_id, payload })
 }
 
-/// Appends the description of what a snapshot covers.
+/// Appends snapshot metadata.
 pub fn put_snapshot_meta(out: &mut Out, meta: &SnapshotMeta) {
     put_option(out, meta.last_log_id.as_ref(), put_log_id);
     put_option(out, meta.last_membership.log_id().as_ref(), put_log_id);
     put_membership(out, meta.last_membership.membership());
 }
 
-/// Reads the description of what a snapshot covers.
+/// Reads snapshot metadata.
 pub fn snapshot_meta(input: &mut Decoder) -> MessageResult<SnapshotMeta> {
     let last_log_id = input.option(log_id)?;
     let membership_id = input.option(log_id)?;
@@ -117,7 +117,7 @@ pub fn put_append(out: &mut Out, request: &AppendEntriesRequest<TypeConfig>) {
     put_option(out, request.prev_log_id.as_ref(), put_log_id);
     put_option(out, request.leader_commit.as_ref(), put_log_id);
     put_varint(out, request.entries.len() as u64);
-    out.reserve(payload_bytes(request) + request.entries.len() * ENTRY_HEAD_BYTES_MAX);
+    out.reserve(payload_bytes(request) + request.entries.len() * ENTRY_HEADER_BYTES_MAX);
     request.entries.iter().for_each(|entry| put_entry(out, entry));
 }
 
@@ -140,7 +140,7 @@ pub fn append(input: &mut Decoder) -> MessageResult<AppendEntriesRequest<TypeCon
     })
 }
 
-/// Appends the answer to an append-entries request.
+/// Appends an append-entries response.
 pub fn put_append_response(out: &mut Out, response: &AppendEntriesResponse<TypeConfig>) {
     match response {
         AppendEntriesResponse::Success => out.push(0),
@@ -156,7 +156,7 @@ pub fn put_append_response(out: &mut Out, response: &AppendEntriesResponse<TypeC
     }
 }
 
-/// Reads the answer to an append-entries request.
+/// Reads an append-entries response.
 pub fn append_response(input: &mut Decoder) -> MessageResult<AppendEntriesResponse<TypeConfig>> {
     Ok(match input.u8()? {
         0 => AppendEntriesResponse::Success,
@@ -181,14 +181,14 @@ pub fn vote_request(input: &mut Decoder) -> MessageResult<VoteRequest<TypeConfig
     Ok(request)
 }
 
-/// Appends the answer to a vote request.
+/// Appends a vote response.
 pub fn put_vote_response(out: &mut Out, response: &VoteResponse<TypeConfig>) {
     put_vote(out, &response.vote);
     out.push(u8::from(response.vote_granted));
     put_option(out, response.last_log_id.as_ref(), put_log_id);
 }
 
-/// Reads the answer to a vote request.
+/// Reads a vote response.
 pub fn vote_response(input: &mut Decoder) -> MessageResult<VoteResponse<TypeConfig>> {
     let vote = vote(input)?;
     let granted = input.bool()?;

@@ -1,4 +1,4 @@
-//! Seeded bugs between openraft and the store.
+//! Mutants (seeded bugs) in the openraft adapters.
 
 use quorate_base::mutant;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Random numbers for openraft, from the world if there is one.
+//! The random number generator for openraft, which is deterministic in a simulation.
 
 use std::convert::Infallible;
 
@@ -6,12 +6,12 @@ use rand_core::TryRng;
 
 use quorate_base::simulation::world;
 
-/// A generator: the world's, or outside of one that of the thread.
+/// A generator that uses the simulated world's random numbers, or a real generator outside a simulation.
 #[derive(Debug)]
 pub struct Random<R>(R);
 
 impl<R> Random<R> {
-    /// Draws from `real` outside a world.
+    /// Creates a generator that falls back to `real` outside a simulated world.
     pub fn or(real: R) -> Self {
         Self(real)
     }
@@ -33,8 +33,8 @@ impl<R: TryRng<Error = Infallible>> TryRng for Random<R> {
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         let Some(world) = world() else { return self.0.try_fill_bytes(bytes) };
-        for part in bytes.chunks_mut(8) {
-            part.copy_from_slice(&world.random_u64().to_le_bytes()[..part.len()]);
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&world.random_u64().to_le_bytes()[..chunk.len()]);
         }
         Ok(())
     }
@@ -50,15 +50,15 @@ mod tests {
     use crate::Runtime;
 
     #[test]
-    fn openraft_draws_from_the_world_it_is_in() {
-        let draw = || {
+    fn openraft_uses_the_simulated_random_numbers() {
+        let sample = || {
             let mut random = Runtime::random();
             let mut bytes = [0; 3];
             random.fill_bytes(&mut bytes);
             (random.next_u32(), random.next_u64(), bytes)
         };
-        assert_ne!(draw().1, draw().1);
+        assert_ne!(sample().1, sample().1);
         let _world = enter(Rc::new(Fixed(0x0102_0304_0506_0708)));
-        assert_eq!(draw(), (0x0102_0304, 0x0102_0304_0506_0708, [8, 7, 6]));
+        assert_eq!(sample(), (0x0102_0304, 0x0102_0304_0506_0708, [8, 7, 6]));
     }
 }

@@ -10,7 +10,7 @@ use crate::state_machine::META_GROUP;
 use crate::types::{LogId, Payload, RaftEntry};
 use quorate_base::GroupId;
 use quorate_base::codec::DecodeError;
-use quorate_state::command::{Command, Packer, Txn};
+use quorate_state::command::{Command, BatchBuilder, Txn};
 use quorate_base::key::Key;
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::SharedLog;
@@ -89,7 +89,7 @@ impl CommandAddress {
         log: &SharedLog,
         snapshots: &SnapshotStore,
     ) -> Result<Option<Command>, SkipError> {
-        let covered = snapshots.current(self.group).and_then(|snapshot| snapshot.covers().last);
+        let covered = snapshots.current(self.group).and_then(|snapshot| snapshot.metadata().last);
         if let Some(last) = covered.filter(|last| last.index >= self.index) {
             return Err(SkipError::Applied(last.index));
         }
@@ -103,7 +103,7 @@ impl CommandAddress {
         if command == no_op() || is_skippable(self.group, &command) {
             Ok(Some(command))
         } else {
-            Err(SkipError::Protected(Command::NAMES[command.place()]))
+            Err(SkipError::Protected(Command::NAMES[command.kind_index()]))
         }
     }
 
@@ -116,7 +116,7 @@ impl CommandAddress {
     pub(crate) fn skip_in(&self, entry: &mut RaftEntry) -> Result<(), DecodeError> {
         let is_target = self.is_in(entry);
         let (true, Payload::Normal(packed)) = (is_target, &mut entry.payload) else { return Ok(()) };
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         for (position, command) in packed.commands().enumerate() {
             let command = command?;
             let is_skipped = position == self.position && is_skippable(self.group, &command);
@@ -200,7 +200,7 @@ mod tests {
     /// Returns the commands of entry 2:7 after the one at `address` was skipped twice.
     fn skipped(address: &str, commands: &[Command]) -> Vec<Command> {
         let log_id = LogId { leader_id: LeaderId::new(2, 1), index: 7 };
-        let mut packer = quorate_state::command::Packer::new();
+        let mut packer = quorate_state::command::BatchBuilder::new();
         for command in commands {
             packer.push(command);
         }
@@ -226,8 +226,8 @@ mod tests {
     fn transaction_steps_and_metadata_changes_are_never_skipped() {
         let (id, txn) = (TxnId(1), Txn { watched: Vec::new(), commands: vec![delete(b"a")] });
         for command in [
-            Command::Prepare(Prepare { id, decider: 2, in_order: false, txn: txn.clone() }),
-            Command::Decide(Decide { id, begun_ms: 0, participants: vec![2], in_order: false, txn }),
+            Command::Prepare(Prepare { id, coordinator: 2, in_order: false, txn: txn.clone() }),
+            Command::Decide(Decide { id, start_ms: 0, participants: vec![2], in_order: false, txn }),
             Command::Finish(Finish { id, commits: true }),
             Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() }),
             Command::SkipVersions(SkipVersions),

@@ -1,8 +1,8 @@
-//! tokio's runtime, with random numbers that a simulator can provide. openraft uses them for election
-//! timeouts.
+//! The async runtime for openraft in tests and simulation: tokio, with a random number generator that a
+//! simulator can replace. openraft uses it for election timeouts.
 //!
-//! Everything except [`AsyncRuntime::thread_rng`] is openraft's own adapter to tokio. This wrapper is
-//! compiled for tests and simulation; the released program uses openraft's adapter directly.
+//! Everything except [`AsyncRuntime::thread_rng`] delegates to openraft's tokio adapter, which release builds
+//! use directly.
 
 use std::time::Duration;
 

@@ -5,14 +5,14 @@ use openraft::impls::leader_id_adv;
 
 use crate::Runtime;
 use quorate_base::NodeId;
-use quorate_state::command::{PackedEntry, Replies};
+use quorate_state::command::{CommandBatch, Replies};
 
 /// The types of a Quorate group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
-    type D = PackedEntry;
+    type D = CommandBatch;
     type R = Replies;
     type NodeId = NodeId;
     type Node = openraft::EmptyNode;
@@ -41,12 +41,12 @@ pub type Vote = openraft::impls::Vote<LeaderId>;
 /// The position of an entry in a group's log.
 pub type LogId = openraft::LogId<LeaderId>;
 /// The payload of an entry.
-pub type Payload = openraft::EntryPayload<PackedEntry, NodeId, openraft::EmptyNode>;
+pub type Payload = openraft::EntryPayload<CommandBatch, NodeId, openraft::EmptyNode>;
 /// An entry of a group's log.
 pub type RaftEntry = openraft::impls::Entry<LeaderId, Payload>;
 /// The voters and learners of a group.
 pub type Membership = openraft::Membership<NodeId, openraft::EmptyNode>;
 /// A membership with the log id that set it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, openraft::EmptyNode>;
-/// The description of what a snapshot covers.
+/// openraft's snapshot metadata.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

@@ -1,4 +1,4 @@
-//! Backups, exports and imports, by the commands that people type.
+//! Backup, restore, export and import through the CLI.
 
 use std::fs;
 use std::io::Write;
@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
 
-/// Runs `quorate` on a cluster, with this on its stdin.
+/// Runs `quorate` against a cluster, with `input` on stdin.
 pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let endpoint = format!("--endpoint={}", cluster.servers[0].http);
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
@@ -32,8 +32,8 @@ pub(crate) fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Strin
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Returns all keys of a cluster with their values, in order. Deadlines count in seconds: they may be a millisecond apart, since each
-/// group has its own time.
+/// Exports all keys and values, sorted. Deadlines are rounded to seconds, because each group has its own
+/// clock and they may differ by a millisecond.
 fn exported(cluster: &Cluster) -> Vec<String> {
     let rounded = |line: &str| {
         let Some((before, deadline)) = line.split_once("\"expires_at_ms\":") else { return line.to_owned() };
@@ -45,7 +45,7 @@ fn exported(cluster: &Cluster) -> Vec<String> {
     lines
 }
 
-/// Returns a deadline that is far from where [`exported`] rounds the other way.
+/// Returns a deadline on a whole second, far from the rounding boundary of [`exported`].
 fn whole_second_in(seconds: u64) -> u64 {
     quorate_util::clock::wall_ms() / 1000 + seconds
 }
@@ -62,12 +62,12 @@ async fn fill(cluster: &Cluster) -> Redis {
         "xadd stream 1-1 f v",
         "xgroup create stream readers 0",
     ] {
-        let answer = redis.ask(command).await;
-        assert!(!answer.starts_with('-'), "{command}: {answer}");
+        let reply = redis.call(command).await;
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
     }
-    redis.ask_words(&["SET", "bytes", "a\r\n\u{1}"]).await;
+    redis.call_args(&["SET", "bytes", "a\r\n\u{1}"]).await;
     for key in 0..500 {
-        redis.ask(&format!("set key:{key} {key}")).await;
+        redis.call(&format!("set key:{key} {key}")).await;
     }
     redis
 }
@@ -83,12 +83,12 @@ async fn version(cluster: &Cluster, key: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_goes_into_clusters_of_any_size_and_versions_go_on() {
-    let (source, folder) = (Cluster::of(3).await, tempfile::tempdir().unwrap());
-    let place = folder.path().to_str().unwrap();
+async fn backup_restores_to_any_group_count_and_versions_increase() {
+    let (source, dir) = (Cluster::of(3).await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
     let mut redis = fill(&source).await;
     text(&source, &["namespace", "set", "default", "--eviction=none"], b"");
-    text(&source, &["backup", "create", place], b"");
+    text(&source, &["backup", "create", location], b"");
     for command in [
         "set text new",
         "del list",
@@ -96,66 +96,66 @@ async fn a_backup_goes_into_clusters_of_any_size_and_versions_go_on() {
         &format!("expireat key:1 {}", whole_second_in(9000)),
         "set added 1",
     ] {
-        redis.ask(command).await;
+        redis.call(command).await;
     }
-    text(&source, &["backup", "create", "--changes", place], b"");
+    text(&source, &["backup", "create", "--incremental", location], b"");
     let (expected, before) = (exported(&source), version(&source, "text").await);
-    redis.ask("flushall").await;
+    redis.call("flushall").await;
     for count in [1, 3, 7] {
         let target = Cluster::single_with(groups(count)).await;
-        text(&target, &["backup", "restore", place], b"");
+        text(&target, &["backup", "restore", location], b"");
         assert_eq!(exported(&target), expected, "{count} groups");
         assert!(version(&target, "text").await > before);
         assert_eq!(target.client(0).get("/v1/namespaces/default").await.json(200)["eviction"], "none");
-        let again = text(&target, &["backup", "restore", place], b"");
+        let again = text(&target, &["backup", "restore", location], b"");
         assert!(again.starts_with("0 keys written"), "{again}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_written_of_a_damaged_backup() {
-    let (cluster, folder) = (Cluster::single().await, tempfile::tempdir().unwrap());
-    let place = folder.path().to_str().unwrap();
+async fn corrupt_backup_restores_nothing() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    let location = dir.path().to_str().unwrap();
     let mut redis = fill(&cluster).await;
-    text(&cluster, &["backup", "create", place], b"");
-    redis.ask("flushall").await;
-    let file = fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path();
+    text(&cluster, &["backup", "create", location], b"");
+    redis.call("flushall").await;
+    let file = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     let mut bytes = fs::read(&file).unwrap();
     let last = bytes.len() - 40;
     bytes[last] ^= 1;
     fs::write(&file, bytes).unwrap();
     for command in ["verify", "restore"] {
-        let refused = run(&cluster, &["backup", command, place], b"");
+        let refused = run(&cluster, &["backup", command, location], b"");
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
         let name = file.file_name().unwrap().to_str().unwrap();
         assert!(!refused.status.success() && why.contains(name), "{command}: {why}");
     }
-    assert_eq!(redis.ask("dbsize").await, ":0");
+    assert_eq!(redis.call("dbsize").await, ":0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_exported_can_be_imported_as_json_and_as_commands() {
+async fn export_round_trips_as_json_and_as_commands() {
     let cluster = Cluster::single().await;
     let mut redis = fill(&cluster).await;
     let expected = exported(&cluster);
     let lines = text(&cluster, &["export"], b"");
     let commands = run(&cluster, &["export", "--format=redis"], b"").stdout;
-    redis.ask("flushall").await;
+    redis.call("flushall").await;
     text(&cluster, &["import", "-"], lines.as_bytes());
     assert_eq!(exported(&cluster), expected);
-    redis.ask("flushall").await;
+    redis.call("flushall").await;
     redis.send(&commands).await;
     for _ in &expected {
-        assert_eq!(redis.answer().await, "+OK");
+        assert_eq!(redis.read_reply().await, "+OK");
     }
     assert_eq!(exported(&cluster), expected);
-    // A line that makes no sense is named.
+    // The error identifies the invalid line.
     let refused = run(&cluster, &["import", "-"], b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\"}\n");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("line 2: `value` is missing"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dump_of_redis_is_imported_with_its_databases() {
+async fn rdb_file_is_imported() {
     let cluster = Cluster::single().await;
     let dump =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-tests/data/rdb/hash_as_listpack_with_hfe.rdb");
@@ -164,31 +164,31 @@ async fn a_dump_of_redis_is_imported_with_its_databases() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--field-ttl"));
     text(&cluster, &["import", dump, "--field-ttl=never"], b"");
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("hget listpack-hfe F2").await, "\"V2\"");
+    assert_eq!(redis.call("hget listpack-hfe F2").await, "\"V2\"");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_takes_backups_by_itself() {
-    let (cluster, folder) = (Cluster::single().await, tempfile::tempdir().unwrap());
+async fn scheduled_backups_run() {
+    let (cluster, dir) = (Cluster::single().await, tempfile::tempdir().unwrap());
     fill(&cluster).await;
     let client = &cluster.servers[0].client;
     client.get("/v1/backup/schedule").await.problem(404, "miss");
-    let schedule = json!({ "place": folder.path(), "every_ms": 3_600_000, "keep_ms": 3_600_000 });
+    let schedule = json!({ "location": dir.path(), "every_ms": 3_600_000, "keep_ms": 3_600_000 });
     client.put("/v1/backup/schedule", &schedule.to_string()).await.json(200);
     let last = async || client.get("/v1/backup/schedule").await.json(200)["last_ms"].as_u64();
     eventually("a backup is taken", last).await;
-    let told = text(&cluster, &["backup", "verify", folder.path().to_str().unwrap()], b"");
-    assert!(told.ends_with("is whole: 508 keys\n"), "{told}");
-    let too_often = json!({ "place": folder.path(), "every_ms": 5, "keep_ms": 5 });
-    client.put("/v1/backup/schedule", &too_often.to_string()).await.refused(422, "invalid-value");
-    let anywhere = json!({ "place": "backups", "every_ms": 3_600_000, "keep_ms": 3_600_000 });
-    client.put("/v1/backup/schedule", &anywhere.to_string()).await.refused(422, "invalid-value");
-    let for_ever = json!({ "place": folder.path(), "every_ms": 3_600_000, "keep_ms": u64::MAX });
-    client.put("/v1/backup/schedule", &for_ever.to_string()).await.refused(422, "invalid-value");
-    let never = json!({ "place": folder.path(), "every_ms": 3_600_000, "keep_ms": 1, "last_ms": u64::MAX });
-    client.put("/v1/backup/schedule", &never.to_string()).await.refused(422, "invalid-value");
-    let later = json!({ "place": folder.path(), "every_ms": 7_200_000, "keep_ms": 3_600_000, "last_ms": 1 });
+    let output = text(&cluster, &["backup", "verify", dir.path().to_str().unwrap()], b"");
+    assert!(output.ends_with("is intact: 508 keys\n"), "{output}");
+    let too_often = json!({ "location": dir.path(), "every_ms": 5, "keep_ms": 5 });
+    client.put("/v1/backup/schedule", &too_often.to_string()).await.not_applied(422, "invalid-value");
+    let anywhere = json!({ "location": "backups", "every_ms": 3_600_000, "keep_ms": 3_600_000 });
+    client.put("/v1/backup/schedule", &anywhere.to_string()).await.not_applied(422, "invalid-value");
+    let forever = json!({ "location": dir.path(), "every_ms": 3_600_000, "keep_ms": u64::MAX });
+    client.put("/v1/backup/schedule", &forever.to_string()).await.not_applied(422, "invalid-value");
+    let never = json!({ "location": dir.path(), "every_ms": 3_600_000, "keep_ms": 1, "last_ms": u64::MAX });
+    client.put("/v1/backup/schedule", &never.to_string()).await.not_applied(422, "invalid-value");
+    let later = json!({ "location": dir.path(), "every_ms": 7_200_000, "keep_ms": 3_600_000, "last_ms": 1 });
     let known = client.put("/v1/backup/schedule", &later.to_string()).await.json(200);
-    assert_eq!(known["last_ms"].as_u64(), last().await, "the cluster knows when the last one was");
+    assert_eq!(known["last_ms"].as_u64(), last().await, "the cluster keeps its own record of the last backup");
     assert_eq!(client.delete("/v1/backup/schedule").await.status, 204);
 }

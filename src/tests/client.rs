@@ -1,11 +1,11 @@
-//! `quorate_client` with a cluster.
+//! Tests of the Rust client library against a cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{ChangeEvent, ChangesOf, Client, EntryValue, GoneCause, HttpPeers, NearCache, NearOptions, OriginAnswer, OriginError, Put};
+use quorate_client::{ChangeEvent, WatchOptions, Client, EntryValue, RemovalCause, HttpPeers, NearCache, NearCacheOptions, OriginResult, OriginError, Put};
 
 use crate::support::{Cluster, Server, eventually};
 
@@ -14,7 +14,7 @@ fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_reads_and_writes() {
+async fn client_reads_and_writes() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
     assert!(client.get("user/42").await.unwrap().is_none());
@@ -36,14 +36,14 @@ async fn an_application_reads_and_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_fetches_what_is_missing_once() {
+async fn read_through_loads_a_missing_key_once() {
     let cluster = Cluster::of(3).await;
-    let asked = AtomicUsize::new(0);
+    let loads = AtomicUsize::new(0);
     let read = |client: Client| {
-        let asked = &asked;
+        let loads = &loads;
         async move {
             let load = async || {
-                asked.fetch_add(1, SeqCst);
+                loads.fetch_add(1, SeqCst);
                 Ok::<_, String>(Put::new("Ann").expires_in(Duration::from_secs(60)))
             };
             client.get_or_load("user:42", load).await.unwrap()
@@ -52,72 +52,72 @@ async fn an_application_fetches_what_is_missing_once() {
     let readers = (0..50).map(|_| read(client(&cluster)));
     let is_ann = |value: &Option<EntryValue>| value.as_ref().is_some_and(|value| value.text() == Some("Ann"));
     assert!(join_all(readers).await.iter().all(is_ann));
-    assert_eq!(asked.load(SeqCst), 1);
-    // It is loaded anew before its time is over, and stays if that fails.
+    assert_eq!(loads.load(SeqCst), 1);
+    // The value is refreshed before it expires, and kept if the refresh fails.
     let (client_of, minute) = (client(&cluster), Duration::from_secs(60));
     let newer = client_of.get_or_refresh("user:42", minute, async || Ok::<_, String>(Put::new("Bob"))).await;
     assert_eq!(newer.unwrap().unwrap().text(), Some("Bob"));
     client_of.put("user:42", Put::new("Ann").expires_in(minute)).await.unwrap();
     let kept = client_of.get_or_refresh("user:42", minute, async || Err::<Put, _>("no database")).await;
     assert!(is_ann(&kept.unwrap()));
-    // Nobody looks again for what is not there, until it is written.
+    // Negative caching: a key that is missing at the origin is not loaded again until it is written.
     for _ in 0..2 {
         let load = async || {
-            asked.fetch_add(1, SeqCst);
-            Ok::<_, String>(OriginAnswer::Absent(minute))
+            loads.fetch_add(1, SeqCst);
+            Ok::<_, String>(OriginResult::Absent(minute))
         };
         assert!(client_of.get_or_load("user:44", load).await.unwrap().is_none());
     }
-    assert_eq!(asked.into_inner(), 2);
+    assert_eq!(loads.into_inner(), 2);
     let failed = client(&cluster).get_or_load("user:43", async || Err::<Put, _>("no database")).await;
     assert!(matches!(failed, Err(OriginError::Load("no database"))), "{failed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_writes_under_a_lock() {
+async fn fenced_write_fails_after_the_lock_changes_owner() {
     let cluster = Cluster::of(3).await;
     let (client, long) = (client(&cluster), Duration::from_secs(60));
-    let first = client.take_lock("a job", "first", long, Duration::ZERO).await.unwrap().unwrap();
-    assert!(client.take_lock("a job", "second", long, Duration::ZERO).await.unwrap().is_none());
-    client.put("report", Put::new("1").under(&first)).await.unwrap();
+    let first = client.acquire_lock("a job", "first", long, Duration::ZERO).await.unwrap().unwrap();
+    assert!(client.acquire_lock("a job", "second", long, Duration::ZERO).await.unwrap().is_none());
+    client.put("report", Put::new("1").fenced_by(&first)).await.unwrap();
     let (second, released) =
-        tokio::join!(client.take_lock("a job", "second", long, long), client.release_lock(&first));
+        tokio::join!(client.acquire_lock("a job", "second", long, long), client.release_lock(&first));
     assert!(released.unwrap() && second.unwrap().unwrap().fence > first.fence);
-    let late = client.put("report", Put::new("2").under(&first)).await.unwrap_err();
+    let late = client.put("report", Put::new("2").fenced_by(&first)).await.unwrap_err();
     assert!(late.is_version_mismatch(), "{late}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_hears_what_changes() {
+async fn client_receives_the_change_feed() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
-    let mut changes = client.changes(ChangesOf { prefix: "user:".into(), ..ChangesOf::default() });
+    let mut changes = client.changes(WatchOptions { prefix: "user:".into(), ..WatchOptions::default() });
     assert!(matches!(changes.next().await.unwrap(), ChangeEvent::Reset));
     for key in ["other", "user:1"] {
         client.put(key, "Ann").await.unwrap();
     }
     client.delete("user:1").await.unwrap();
-    let mut heard = Vec::new();
-    while heard.len() < 2 {
+    let mut events = Vec::new();
+    while events.len() < 2 {
         match changes.next().await.unwrap() {
             ChangeEvent::Progress => {}
-            event => heard.push(event),
+            event => events.push(event),
         }
     }
-    assert!(matches!(&heard[0], ChangeEvent::Put { key, .. } if key == "user:1"), "{heard:?}");
+    assert!(matches!(&events[0], ChangeEvent::Put { key, .. } if key == "user:1"), "{events:?}");
     let gone =
-        matches!(&heard[1], ChangeEvent::Gone { key, cause: GoneCause::Delete, .. } if key == "user:1");
-    assert!(gone, "{heard:?}");
+        matches!(&events[1], ChangeEvent::Removed { key, cause: RemovalCause::Delete, .. } if key == "user:1");
+    assert!(gone, "{events:?}");
     while changes.age().is_none() {
         changes.next().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_near_cache_hears_of_the_writes_of_others() {
+async fn near_cache_sees_writes_of_other_clients() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
-    let options = NearOptions { max_age: Duration::from_secs(3600), ..NearOptions::default() };
+    let options = NearCacheOptions { max_age: Duration::from_secs(3600), ..NearCacheOptions::default() };
     let cache = NearCache::new(client.clone(), options);
     let version = async || cache.get("k").await.unwrap().entry.map(|entry| entry.version);
     for value in 0..3 {
@@ -125,32 +125,32 @@ async fn a_near_cache_hears_of_the_writes_of_others() {
         let is_seen = async || (version().await == Some(written.version)).then_some(());
         eventually("the new value is seen", is_seen).await;
     }
-    // What it kept is confirmed again and again.
+    // The cached value is revalidated periodically.
     let age = async || cache.get("k").await.unwrap().age;
-    eventually("a kept value", async || (age().await > Duration::from_millis(100)).then_some(())).await;
-    eventually("it is confirmed", async || (age().await < Duration::from_secs(3)).then_some(())).await;
+    eventually("the value is served from the near cache", async || (age().await > Duration::from_millis(100)).then_some(())).await;
+    eventually("the cached value is revalidated", async || (age().await < Duration::from_secs(3)).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_near_cache_keeps_its_bound_when_the_leaders_are_gone() {
+async fn near_cache_respects_max_age_without_a_leader() {
     let mut cluster = Cluster::of(3).await;
     let only = vec![format!("http://{}", cluster.servers[0].http)];
-    let client = Client::with(Arc::new(only), Arc::new(HttpPeers::new(None)));
+    let client = Client::from_parts(Arc::new(only), Arc::new(HttpPeers::new(None)));
     client.put("k", "old").await.unwrap();
-    let options = NearOptions { max_age: Duration::from_secs(2), ..NearOptions::default() };
+    let options = NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() };
     let cache = NearCache::new(client, options);
-    let is_kept = async || (cache.get("k").await.unwrap().age > Duration::from_millis(100)).then_some(());
-    eventually("a kept value", is_kept).await;
-    // The node that is left still has the entry, and cannot know whether it was written since.
+    let is_cached = async || (cache.get("k").await.unwrap().age > Duration::from_millis(100)).then_some(());
+    eventually("the value is served from the near cache", is_cached).await;
+    // The remaining node still has the entry, but cannot know whether it is current.
     cluster.servers.drain(1..).for_each(Server::kill);
     let is_refused = async || cache.get("k").await.is_err().then_some(());
-    eventually("what may be too old is not served", is_refused).await;
+    eventually("a possibly stale value is not served", is_refused).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn near_cache_reads_its_own_writes() {
     let cluster = Cluster::of(3).await;
-    let cache = NearCache::new(client(&cluster), NearOptions::default());
+    let cache = NearCache::new(client(&cluster), NearCacheOptions::default());
     let version = async || cache.get("k").await.unwrap().entry.map(|entry| entry.version);
     for value in 0..20 {
         let written = cache.put("k", value.to_string()).await.unwrap();

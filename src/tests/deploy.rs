@@ -1,4 +1,4 @@
-//! What `deploy/` and `docs/` say about metrics and alerts agrees: with each other, and with what a node exports.
+//! Checks that the metrics and alerts in `deploy/` and `docs/` match each other and what a node exports.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use crate::support::Cluster;
 const ALERTS: &str = "deploy/prometheus/alerts.yml";
 const DASHBOARD: &str = "deploy/grafana/dashboards/quorate.json";
 const METRICS: &str = "docs/metrics.md";
-/// Has the metrics of `quorate mirror`, which is a process of its own.
+/// Documents the metrics of `quorate mirror`, which runs as a separate process.
 const MIRRORS: &str = "docs/mirrors.md";
 
 fn file(path: &str) -> String {
@@ -19,12 +19,13 @@ fn file(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The metrics `text` names, whatever part of a histogram it means. Names with a colon are recorded by rules.
-fn named(text: &str) -> BTreeSet<String> {
+/// Returns the metric families mentioned in `text`, without histogram suffixes. Skips recording rules, whose
+/// names contain a colon.
+fn metric_names(text: &str) -> BTreeSet<String> {
     let part_of_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-    let words = text.split(|c| !part_of_name(c));
-    let ours = words.filter(|word| word.starts_with("quorate_") || word.starts_with("process_"));
-    ours.filter(|word| !word.contains(':')).map(|word| family(word).to_owned()).collect()
+    let tokens = text.split(|c| !part_of_name(c));
+    let ours = tokens.filter(|token| token.starts_with("quorate_") || token.starts_with("process_"));
+    ours.filter(|token| !token.contains(':')).map(|token| family(token).to_owned()).collect()
 }
 
 fn family(name: &str) -> &str {
@@ -32,20 +33,20 @@ fn family(name: &str) -> &str {
     ends.iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name)
 }
 
-/// The first cell of each row of the tables of a document, which is the name.
+/// Returns the metric names in the first column of a document's tables.
 fn documented(path: &str) -> BTreeSet<String> {
     let text = file(path);
     let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     cells.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// The texts behind `key: ` in a YAML file.
+/// Returns the values of all `key` lines in a YAML file.
 fn values_of(text: &str, key: &str) -> Vec<String> {
     let lines = text.lines().map(|line| line.trim_start().trim_start_matches("- "));
     lines.filter_map(|line| Some(line.strip_prefix(key)?.trim().to_owned())).collect()
 }
 
-/// The expressions of a dashboard's panels, and the names of the recorded series they may use.
+/// Collects the PromQL expressions of a dashboard's panels.
 fn expressions(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
@@ -58,7 +59,7 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_metric_of_a_node_is_documented_and_no_other() {
+async fn exported_metrics_match_the_documentation() {
     let cluster = Cluster::single().await;
     let reply = cluster.client(0).get("/metrics").await;
     let text = std::str::from_utf8(&reply.body).unwrap();
@@ -69,7 +70,7 @@ async fn every_metric_of_a_node_is_documented_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn look_ups_are_counted_by_what_they_found() {
+async fn reads_are_counted_as_hits_and_misses() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("/v1/kv/default/m", r#"{"value":1}"#).await.json(201);
@@ -85,11 +86,11 @@ async fn look_ups_are_counted_by_what_they_found() {
 }
 
 #[test]
-fn alerts_and_dashboard_name_only_metrics_there_are() {
+fn alerts_and_dashboard_use_only_documented_metrics() {
     let documented = &documented(METRICS) | &documented(MIRRORS);
     for path in [ALERTS, "deploy/prometheus/alerts_test.yml", DASHBOARD] {
-        let unknown: Vec<String> = named(&file(path)).difference(&documented).cloned().collect();
-        assert_eq!(unknown, Vec::<String>::new(), "named in {path} and exported by nobody");
+        let unknown: Vec<String> = metric_names(&file(path)).difference(&documented).cloned().collect();
+        assert_eq!(unknown, Vec::<String>::new(), "used in {path} but not documented");
     }
 }
 
@@ -106,7 +107,7 @@ fn every_alert_has_a_test_and_a_section_of_the_runbook() {
         assert!(sections.contains(alert.as_str()), "{alert} has no section in the runbook");
     }
     for section in sections.iter().filter(|section| section.starts_with("Quorate")) {
-        assert!(alerts.iter().any(|alert| alert == section), "{section} is no alert");
+        assert!(alerts.iter().any(|alert| alert == section), "{section} is not an alert");
     }
 }
 
@@ -118,16 +119,16 @@ fn the_dashboard_uses_only_series_that_rules_record() {
     expressions(&serde_json::from_str(&file(DASHBOARD)).unwrap(), &mut all);
     assert!(all.len() >= 10, "{all:?}");
     for expression in all {
-        let words = expression.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_' || c == ':'));
-        for word in words.filter(|word| word.starts_with("quorate:")) {
-            assert!(recorded.iter().any(|name| name == word), "no rule records {word}");
+        let tokens = expression.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_' || c == ':'));
+        for token in tokens.filter(|token| token.starts_with("quorate:")) {
+            assert!(recorded.iter().any(|name| name == token), "no rule records {token}");
         }
     }
 }
 
 #[test]
-fn names_are_found_in_any_text() {
+fn metric_names_are_extracted_from_text() {
     let text =
         r#"rate(quorate_a_seconds_bucket{le="1"}[5m]) / quorate:b:rate5m + process_c "quorate_d_total""#;
-    assert_eq!(Vec::from_iter(named(text)), ["process_c", "quorate_a_seconds", "quorate_d_total"]);
+    assert_eq!(Vec::from_iter(metric_names(text)), ["process_c", "quorate_a_seconds", "quorate_d_total"]);
 }

@@ -49,16 +49,16 @@ async fn an_invalid_key_stops_the_import_before_any_write_unless_it_is_skipped()
         "{message}"
     );
     assert!(code == 1 && message.contains("nothing was changed"), "{message}");
-    assert_eq!(redis.ask("dbsize").await, ":0");
+    assert_eq!(redis.call("dbsize").await, ":0");
     let result = text(&cluster, &["import", "-", "--skip-invalid"], lines.as_bytes());
     assert!(result.starts_with("100 keys written, 6 skipped as invalid"), "{result}");
-    assert_eq!(redis.ask("dbsize").await, ":100");
+    assert_eq!(redis.call("dbsize").await, ":100");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_predicts_the_result_and_changes_nothing() {
     let (cluster, mut redis) = cluster_with_small_values().await;
-    redis.ask("set a own").await;
+    redis.call("set a own").await;
     let lines = b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":2}\n";
     for (flag, expected) in [
         ("--ns=default", "dry run: 1 keys would be written, 1 were there already,"),
@@ -68,7 +68,7 @@ async fn a_dry_run_predicts_the_result_and_changes_nothing() {
         let result = text(&cluster, &["import", "-", "--dry-run", flag], lines);
         assert!(result.starts_with(expected), "{flag}: {result}");
     }
-    assert_eq!(redis.ask("mget a b").await, "[\"own\", nil]");
+    assert_eq!(redis.call("mget a b").await, "[\"own\", nil]");
     assert_eq!(cluster.client(0).get("/v1/namespaces/new").await.status, 404);
 }
 
@@ -84,13 +84,13 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     assert!(code == 1 && message.contains("nothing was changed"), "{message}");
     let result = text(&target, &["import", &url, "--dry-run", "--skip-invalid"], b"");
     assert!(result.starts_with("dry run: 100 keys would be written, 1 skipped"), "{result}");
-    assert_eq!(redis.ask("dbsize").await, ":0");
+    assert_eq!(redis.call("dbsize").await, ":0");
     let result = text(&target, &["import", &url, "--skip-invalid", "--hot-first"], b"");
     assert!(result.starts_with("100 keys written, 1 skipped"), "{result}");
 
     let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().to_str().unwrap();
-    text(&source, &["backup", "create", place], b"");
-    let (code, message) = failure(&target, &["backup", "restore", place, "--replace"], b"");
+    let location = directory.path().to_str().unwrap();
+    text(&source, &["backup", "create", location], b"");
+    let (code, message) = failure(&target, &["backup", "restore", location, "--replace"], b"");
     assert!(code == 6 && message.contains("outcome: partial (at least 100 keys were written"), "{message}");
 }

@@ -1,4 +1,5 @@
-//! Values that would not load again are rejected on the way in, and reported if a bug has stored one.
+//! Values that could not be loaded from a snapshot are rejected on write, and reported if a bug has stored
+//! one.
 
 use std::process::Command as ProcessCommand;
 use std::time::Duration;
@@ -62,24 +63,24 @@ async fn restore_rejects_a_stream_whose_last_id_is_below_its_top_entry() {
     let payload: Vec<u8> = (0..INVALID_STREAM.len()).step_by(2).map(byte).collect();
     redis.send(&restore("st", &payload)).await;
     assert_eq!(
-        redis.answer().await,
+        redis.read_reply().await,
         "-ERR Bad data format: invalid stream: its last ID is below its top entry"
     );
-    assert_eq!(redis.ask("EXISTS st").await, ":0");
+    assert_eq!(redis.call("EXISTS st").await, ":0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() {
     let cluster = Cluster::single().await;
     let (mut redis, payload) = (Redis::connect(cluster.servers[0].resp).await, compressed_list());
-    assert_eq!(redis.ask("MULTI").await, "+OK");
+    assert_eq!(redis.call("MULTI").await, "+OK");
     for _ in 0..6 {
         redis.send(&restore("list", &payload)).await;
-        assert_eq!(redis.answer().await, "+QUEUED");
+        assert_eq!(redis.read_reply().await, "+QUEUED");
     }
-    let reply = redis.ask("EXEC").await;
+    let reply = redis.call("EXEC").await;
     assert!(reply.starts_with("-EXECABORT") && reply.contains("exceed the limit"), "{reply}");
-    assert_eq!(redis.ask("EXISTS list").await, ":0");
+    assert_eq!(redis.call("EXISTS list").await, ":0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,6 +108,6 @@ async fn no_snapshot_is_taken_until_an_invalid_key_is_deleted() {
     let group = node.group_of(&key).unwrap();
     let error = node.snapshot(group, deadline()).await.unwrap_err().to_string();
     assert!(error.contains("key \"broken\" in namespace 0: invalid set"), "{error}");
-    assert_eq!(Redis::connect(cluster.servers[0].resp).await.ask("DEL broken").await, ":1");
+    assert_eq!(Redis::connect(cluster.servers[0].resp).await.call("DEL broken").await, ":1");
     assert!(node.snapshot(group, deadline()).await.unwrap().is_some());
 }

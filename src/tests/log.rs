@@ -1,4 +1,4 @@
-//! The log of a process: its filter is told and changed while it runs.
+//! Reading and changing a node's log filter at runtime.
 
 use std::process::Command;
 
@@ -34,10 +34,10 @@ async fn the_filter_is_changed_while_the_node_runs() {
     assert_eq!(quorate(&process, &["log", "level"]), (Some(0), "debug,openraft=warn".into()));
 
     for odd in [r#"{"filter":"quorate=loud"}"#, r#"{"filter":""}"#] {
-        client.put("/v1/log", odd).await.refused(422, "invalid-value");
+        client.put("/v1/log", odd).await.not_applied(422, "invalid-value");
     }
-    client.put("/v1/log", r#"{"level":"debug"}"#).await.refused(400, "bad-request");
-    client.put("/v1/log", &"x".repeat(1 << 20)).await.refused(413, "too-large");
+    client.put("/v1/log", r#"{"level":"debug"}"#).await.not_applied(400, "bad-request");
+    client.put("/v1/log", &"x".repeat(1 << 20)).await.not_applied(413, "too-large");
 
     let (code, shown) = quorate(&process, &["log", "level", "warn", "--node", "1"]);
     assert_eq!((code, shown.as_str()), (Some(0), "warn   (before: debug,openraft=warn)"));
@@ -46,9 +46,9 @@ async fn the_filter_is_changed_while_the_node_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_in_somebody_elses_process_has_no_filter_to_change() {
+async fn embedded_node_has_no_log_filter() {
     let cluster = Cluster::single().await;
     cluster.client(0).get("/v1/log").await.problem(503, "not-ready");
-    cluster.client(0).put("/v1/log", r#"{"filter":"debug"}"#).await.refused(503, "not-ready");
+    cluster.client(0).put("/v1/log", r#"{"filter":"debug"}"#).await.not_applied(503, "not-ready");
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Tests of the server as a whole: real nodes in this process, real sockets, on ports the system chooses.
+//! Integration tests of the server: real nodes, mostly in this process, on real sockets with ephemeral ports.
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail like the test itself")]
 
 mod architecture;

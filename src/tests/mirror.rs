@@ -25,18 +25,18 @@ impl Pair {
         Self { clusters, clients }
     }
 
-    /// Carries what changes from one cluster to the other, until it is aborted.
+    /// Starts mirroring from cluster `from` to the other one, until the task is aborted.
     async fn mirror(&self, from: usize) -> JoinHandle<()> {
-        let [from, to] = [from, 1 - from].map(|place| self.clients[place].clone());
+        let [from, to] = [from, 1 - from].map(|index| self.clients[index].clone());
         let mirror = Arc::new(Mirror::new(from, to, "").await.unwrap());
         tokio::spawn(async move { mirror.run().await.unwrap() })
     }
 
-    async fn redis(&self, place: usize) -> Redis {
-        Redis::connect(self.clusters[place].servers[0].resp).await
+    async fn redis(&self, index: usize) -> Redis {
+        Redis::connect(self.clusters[index].servers[0].resp).await
     }
 
-    /// Returns what both clusters have of a key.
+    /// Returns a key's value in both clusters.
     async fn both(&self, key: &str) -> [Option<String>; 2] {
         let mut found = [None, None];
         for (found, client) in found.iter_mut().zip(&self.clients) {
@@ -47,20 +47,20 @@ impl Pair {
     }
 
     /// Waits until both clusters have the same value.
-    async fn agree(&self, key: &str, wanted: Option<&str>) {
-        let wanted = [wanted, wanted].map(|value| value.map(str::to_owned));
-        let agree = async || (self.both(key).await == wanted).then_some(());
-        eventually(&format!("{key} is {wanted:?} in both"), agree).await;
+    async fn agree(&self, key: &str, expected: Option<&str>) {
+        let expected = [expected, expected].map(|value| value.map(str::to_owned));
+        let agree = async || (self.both(key).await == expected).then_some(());
+        eventually(&format!("{key} is {expected:?} in both"), agree).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_copies_what_is_there_and_then_what_changes() {
+async fn mirror_copies_existing_keys_and_then_changes() {
     let pair = Pair::new().await;
     let [from, to] = &pair.clients;
     from.put("old", "1").await.unwrap();
     to.put("own", "kept").await.unwrap();
-    pair.redis(0).await.ask("zadd {z}set 1 a 2.5 b").await;
+    pair.redis(0).await.call("zadd {z}set 1 a 2.5 b").await;
     let mirror = pair.mirror(0).await;
     pair.agree("old", Some("1")).await;
     pair.agree("{z}set", Some(r#"[["a",1.0],["b",2.5]]"#)).await;
@@ -70,37 +70,37 @@ async fn a_mirror_copies_what_is_there_and_then_what_changes() {
     from.delete("old").await.unwrap();
     pair.agree("old", None).await;
     assert_eq!(pair.both("own").await, [None, Some("kept".to_owned())]);
-    // It dies, and the next one goes on.
+    // A new mirror resumes where the aborted one stopped.
     mirror.abort();
     from.put("new", "2").await.unwrap();
     from.delete("{z}set").await.unwrap();
     let _mirror = pair.mirror(0).await;
     pair.agree("new", Some("2")).await;
     pair.agree("{z}set", None).await;
-    pair.redis(0).await.ask("flushall").await;
+    pair.redis(0).await.call("flushall").await;
     pair.agree("new", None).await;
     assert_eq!(pair.both("own").await, [None, Some("kept".to_owned())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_clusters_that_mirror_each_other_end_equal_whatever_is_cut() {
+async fn bidirectional_mirrors_converge_despite_interruptions() {
     let pair = Pair::new().await;
     let mut mirrors = [pair.mirror(0).await, pair.mirror(1).await];
     for round in 0..6_usize {
         // In some rounds one of the mirrors is dead, or both are.
-        for (place, mirror) in mirrors.iter_mut().enumerate() {
-            if round >> place & 1 == 1 {
+        for (index, mirror) in mirrors.iter_mut().enumerate() {
+            if round >> index & 1 == 1 {
                 mirror.abort();
             } else if mirror.is_finished() {
-                *mirror = pair.mirror(place).await;
+                *mirror = pair.mirror(index).await;
             }
         }
         for step in 0..KEYS {
-            for (place, client) in pair.clients.iter().enumerate() {
-                let key = format!("k{}", (step * 7 + place as u64 * 3) % KEYS);
-                match (step as usize + place + round) % 4 {
+            for (index, client) in pair.clients.iter().enumerate() {
+                let key = format!("k{}", (step * 7 + index as u64 * 3) % KEYS);
+                match (step as usize + index + round) % 4 {
                     0 => drop(client.delete(&key).await.unwrap()),
-                    _ => drop(client.put(&key, format!("{round} {step} {place}")).await.unwrap()),
+                    _ => drop(client.put(&key, format!("{round} {step} {index}")).await.unwrap()),
                 }
             }
         }
@@ -114,7 +114,7 @@ async fn two_clusters_that_mirror_each_other_end_equal_whatever_is_cut() {
         };
         eventually(&format!("both have the same {key}"), agree).await;
     }
-    // Both are still alive, and nothing goes to and fro.
+    // Both mirrors still work, and writes do not loop between the clusters.
     pair.clients[0].put("last", "1").await.unwrap();
     pair.agree("last", Some("1")).await;
     pair.clients[1].put("last", "2").await.unwrap();

@@ -1,4 +1,4 @@
-//! Spans as a collector of OpenTelemetry gets them: those of a forwarded write, from both nodes, in its client's trace.
+//! OpenTelemetry export: both nodes' spans of a forwarded write belong to the client's trace.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,12 +10,12 @@ use tokio::net::TcpListener;
 
 use crate::support::Process;
 
-/// What came in, one after the other.
+/// The request bodies that a collector has received.
 type Received = Arc<Mutex<Vec<Bytes>>>;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// A collector that takes everything: where it listens, and what came.
+/// Starts a mock OTLP collector. Returns the flag that points a node at it, and the received data.
 async fn collector() -> (String, Received) {
     let received = Received::default();
     let take = async |State(received): State<Received>, body: Bytes| received.lock().unwrap().push(body);
@@ -31,27 +31,27 @@ fn contains(received: &Received, part: &[u8]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_spans_of_a_forwarded_write_come_from_both_nodes_in_the_trace_of_its_client() {
+async fn forwarded_write_joins_the_client_trace_on_both_nodes() {
     let ((to_first, of_first), (to_second, of_second)) = (collector().await, collector().await);
-    let mut leads = Process::start_with(&[&to_first]);
-    leads.ready().await;
-    let mut other = leads.join(2, &[&to_second]).await;
+    let mut leader = Process::start_with(&[&to_first]);
+    leader.ready().await;
+    let mut other = leader.join(2, &[&to_second]).await;
     let client = other.ready().await;
-    // A node says what it takes once it is connected to.
+    // The first request opens the peer connection, whose handshake negotiates trace propagation.
     client.put("/v1/kv/default/a", r#"{"value":1}"#).await;
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
-    let headers = [("x-request-id", "told-1"), ("traceparent", parent.as_str())];
+    let headers = [("x-request-id", "traced-1"), ("traceparent", parent.as_str())];
     let reply = client.send("PUT", "/v1/kv/default/a", &headers, r#"{"value":2}"#).await;
     assert_eq!(reply.status, 200);
-    for process in [&mut other, &mut leads] {
+    for process in [&mut other, &mut leader] {
         // The last spans are sent when a node stops.
-        process.ask_to_end();
+        process.terminate();
         assert_eq!(process.exited().await.code(), Some(0));
     }
     let trace: Vec<u8> =
         (0..16).map(|at| u8::from_str_radix(&TRACE[2 * at..2 * at + 2], 16).unwrap()).collect();
     for (received, names) in [(&of_second, &["request"][..]), (&of_first, &["forwarded", "propose"])] {
-        for part in names.iter().map(|name| name.as_bytes()).chain([&trace[..], b"told-1", b"quorate"]) {
+        for part in names.iter().map(|name| name.as_bytes()).chain([&trace[..], b"traced-1", b"quorate"]) {
             assert!(contains(received, part), "{} was not received", part.escape_ascii());
         }
     }

@@ -34,21 +34,21 @@ async fn cluster_with_origin() -> (Cluster, Arc<AtomicUsize>) {
 async fn uncacheable_responses_are_served_but_not_stored() {
     let (cluster, requests) = cluster_with_origin().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("get max-age=600").await, "\"1\"");
+    assert_eq!(redis.call("get max-age=600").await, "\"1\"");
     for key in ["no-store", "no-cache", "max-age=0", "private,max-age=600"] {
         let next = requests.load(SeqCst) + 1;
-        assert_eq!(redis.ask(&format!("get {key}")).await, format!("\"{next}\""));
-        assert_eq!(redis.ask(&format!("mget max-age=600 {key}")).await, format!("[\"1\", \"{}\"]", next + 1));
+        assert_eq!(redis.call(&format!("get {key}")).await, format!("\"{next}\""));
+        assert_eq!(redis.call(&format!("mget max-age=600 {key}")).await, format!("[\"1\", \"{}\"]", next + 1));
         let path = format!("/v1/raw/default/{key}");
         let response = cluster.client(0).send("GET", &path, &[("If-None-Match", "\"0\"")], "").await;
         assert_eq!((response.status, response.header("cache-control")), (200, "max-age=0"));
         assert_eq!(response.body, (next + 2).to_string());
-        assert_eq!(redis.ask(&format!("exists {key}")).await, ":0");
+        assert_eq!(redis.call(&format!("exists {key}")).await, ":0");
     }
     for (key, fetches) in [("missing,no-store", 2), ("missing", 1)] {
         let before = requests.load(SeqCst);
         for _ in 0..2 {
-            assert_eq!(redis.ask(&format!("get {key}")).await, "nil");
+            assert_eq!(redis.call(&format!("get {key}")).await, "nil");
         }
         assert_eq!(requests.load(SeqCst) - before, fetches, "{key}");
     }
@@ -58,12 +58,12 @@ async fn uncacheable_responses_are_served_but_not_stored() {
 async fn an_uncacheable_value_is_invalidated_for_a_tracking_client() {
     let (cluster, _) = cluster_with_origin().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("hello 3").await;
-    assert_eq!(redis.ask("client tracking on").await, "+OK");
-    let mut reply = redis.ask("get no-store").await;
+    redis.call("hello 3").await;
+    assert_eq!(redis.call("client tracking on").await, "+OK");
+    let mut reply = redis.call("get no-store").await;
     while reply.starts_with("push") {
-        reply = redis.answer().await;
+        reply = redis.read_reply().await;
     }
     assert_eq!(reply, "\"1\"");
-    assert_eq!(redis.ask("ping").await, "push [\"invalidate\", [\"no-store\"]]");
+    assert_eq!(redis.call("ping").await, "push [\"invalidate\", [\"no-store\"]]");
 }

@@ -97,7 +97,7 @@ impl Nodes {
     async fn query(&self, command: &str) -> String {
         let address = self.address(0, "resp").await;
         let reply = async || {
-            Some(Redis::connect(address).await.ask(command).await).filter(|reply| !reply.starts_with('-'))
+            Some(Redis::connect(address).await.call(command).await).filter(|reply| !reply.starts_with('-'))
         };
         eventually(command, reply).await
     }
@@ -157,9 +157,9 @@ impl Nodes {
         keys[last_id + 7] = 1;
         writer.put(&snapshot.read_chunk(0).unwrap()).unwrap();
         writer.put(&keys).unwrap();
-        assert!(store.commit(&writer.finish(snapshot.covers().clone()).unwrap()).unwrap());
+        assert!(store.commit(&writer.finish(snapshot.metadata().clone()).unwrap()).unwrap());
         let log = SharedLog::open(&self.data(node).join("log"), WalOptions::default()).unwrap();
-        let last = snapshot.covers().last.unwrap();
+        let last = snapshot.metadata().last.unwrap();
         log.purge(GROUP, EntryId { term: last.term, node: last.node, index: last.index }).await.unwrap();
         log.close().unwrap();
     }

@@ -1,4 +1,4 @@
-//! One request on its way: its id in the log of every node it comes to, and where its time went when it took long.
+//! Request tracing: request ids in the log of every node involved, the slow log, and operation metrics.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::support::{Client, Process, Redis, eventually};
 
 const TRACED: &str = "--log=info,quorate::request=debug";
 
-/// What a node logged of a request: each message, and the spans around it.
+/// Returns the messages that a node logged for a request, each with its enclosing spans.
 fn logged(process: &Process, id: &str) -> Vec<(String, Vec<String>)> {
     let of_it = |line: &Value| {
         line["spans"].as_array().is_some_and(|spans| spans.iter().any(|span| span["request_id"] == id))
@@ -24,7 +24,7 @@ fn logged(process: &Process, id: &str) -> Vec<(String, Vec<String>)> {
     process.log().iter().filter(|line| of_it(line)).map(|line| (message(line), names(line))).collect()
 }
 
-/// Waits until a node logged these, in this order, each within these spans.
+/// Waits until a node has logged exactly these messages and spans for a request.
 async fn logs(process: &Process, id: &str, expected: &[(&str, &[&str])]) {
     let expected: Vec<(String, Vec<String>)> = expected
         .iter()
@@ -37,55 +37,55 @@ async fn logs(process: &Process, id: &str, expected: &[(&str, &[&str])]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_is_found_by_its_id_on_every_node_it_comes_to() {
-    let leads = Process::start_with(&[TRACED]);
-    leads.ready().await;
-    // It holds no group, so that it sends everything on.
-    let other = leads.join(2, &[TRACED]).await;
+async fn request_id_is_logged_on_every_node_involved() {
+    let leader = Process::start_with(&[TRACED]);
+    leader.ready().await;
+    // This node has no replicas, so it forwards every request.
+    let other = leader.join(2, &[TRACED]).await;
     let client = Client::new(other.http);
     let put = async |id: &str| {
         let headers = [("x-request-id", id), ("content-type", "application/json")];
         client.send("PUT", "/v1/kv/default/secret-key", &headers, r#"{"value":"secret-value"}"#).await
     };
-    // A node says what it takes once it is connected to.
+    // The first request opens the peer connection, whose handshake negotiates trace propagation.
     put("first").await;
     assert_eq!(put("w-1").await.status, 200);
     logs(&other, "w-1", &[("route", &["request"])]).await;
     let within: &[&str] = &["forwarded", "propose"];
-    logs(&leads, "w-1", &[("batch", within), ("apply", within)]).await;
+    logs(&leader, "w-1", &[("batch", within), ("apply", within)]).await;
 
     client.send("GET", "/v1/kv/default/secret-key", &[("x-request-id", "r-1")], "").await.json(200);
     logs(&other, "r-1", &[("route", &["request"])]).await;
-    logs(&leads, "r-1", &[("round", &["forwarded", "read"])]).await;
+    logs(&leader, "r-1", &[("round", &["forwarded", "read"])]).await;
 
-    let mut redis = Redis::connect(leads.resp).await;
-    assert_eq!(redis.ask("SET b secret-value").await, "+OK");
-    let id = logged_ids(&leads).into_iter().find(|id| id.starts_with("resp-")).unwrap();
+    let mut redis = Redis::connect(leader.resp).await;
+    assert_eq!(redis.call("SET b secret-value").await, "+OK");
+    let id = logged_ids(&leader).into_iter().find(|id| id.starts_with("resp-")).unwrap();
     let within: &[&str] = &["request", "propose"];
-    logs(&leads, &id, &[("route", &["request"]), ("batch", within), ("apply", within)]).await;
-    for line in [leads.log(), other.log()].concat() {
+    logs(&leader, &id, &[("route", &["request"]), ("batch", within), ("apply", within)]).await;
+    for line in [leader.log(), other.log()].concat() {
         assert!(!line.to_string().contains("secret"), "neither keys nor values are logged: {line}");
     }
 }
 
-/// With two voters a lease that is held asks nobody, which is the shortest way a read can take.
+/// With a valid lease the leader does not contact the other voter. This is the shortest read path.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_read_that_waits_for_nobody_is_found_by_its_id_too() {
-    let leads = Process::start_with(&[TRACED]);
-    let client = leads.ready().await;
-    let _other = leads.join(2, &[]).await;
+async fn lease_read_without_a_quorum_round_is_traced() {
+    let leader = Process::start_with(&[TRACED]);
+    let client = leader.ready().await;
+    let _other = leader.join(2, &[]).await;
     client.post("/v1/cluster/groups/1/voters?wait=30s", r#"{"node":2}"#).await.json(200);
     client.put("/v1/kv/default/a", r#"{"value":1}"#).await.json(201);
     let (number, alone) = (Cell::new(0), [("route".to_owned(), vec!["request".to_owned()])]);
-    eventually("a read finds the lease held", async || {
+    eventually("a read finds a valid lease", async || {
         number.set(number.get() + 1);
         let (id, path) = (format!("l-{}", number.get()), "/v1/kv/default/a?consistency=lease");
         client.send("GET", path, &[("x-request-id", &id)], "").await.json(200);
-        let way = eventually("its way is told", async || {
-            let way = logged(&leads, &id);
-            way.iter().any(|(message, _)| message == "route").then_some(way)
+        let events = eventually("the read's route is logged", async || {
+            let events = logged(&leader, &id);
+            events.iter().any(|(message, _)| message == "route").then_some(events)
         });
-        (way.await == alone).then_some(())
+        (events.await == alone).then_some(())
     })
     .await;
 }
@@ -96,14 +96,14 @@ fn logged_ids(process: &Process) -> Vec<String> {
     spans.filter_map(|span| Some(span["request_id"].as_str()?.to_owned())).collect()
 }
 
-/// A write whose body comes so much later than its head.
-async fn slow_write(process: &Process, late: Duration) {
+/// Sends a write whose body follows its headers after a delay.
+async fn slow_write(process: &Process, delay: Duration) {
     let mut stream = TcpStream::connect(process.http).await.unwrap();
     let head = "PUT /v1/raw/default/private HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: s-1\r\nConnection: close\r\n\
                 Expect: 100-continue\r\nContent-Length: 2\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.read_exact(&mut [0; 25]).await.unwrap();
-    tokio::time::sleep(late).await;
+    tokio::time::sleep(delay).await;
     stream.write_all(b"ab").await.unwrap();
     let mut reply = String::new();
     stream.read_to_string(&mut reply).await.unwrap();
@@ -111,7 +111,7 @@ async fn slow_write(process: &Process, late: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operation_that_took_long_is_kept_and_logged_without_its_key() {
+async fn slow_operation_is_recorded_and_logged_without_its_key() {
     let process = Process::start_with(&["--slow-log=300ms"]);
     let client = process.ready().await;
     slow_write(&process, Duration::from_millis(400)).await;
@@ -131,30 +131,30 @@ async fn an_operation_that_took_long_is_kept_and_logged_without_its_key() {
     let took = slow["took_ms"].as_f64().unwrap();
     assert!(took >= 400.0 && slow["applied_ms"].as_f64().unwrap() < took, "{slow}");
     assert!(slow["queued_ms"].is_number() && slow.get("forwarded_ms").is_none(), "{slow}");
-    let line = process.says("slow operation").await;
+    let line = process.wait_for_log("slow operation").await;
     assert_eq!((&line["level"], &line["fields"]["request_id"]), (&json!("WARN"), &json!("s-1")), "{line}");
     assert!(!format!("{view}{line}").contains("private"), "{view} {line}");
 
     let mut redis = Redis::connect(process.resp).await;
-    assert_eq!(redis.ask("SLOWLOG LEN").await, ":1");
-    let told = redis.ask("SLOWLOG GET 5").await;
-    assert!(told.contains("[\"write\", \"1 keys, the first of 7 bytes\"], \"s-1\", \"\"]"), "{told}");
+    assert_eq!(redis.call("SLOWLOG LEN").await, ":1");
+    let output = redis.call("SLOWLOG GET 5").await;
+    assert!(output.contains("[\"write\", \"1 keys, the first of 7 bytes\"], \"s-1\", \"\"]"), "{output}");
     assert_eq!(
-        redis.ask("CONFIG GET slowlog-log-slower-than").await,
+        redis.call("CONFIG GET slowlog-log-slower-than").await,
         "[\"slowlog-log-slower-than\", \"300000\"]"
     );
     for odd in ["SLOWLOG GET -2", "SLOWLOG GET x", "SLOWLOG LEN 1", "SLOWLOG NOSUCH"] {
-        assert!(redis.ask(odd).await.starts_with("-ERR"), "{odd}");
+        assert!(redis.call(odd).await.starts_with("-ERR"), "{odd}");
     }
     assert_eq!(
-        (redis.ask("SLOWLOG RESET").await, redis.ask("SLOWLOG LEN").await),
+        (redis.call("SLOWLOG RESET").await, redis.call("SLOWLOG LEN").await),
         ("+OK".into(), ":0".into())
     );
-    assert_eq!(redis.ask("SLOWLOG GET").await, "[]");
+    assert_eq!(redis.call("SLOWLOG GET").await, "[]");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_told_only_when_asked_for_and_nothing_is_slow_when_that_is_off() {
+async fn slow_log_can_include_keys_or_be_disabled() {
     let process = Process::start_with(&["--slow-log=50ms", "--log-keys=yes"]);
     let client = process.ready().await;
     slow_write(&process, Duration::from_millis(60)).await;
@@ -170,7 +170,7 @@ async fn keys_are_told_only_when_asked_for_and_nothing_is_slow_when_that_is_off(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_clients_ask_for_is_counted_by_protocol_operation_freshness_and_outcome() {
+async fn operations_are_counted_by_protocol_type_consistency_and_outcome() {
     let process = Process::start();
     let client = process.ready().await;
     let mut redis = Redis::connect(process.resp).await;
@@ -178,12 +178,12 @@ async fn what_clients_ask_for_is_counted_by_protocol_operation_freshness_and_out
     client
         .send("PUT", "/v1/kv/default/a", &[("if-none-match", "*")], r#"{"value":1}"#)
         .await
-        .refused(412, "version-mismatch");
+        .not_applied(412, "version-mismatch");
     client.get("/v1/kv/default/a?consistency=lease").await.json(200);
     client.get("/v1/kv/default?prefix=a").await.json(200);
-    assert_eq!(redis.ask("MGET a b c").await, "[\"1\", nil, nil]");
-    assert_eq!((redis.ask("GET a").await, redis.ask("GET b").await), ("\"1\"".into(), "nil".into()));
-    assert_eq!(redis.ask("SET b 1").await, "+OK");
+    assert_eq!(redis.call("MGET a b c").await, "[\"1\", nil, nil]");
+    assert_eq!((redis.call("GET a").await, redis.call("GET b").await), ("\"1\"".into(), "nil".into()));
+    assert_eq!(redis.call("SET b 1").await, "+OK");
     let reply = client.get("/metrics").await;
     let text = std::str::from_utf8(&reply.body).unwrap();
     let operation = |protocol: &str, operation: &str, consistency: &str, outcome: &str, count: u64| {

@@ -1,4 +1,5 @@
-//! How a process ends when it is told to: what is under way is finished, within a time, and a second signal ends it.
+//! Graceful shutdown: in-flight requests finish within the drain timeout, and a second signal exits
+//! immediately.
 
 use std::time::Duration;
 
@@ -8,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::support::{Process, Redis, request};
 
-/// More time than a stop without clients takes.
-const AMPLE: Duration = Duration::from_secs(8);
+/// A generous limit for a shutdown without clients.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(8);
 
-/// A request whose body is still to come, once the node waits for that.
-async fn begun(process: &Process) -> TcpStream {
+/// Starts a request and returns once the node is waiting for its body.
+async fn start_request(process: &Process) -> TcpStream {
     let mut busy = TcpStream::connect(process.http).await.unwrap();
     let head = "PUT /v1/raw/default/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
     busy.write_all(head.as_bytes()).await.unwrap();
@@ -23,18 +24,19 @@ async fn begun(process: &Process) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_under_way_is_finished_idle_connections_end_and_the_node_is_not_ready() {
+async fn shutdown_finishes_in_flight_requests_and_closes_idle_connections() {
     let mut process = Process::start();
     process.ready().await;
-    let (mut busy, mut asking) = (begun(&process).await, begun(&process).await);
+    let (mut busy, mut also_busy) = (start_request(&process).await, start_request(&process).await);
     let mut idle = TcpStream::connect(process.http).await.unwrap();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-    // Accepted: what still waits for that is reset by the system.
+    // Wait until the connection is accepted, because the kernel resets connections that are still in the
+    // backlog.
     idle.read_exact(&mut [0; 1]).await.unwrap();
-    process.ask_to_end();
+    process.terminate();
     idle.read_to_end(&mut Vec::new()).await.expect("an idle connection is closed");
     assert!(TcpStream::connect(process.http).await.is_err(), "no new connection");
-    for connection in [&mut busy, &mut asking] {
+    for connection in [&mut busy, &mut also_busy] {
         connection.write_all(b"ab").await.unwrap();
         let mut reply = String::new();
         connection.read_to_string(&mut reply).await.unwrap();
@@ -42,56 +44,56 @@ async fn a_request_under_way_is_finished_idle_connections_end_and_the_node_is_no
         assert!(reply.contains("connection: close"), "{reply}");
     }
     assert_eq!(process.exited().await.code(), Some(0));
-    process.says("stopped").await;
+    process.wait_for_log("stopped").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pipeline_that_was_sent_is_answered_to_its_end() {
+async fn shutdown_finishes_a_received_pipeline() {
     const COMMANDS: usize = 20_000;
     let mut process = Process::start();
     process.ready().await;
     let mut redis = Redis::connect(process.resp).await;
-    assert_eq!(redis.ask("PING").await, "+PONG");
+    assert_eq!(redis.call("PING").await, "+PONG");
     let pipeline: Vec<u8> = (0..COMMANDS).flat_map(|at| request(&format!("SET key:{at} value"))).collect();
     let mut halting = Redis::connect(process.resp).await;
     let command = request("SET a 1");
     halting.send(&command[..10]).await;
-    // With the kernel, and not yet carried out.
+    // The pipeline is now in the kernel's buffers, but not yet executed.
     redis.send(&pipeline).await;
-    process.ask_to_end();
-    process.says("stopping").await;
+    process.terminate();
+    process.wait_for_log("stopping").await;
     halting.send(&command[10..]).await;
-    assert_eq!(halting.answer().await, "+OK", "a command that began to come is waited for");
+    assert_eq!(halting.read_reply().await, "+OK", "shutdown waits for a partly received command");
     for at in 0..COMMANDS {
-        assert_eq!(redis.try_answer().await.as_deref(), Some("+OK"), "answer {at}");
+        assert_eq!(redis.try_read_reply().await.as_deref(), Some("+OK"), "reply {at}");
     }
-    assert_eq!(redis.try_answer().await, None, "and then it is closed");
+    assert_eq!(redis.try_read_reply().await, None, "and then it is closed");
     assert_eq!(process.exited().await.code(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_finish_in_time_is_cut_off_and_told() {
+async fn drain_timeout_closes_stuck_requests_and_logs_it() {
     let mut process = Process::start_with(&["--drain-timeout=2s"]);
     process.ready().await;
-    let mut stuck = begun(&process).await;
+    let mut stuck = start_request(&process).await;
     let began = Instant::now();
-    process.ask_to_end();
+    process.terminate();
     assert_eq!(process.exited().await.code(), Some(0));
-    assert!(began.elapsed() < AMPLE, "{:?}", began.elapsed());
-    let cut = process.says("cut off requests").await;
+    assert!(began.elapsed() < SHUTDOWN_MAX, "{:?}", began.elapsed());
+    let cut = process.wait_for_log("cut off requests").await;
     assert_eq!(cut["fields"]["connections"], 1, "{cut}");
-    assert!(!matches!(stuck.read(&mut [0; 1]).await, Ok(1..)), "it has no answer");
-    process.says("stopped").await;
+    assert!(!matches!(stuck.read(&mut [0; 1]).await, Ok(1..)), "the request gets no response");
+    process.wait_for_log("stopped").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_signal_ends_the_process_at_once() {
     let mut process = Process::start_with(&["--drain-timeout=1h"]);
     process.ready().await;
-    let _stuck = begun(&process).await;
-    process.ask_to_end();
-    process.says("a second signal ends the process at once").await;
-    process.ask_to_end();
+    let _stuck = start_request(&process).await;
+    process.terminate();
+    process.wait_for_log("a second signal ends the process at once").await;
+    process.terminate();
     assert_eq!(process.exited().await.code(), Some(1));
-    process.says("ending at once").await;
+    process.wait_for_log("exiting immediately").await;
 }

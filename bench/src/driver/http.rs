@@ -1,23 +1,23 @@
-//! Quorate's HTTP JSON API over kept HTTP/1.1 connections (RFC 9112), as much of it as its answers need.
+//! The driver for Quorate's HTTP JSON API: a minimal HTTP/1.1 client (RFC 9112) with keep-alive.
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
 use super::stream::{Protocol, StreamConnection};
 use super::target::Endpoints;
-use super::{Answer, Driver, Request};
+use super::{Reply, Driver, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
 /// Where a node of `quorate demo` listens.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7070";
-/// Longest head of an answer, bytes.
+/// The maximum size of a response head in bytes.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of an error's body that are shown.
 const SHOWN_BYTES_MAX: usize = 300;
 
-/// What stands around the value in a request's body.
-const AROUND: [&[u8]; 2] = [b"{\"value\":\"", b"\"}"];
+/// The JSON before and after the value in a request body.
+const BODY_WRAPPER: [&[u8]; 2] = [b"{\"value\":\"", b"\"}"];
 
 /// Opens HTTP connections.
 #[derive(Debug, Clone)]
@@ -62,7 +62,7 @@ impl Heads {
     fn new(driver: &HttpDriver, index: u64) -> Self {
         let host = driver.endpoints.of(index).authority();
         let consistency = driver.consistency.name();
-        let length = driver.shape.value_bytes + AROUND.concat().len();
+        let length = driver.shape.value_bytes + BODY_WRAPPER.concat().len();
         let get = format!("?consistency={consistency} HTTP/1.1\r\nhost: {host}\r\n\r\n");
         let set = format!(
             " HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n"
@@ -75,7 +75,7 @@ impl Protocol for Http {
     fn encode(&self, request: Request, out: &mut Vec<u8>) {
         let (method, number, head, body) = match request {
             Request::Set(number) => {
-                (&b"PUT"[..], number, &self.heads.set, [AROUND[0], self.shape.value(number), AROUND[1]])
+                (&b"PUT"[..], number, &self.heads.set, [BODY_WRAPPER[0], self.shape.value(number), BODY_WRAPPER[1]])
             }
             Request::Get(number) | Request::Scan(number, _) => {
                 (&b"GET"[..], number, &self.heads.get, [&[][..]; 3])
@@ -88,23 +88,23 @@ impl Protocol for Http {
         body.iter().for_each(|part| out.extend_from_slice(part));
     }
 
-    fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
+    fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {
         let Some(head) = Head::read(input)? else { return Ok(None) };
-        let whole = head.bytes.saturating_add(head.body_bytes);
-        let Some(body) = input.get(head.bytes..whole) else { return Ok(None) };
-        let answer = match head.status {
-            200..300 => Answer::Done,
-            404 => Answer::Miss,
+        let total = head.bytes.saturating_add(head.body_bytes);
+        let Some(body) = input.get(head.bytes..total) else { return Ok(None) };
+        let reply = match head.status {
+            200..300 => Reply::Done,
+            404 => Reply::Miss,
             status => {
                 let shown = &body[..body.len().min(SHOWN_BYTES_MAX)];
-                Answer::Refused(format!("{status} {}", String::from_utf8_lossy(shown)))
+                Reply::Refused(format!("{status} {}", String::from_utf8_lossy(shown)))
             }
         };
-        Ok(Some((answer, whole)))
+        Ok(Some((reply, total)))
     }
 }
 
-/// What matters of an answer's head.
+/// The relevant parts of a response head.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The status code.
@@ -116,12 +116,13 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The head `input` begins with; none while it is not whole. Bodies without a stated length are refused.
+    /// Parses the head at the start of `input`, or returns `None` if it is incomplete. Responses without a
+    /// `Content-Length` are rejected.
     pub(crate) fn read(input: &[u8]) -> anyhow::Result<Option<Self>> {
         let Some(end) = find(input, b"\r\n\r\n") else {
             ensure!(
                 input.len() <= HEAD_BYTES_MAX,
-                "the head of an answer is longer than {HEAD_BYTES_MAX} bytes"
+                "response head exceeds {HEAD_BYTES_MAX} bytes"
             );
             return Ok(None);
         };
@@ -134,12 +135,12 @@ impl Head {
             };
             let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
             if name.eq_ignore_ascii_case(b"content-length") {
-                body_bytes = Some(std::str::from_utf8(value)?.parse().context("the length of an answer")?);
+                body_bytes = Some(std::str::from_utf8(value)?.parse().context("invalid Content-Length")?);
             }
-            ensure!(!name.eq_ignore_ascii_case(b"transfer-encoding"), "an answer of no stated length");
+            ensure!(!name.eq_ignore_ascii_case(b"transfer-encoding"), "chunked responses are not supported");
         }
         let bare = matches!(status, 204 | 304);
-        let body_bytes = if bare { 0 } else { body_bytes.context("an answer of no stated length")? };
+        let body_bytes = if bare { 0 } else { body_bytes.context("response has no Content-Length")? };
         Ok(Some(Self { status, bytes: end + 4, body_bytes }))
     }
 }
@@ -148,12 +149,12 @@ impl Head {
 fn status_of(line: &[u8]) -> anyhow::Result<u16> {
     let code = line.strip_prefix(b"HTTP/1.1 ").and_then(|rest| rest.get(..3));
     let code = code.and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
-    code.with_context(|| format!("{:?} is no HTTP/1.1 answer", String::from_utf8_lossy(line)))
+    code.with_context(|| format!("{:?} is not an HTTP/1.1 status line", String::from_utf8_lossy(line)))
 }
 
-/// Where `wanted` begins.
-pub(crate) fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|window| window == wanted)
+/// Returns the offset of the first occurrence of `needle`.
+pub(crate) fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len()).position(|window| window == needle)
 }
 
 #[cfg(test)]
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_whole() {
+    fn requests_are_well_formed() {
         let (http, mut out) = (http(), Vec::new());
         http.encode(Request::Get(7), &mut out);
         let get = "GET /v1/kv/default/0007?consistency=lease HTTP/1.1\r\nhost: 127.0.0.1:7070\r\n\r\n";
@@ -185,21 +186,21 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_cut_where_they_end() {
+    fn responses_are_split_at_their_end() {
         let bytes = b"HTTP/1.1 201 Created\r\nETag: \"1\"\r\nContent-Length: 2\r\n\r\n{}HTTP/1.1 404";
-        let answer = |input: &[u8]| http().decode(Request::Get(1), input).unwrap();
-        let whole = bytes.len() - b"HTTP/1.1 404".len();
-        for cut in 0..whole {
-            assert_eq!(answer(&bytes[..cut]), None, "cut at {cut}");
+        let reply = |input: &[u8]| http().decode(Request::Get(1), input).unwrap();
+        let total = bytes.len() - b"HTTP/1.1 404".len();
+        for cut in 0..total {
+            assert_eq!(reply(&bytes[..cut]), None, "cut at {cut}");
         }
-        assert_eq!(answer(bytes), Some((Answer::Done, whole)));
-        let refused = answer(b"HTTP/1.1 503 X\r\ncontent-length: 4\r\n\r\nbusy").unwrap().0;
-        assert_eq!(refused, Answer::Refused("503 busy".into()));
-        assert_eq!(answer(b"HTTP/1.1 404 X\r\ncontent-length: 0\r\n\r\n").unwrap().0, Answer::Miss);
+        assert_eq!(reply(bytes), Some((Reply::Done, total)));
+        let refused = reply(b"HTTP/1.1 503 X\r\ncontent-length: 4\r\n\r\nbusy").unwrap().0;
+        assert_eq!(refused, Reply::Refused("503 busy".into()));
+        assert_eq!(reply(b"HTTP/1.1 404 X\r\ncontent-length: 0\r\n\r\n").unwrap().0, Reply::Miss);
     }
 
     #[test]
-    fn what_cannot_be_cut_is_refused() {
+    fn malformed_responses_are_rejected() {
         let long = [b"HTTP/1.1 200 OK\r\n".to_vec(), vec![b'x'; HEAD_BYTES_MAX]].concat();
         for input in [
             &b"SSH-2.0-OpenSSH\r\n\r\n"[..],

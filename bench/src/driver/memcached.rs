@@ -1,18 +1,18 @@
-//! memcached's text protocol (`doc/protocol.txt` of memcached): `get` and `set`.
+//! The memcached driver: `get` and `set` in its text protocol (memcached's `doc/protocol.txt`).
 
 use anyhow::{Context, bail, ensure};
 
 use super::http::find;
 use super::stream::{Protocol, StreamConnection};
 use super::target::Endpoints;
-use super::{Answer, Driver, Request};
+use super::{Reply, Driver, Request};
 use crate::load::keys::Shape;
 
 /// memcached's port.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:11211";
 /// Longest key memcached takes, bytes.
 const KEY_BYTES_MAX: usize = 250;
-/// Longest line of an answer, bytes.
+/// The maximum length of a reply line in bytes.
 const LINE_BYTES_MAX: usize = 2048;
 
 /// Opens connections.
@@ -28,7 +28,7 @@ impl MemcachedDriver {
         ensure!(shape.key_bytes <= KEY_BYTES_MAX, "memcached takes keys of up to {KEY_BYTES_MAX} bytes");
         ensure!(
             endpoints.len() == 1,
-            "keys are not spread over several memcached servers: one endpoint only"
+            "the memcached driver supports only one --endpoint"
         );
         Ok(Self { endpoints, protocol: Memcached { shape } })
     }
@@ -65,22 +65,22 @@ impl Protocol for Memcached {
         out.extend_from_slice(b"\r\n");
     }
 
-    fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
+    fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {
         let Some(end) = find(input, b"\r\n") else {
-            ensure!(input.len() <= LINE_BYTES_MAX, "an answer's line is longer than {LINE_BYTES_MAX} bytes");
+            ensure!(input.len() <= LINE_BYTES_MAX, "reply line exceeds {LINE_BYTES_MAX} bytes");
             return Ok(None);
         };
         let (line, rest) = (std::str::from_utf8(&input[..end])?, &input[end + 2..]);
-        let answer = match line {
-            "STORED" => Answer::Done,
-            "END" => Answer::Miss,
+        let reply = match line {
+            "STORED" => Reply::Done,
+            "END" => Reply::Miss,
             _ if line.starts_with("VALUE ") => {
-                return Ok(value_bytes(line, rest)?.map(|bytes| (Answer::Done, end + 2 + bytes)));
+                return Ok(value_bytes(line, rest)?.map(|bytes| (Reply::Done, end + 2 + bytes)));
             }
-            _ if line.contains("ERROR") || line == "NOT_STORED" => Answer::Refused(line.to_owned()),
-            _ => bail!("{line:?} is no answer of memcached"),
+            _ if line.contains("ERROR") || line == "NOT_STORED" => Reply::Refused(line.to_owned()),
+            _ => bail!("{line:?} is not a memcached reply"),
         };
-        Ok(Some((answer, end + 2)))
+        Ok(Some((reply, end + 2)))
     }
 }
 
@@ -89,10 +89,10 @@ fn value_bytes(line: &str, rest: &[u8]) -> anyhow::Result<Option<usize>> {
     const TAIL: &[u8] = b"\r\nEND\r\n";
     let bytes = line.split(' ').nth(3).and_then(|bytes| bytes.parse::<usize>().ok());
     let bytes = bytes.with_context(|| format!("{line:?} states no length"))?;
-    let whole = bytes.saturating_add(TAIL.len());
-    let Some(tail) = rest.get(bytes..whole) else { return Ok(None) };
-    ensure!(tail == TAIL, "a value does not end where it should");
-    Ok(Some(whole))
+    let total = bytes.saturating_add(TAIL.len());
+    let Some(tail) = rest.get(bytes..total) else { return Ok(None) };
+    ensure!(tail == TAIL, "value is not followed by END");
+    Ok(Some(total))
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_whole() {
+    fn requests_are_well_formed() {
         let (memcached, mut out) = (memcached(), Vec::new());
         memcached.encode(Request::Get(7), &mut out);
         memcached.encode(Request::Set(8), &mut out);
@@ -113,23 +113,23 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_cut_where_they_end() {
-        let cases: [(&[u8], Answer); 4] = [
-            (b"STORED\r\n", Answer::Done),
-            (b"END\r\n", Answer::Miss),
-            (b"VALUE 0007 0 5\r\na\r\nbc\r\nEND\r\n", Answer::Done),
-            (b"SERVER_ERROR out of memory\r\n", Answer::Refused("SERVER_ERROR out of memory".into())),
+    fn replies_are_split_at_their_end() {
+        let cases: [(&[u8], Reply); 4] = [
+            (b"STORED\r\n", Reply::Done),
+            (b"END\r\n", Reply::Miss),
+            (b"VALUE 0007 0 5\r\na\r\nbc\r\nEND\r\n", Reply::Done),
+            (b"SERVER_ERROR out of memory\r\n", Reply::Refused("SERVER_ERROR out of memory".into())),
         ];
-        for (bytes, answer) in cases {
+        for (bytes, reply) in cases {
             let next = [bytes, b"STORED\r\n"].concat();
             let decode = |input: &[u8]| memcached().decode(Request::Get(7), input).unwrap();
-            assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_none()), "{answer:?}");
-            assert_eq!(decode(&next), Some((answer, bytes.len())));
+            assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_none()), "{reply:?}");
+            assert_eq!(decode(&next), Some((reply, bytes.len())));
         }
     }
 
     #[test]
-    fn what_is_no_answer_is_refused() {
+    fn malformed_replies_are_rejected() {
         for input in [&b"HTTP/1.1 200 OK\r\n"[..], b"VALUE a 0\r\n", b"VALUE a 0 1\r\nabcdefgh\r\n"] {
             assert!(memcached().decode(Request::Get(7), input).is_err());
         }

@@ -1,6 +1,6 @@
-//! What is measured, behind two small traits: a driver opens connections, a connection carries out batches of
-//! requests. One file for each protocol; whatever speaks in a stream of bytes is a [`stream::Protocol`], a pure
-//! codec, on [`stream::StreamConnection`].
+//! Protocol drivers for the load generator. A driver opens connections, and a connection executes batches of
+//! requests. A protocol over a plain byte stream is implemented as a [`stream::Protocol`] codec on a
+//! [`stream::StreamConnection`].
 
 pub(crate) mod etcd;
 pub(crate) mod http;
@@ -23,57 +23,58 @@ use crate::load::{self, Measured};
 /// One request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// Read key number `.0`; it exists.
+    /// Read key number `.0`, which exists.
     Get(u64),
     /// Write key number `.0`.
     Set(u64),
-    /// Read `.1` keys in order, from key number `.0` on. Only where [`Driver::SCANS`].
+    /// Read `.1` keys in order, starting at key number `.0`. Requires [`Driver::SCANS`].
     Scan(u64, u32),
 }
 
-/// What came back for one request.
+/// The server's reply to one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// What was wanted.
+pub(crate) enum Reply {
+    /// The request succeeded.
     Done,
     /// No such key.
     Miss,
-    /// An error in the server's words; the connection can be used further.
+    /// The server returned this error. The connection is still usable.
     Refused(String),
 }
 
-/// One answer, when it came, and to which request of the batch.
+/// A reply, with its arrival time and the index of its request in the batch.
 #[derive(Debug, Clone)]
-pub(crate) struct Answered {
+pub(crate) struct TimedReply {
     pub(crate) index: usize,
-    pub(crate) answer: Answer,
+    pub(crate) reply: Reply,
     pub(crate) at: Instant,
 }
 
-/// Opens connections to what is measured.
+/// Opens connections to the system under test.
 pub(crate) trait Driver: Clone + Send + Sync + 'static {
-    /// Whether it can read keys in order.
+    /// Whether the system supports range scans.
     const SCANS: bool = false;
 
     /// One connection.
     type Connection: Connection;
 
-    /// Opens connection number `index`; they are spread over the endpoints by it.
+    /// Opens connection number `index`, which also selects the endpoint.
     fn connect(&self, index: u64) -> impl Future<Output = anyhow::Result<Self::Connection>> + Send;
 }
 
-/// One connection, with one batch under way.
+/// A connection that has one batch in flight at a time.
 pub(crate) trait Connection: Send + 'static {
-    /// Sends all requests without waiting in between, and adds to `answers` each as it comes, in any order. After
-    /// an error, or when dropped half-way, the connection is not used again; what was not answered is unknown.
-    fn carry_out(
+    /// Pipelines all requests, and appends each reply to `replies` as it arrives, in any order. After an
+    /// error or a cancellation the connection must not be reused, and requests without a reply have an
+    /// unknown outcome.
+    fn execute(
         &mut self,
         requests: &[Request],
-        answers: &mut Vec<Answered>,
+        replies: &mut Vec<TimedReply>,
     ) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// Drives the load by the protocol that was asked for.
+/// Runs the load with the selected protocol.
 pub(crate) fn run(load: &LoadArguments) -> anyhow::Result<Vec<Measured>> {
     load.check()?;
     let shape = Shape::new(load.key_size.into(), load.value_bytes() as usize, load.seed);
@@ -92,7 +93,7 @@ pub(crate) fn run(load: &LoadArguments) -> anyhow::Result<Vec<Measured>> {
             load::run(&etcd::EtcdDriver::new(endpoints(etcd::ENDPOINT)?, shape, load.consistency)?, load)
         }
         Protocol::Memcached => {
-            ensure!(load.consistency.is_none(), "memcached knows no --consistency");
+            ensure!(load.consistency.is_none(), "memcached does not support --consistency");
             load::run(&memcached::MemcachedDriver::new(endpoints(memcached::ENDPOINT)?, shape)?, load)
         }
     }

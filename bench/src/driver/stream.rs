@@ -1,6 +1,6 @@
-//! Protocols in which answers come in the order of the requests, in one stream of bytes each way: HTTP/1.1, RESP,
-//! memcached. A batch is written at once; answers are read while it is written, so that neither side can wait for
-//! the other to make room.
+//! Pipelining for protocols whose replies arrive in request order on one byte stream: HTTP/1.1, RESP and
+//! memcached. Replies are read while the batch is being written, so that full socket buffers cannot deadlock
+//! the two sides.
 
 use std::time::Instant;
 
@@ -11,20 +11,21 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 use super::target::Endpoint;
-use super::{Answer, Answered, Connection, Request};
+use super::{Reply, TimedReply, Connection, Request};
 
-/// Room made for one read, bytes.
+/// The buffer space reserved for each read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
-/// Longest answer, bytes: a scan of the largest values.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+/// The maximum reply size in bytes, enough for a scan of the largest values.
+const REPLY_BYTES_MAX: usize = 128 << 20;
 
 /// A pure codec.
 pub(crate) trait Protocol: Clone + Send + Sync + 'static {
     /// Appends a request's bytes.
     fn encode(&self, request: Request, out: &mut Vec<u8>);
 
-    /// The answer to `request` that `input` begins with and how many bytes it takes; none while it is not whole.
-    fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>>;
+    /// Decodes the reply to `request` at the start of `input`, and returns it with its length. Returns `None`
+    /// if it is incomplete.
+    fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>>;
 }
 
 /// One connection of such a protocol.
@@ -42,20 +43,20 @@ impl<P: Protocol> StreamConnection<P> {
         Ok(Self::over(endpoint.connect().await?, protocol))
     }
 
-    /// On a stream that is connected, and greeted where the protocol wants that.
+    /// Wraps a connected stream on which any handshake is complete.
     pub(crate) fn over(stream: TcpStream, protocol: P) -> Self {
         Self { stream, protocol, output: Vec::new(), input: BytesMut::new() }
     }
 }
 
 impl<P: Protocol> Connection for StreamConnection<P> {
-    async fn carry_out(&mut self, requests: &[Request], answers: &mut Vec<Answered>) -> anyhow::Result<()> {
+    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
         self.output.clear();
         requests.iter().for_each(|request| self.protocol.encode(*request, &mut self.output));
         let (reader, writer) = self.stream.split();
         tokio::try_join!(
             write(writer, &self.output),
-            read(reader, &mut self.input, &self.protocol, requests, answers)
+            read(reader, &mut self.input, &self.protocol, requests, replies)
         )?;
         Ok(())
     }
@@ -70,24 +71,24 @@ async fn read<P: Protocol>(
     input: &mut BytesMut,
     protocol: &P,
     requests: &[Request],
-    answers: &mut Vec<Answered>,
+    replies: &mut Vec<TimedReply>,
 ) -> anyhow::Result<()> {
     let mut index = 0;
     while index < requests.len() {
         input.reserve(READ_BYTES);
-        let count = reader.read_buf(input).await.context("read answers")?;
+        let count = reader.read_buf(input).await.context("read replies")?;
         ensure!(count > 0, "the server closed the connection");
         let at = Instant::now();
         while let Some(request) = requests.get(index)
-            && let Some((answer, used)) = protocol.decode(*request, input)?
+            && let Some((reply, used)) = protocol.decode(*request, input)?
         {
-            answers.push(Answered { index, answer, at });
+            replies.push(TimedReply { index, reply, at });
             input.advance(used);
             index += 1;
         }
-        ensure!(input.len() <= ANSWER_BYTES_MAX, "an answer is longer than {ANSWER_BYTES_MAX} bytes");
+        ensure!(input.len() <= REPLY_BYTES_MAX, "reply exceeds {REPLY_BYTES_MAX} bytes");
     }
-    ensure!(input.is_empty(), "{} bytes more than the answers", input.len());
+    ensure!(input.is_empty(), "{} unexpected bytes after the last reply", input.len());
     Ok(())
 }
 
@@ -99,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    /// A byte for each request, a byte for each answer: `x` is a miss.
+    /// A protocol with one byte per request and per reply, where `x` is a miss.
     #[derive(Clone)]
     struct Letters;
 
@@ -108,15 +109,15 @@ mod tests {
             out.push(if matches!(request, Request::Get(_)) { b'g' } else { b's' });
         }
 
-        fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
-            ensure!(input.first() != Some(&b'?'), "not an answer");
-            let answer = |byte: &u8| (if *byte == b'x' { Answer::Miss } else { Answer::Done }, 1);
-            Ok(input.first().map(answer))
+        fn decode(&self, _: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {
+            ensure!(input.first() != Some(&b'?'), "invalid reply");
+            let reply = |byte: &u8| (if *byte == b'x' { Reply::Miss } else { Reply::Done }, 1);
+            Ok(input.first().map(reply))
         }
     }
 
-    /// Sends a batch of three to a server that answers with `parts`, one after the other.
-    async fn asked(parts: &'static [&'static [u8]]) -> (anyhow::Result<()>, Vec<Answered>) {
+    /// Sends a batch of three requests to a server that replies with `parts`, one at a time.
+    async fn run_batch(parts: &'static [&'static [u8]]) -> (anyhow::Result<()>, Vec<TimedReply>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint: Endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
         let server = tokio::spawn(async move {
@@ -130,31 +131,31 @@ mod tests {
             }
         });
         let mut connection = StreamConnection::open(&endpoint, Letters).await.unwrap();
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         let requests = [Request::Get(1), Request::Set(1), Request::Get(2)];
-        let result = connection.carry_out(&requests, &mut answers).await;
+        let result = connection.execute(&requests, &mut replies).await;
         server.await.unwrap();
-        (result, answers)
+        (result, replies)
     }
 
     #[tokio::test]
-    async fn answers_are_counted_when_they_come() {
-        let (result, answers) = asked(&[b"o", b"ox"]).await;
+    async fn replies_are_timed_on_arrival() {
+        let (result, replies) = run_batch(&[b"o", b"ox"]).await;
         result.unwrap();
-        let of = |answer: &Answered| (answer.index, answer.answer.clone());
-        let all: Vec<_> = answers.iter().map(of).collect();
-        assert_eq!(all, [(0, Answer::Done), (1, Answer::Done), (2, Answer::Miss)]);
-        assert!(answers[1].at - answers[0].at >= Duration::from_millis(10));
-        assert_eq!(answers[1].at, answers[2].at);
+        let of = |timed_reply: &TimedReply| (timed_reply.index, timed_reply.reply.clone());
+        let all: Vec<_> = replies.iter().map(of).collect();
+        assert_eq!(all, [(0, Reply::Done), (1, Reply::Done), (2, Reply::Miss)]);
+        assert!(replies[1].at - replies[0].at >= Duration::from_millis(10));
+        assert_eq!(replies[1].at, replies[2].at);
     }
 
     #[tokio::test]
-    async fn what_is_no_answer_ends_the_connection() {
+    async fn invalid_reply_fails_the_connection() {
         const CASES: [(&[&[u8]], usize); 3] = [(&[b"oo?"], 2), (&[b"ooo!"], 3), (&[b"o"], 1)];
-        for (parts, answered) in CASES {
-            let (result, answers) = asked(parts).await;
+        for (parts, reply_count) in CASES {
+            let (result, replies) = run_batch(parts).await;
             assert!(result.is_err(), "{parts:?}");
-            assert_eq!(answers.len(), answered, "{parts:?}");
+            assert_eq!(replies.len(), reply_count, "{parts:?}");
         }
     }
 }

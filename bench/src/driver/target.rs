@@ -1,4 +1,4 @@
-//! Where connections go.
+//! Endpoints of the system under test.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use anyhow::Context;
 use tokio::net::{TcpStream, lookup_host};
 
-/// Schemes an endpoint may be written with; they say nothing the driver does not know.
+/// The URL schemes that an endpoint may have. They are ignored.
 const SCHEMES: [&str; 2] = ["http://", "redis://"];
 
 /// A host and a port.
@@ -23,7 +23,7 @@ impl FromStr for Endpoint {
             Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
                 Ok(Self(bare.to_owned()))
             }
-            _ => Err("an endpoint is like 127.0.0.1:7070 or http://127.0.0.1:7070".into()),
+            _ => Err("expected HOST:PORT, such as 127.0.0.1:7070 or http://127.0.0.1:7070".into()),
         }
     }
 }
@@ -34,7 +34,7 @@ impl Endpoint {
         &self.0
     }
 
-    /// Connects, with small writes sent at once.
+    /// Connects with `TCP_NODELAY`.
     pub(crate) async fn connect(&self) -> anyhow::Result<TcpStream> {
         let mut addresses = lookup_host(&self.0).await.with_context(|| format!("look up {}", self.0))?;
         let address: SocketAddr = addresses.next().with_context(|| format!("no address of {}", self.0))?;
@@ -49,13 +49,13 @@ impl Endpoint {
 pub(crate) struct Endpoints(Vec<Endpoint>);
 
 impl Endpoints {
-    /// These, or `default` where there is none.
+    /// Returns the given endpoints, or `default` if there are none.
     pub(crate) fn new(given: &[Endpoint], default: &str) -> anyhow::Result<Self> {
         let default = || default.parse().map(|endpoint| vec![endpoint]).map_err(anyhow::Error::msg);
         Ok(Self(if given.is_empty() { default()? } else { given.to_vec() }))
     }
 
-    /// That of connection number `index`.
+    /// Returns the endpoint for connection number `index`.
     pub(crate) fn of(&self, index: u64) -> &Endpoint {
         &self.0[index as usize % self.0.len()]
     }

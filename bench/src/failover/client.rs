@@ -1,4 +1,4 @@
-//! A client that writes all the time, and tries the next node when one fails it.
+//! A failover client that writes continuously, and moves to the next node after a failure.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::NODES;
-use crate::driver::{Answer, Connection, Driver, Request};
+use crate::driver::{Reply, Connection, Driver, Request};
 
 /// Pause after a failure, so that a cluster without a leader is not flooded.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
@@ -27,7 +27,7 @@ pub(super) struct Client<D: Driver> {
     pub(super) successes: Successes,
 }
 
-/// Ends its client when dropped.
+/// Stops its client when dropped.
 pub(super) struct Running(JoinHandle<()>);
 
 impl Drop for Running {
@@ -61,8 +61,8 @@ impl<D: Driver> Client<D> {
             Some(connection) => connection,
             none => none.insert(self.driver.connect(self.node).await?),
         };
-        let mut answers = Vec::new();
-        connection.carry_out(&[Request::Set(self.key)], &mut answers).await?;
-        Ok(answers.iter().all(|answered| answered.answer == Answer::Done))
+        let mut replies = Vec::new();
+        connection.execute(&[Request::Set(self.key)], &mut replies).await?;
+        Ok(replies.iter().all(|timed_reply| timed_reply.reply == Reply::Done))
     }
 }

@@ -1,11 +1,11 @@
-//! The clients of one measurement: for each protocol one for each node.
+//! The clients of one failover measurement: one per node and protocol.
 
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 
 use super::client::{Client, Running, Successes};
-use super::downtime::Gaps;
+use super::downtime::Downtime;
 use super::nodes::{NODES, Nodes};
 use crate::driver::Driver;
 use crate::driver::http::HttpDriver;
@@ -15,8 +15,8 @@ use crate::load::keys::Shape;
 
 /// Without a write for so long the measurement fails.
 const STOPPED_MAX: Duration = Duration::from_secs(30);
-/// How often the clients are looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// How often the clients are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes of keys and values.
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 100;
@@ -24,7 +24,7 @@ const VALUE_BYTES: usize = 100;
 /// All clients; they end when dropped.
 #[derive(Default)]
 pub(super) struct Clients {
-    /// By HTTP, and by Redis's protocol; none where the nodes do not speak it.
+    /// The HTTP clients and the RESP clients. The latter is empty if the nodes do not support RESP.
     by: [Vec<Successes>; 2],
     running: Vec<Running>,
 }
@@ -51,21 +51,21 @@ impl Clients {
         }
     }
 
-    /// Waits until every client has seen what is wanted.
-    pub(super) async fn until(&self, wanted: impl Fn(&[Instant]) -> bool) -> anyhow::Result<()> {
-        let began = Instant::now();
-        while !self.by.iter().flatten().all(|client| wanted(&client.borrow())) {
-            ensure!(began.elapsed() < STOPPED_MAX, "a client had no success for {STOPPED_MAX:?}");
-            tokio::time::sleep(LOOK_INTERVAL).await;
+    /// Waits until every client's successes satisfy `condition`.
+    pub(super) async fn until(&self, condition: impl Fn(&[Instant]) -> bool) -> anyhow::Result<()> {
+        let start = Instant::now();
+        while !self.by.iter().flatten().all(|client| condition(&client.borrow())) {
+            ensure!(start.elapsed() < STOPPED_MAX, "a client had no success for {STOPPED_MAX:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// What a fault at `at` cost, by each protocol.
-    pub(super) fn gaps(&self, at: Instant) -> [Option<Gaps>; 2] {
+    /// Returns the downtime caused by a fault at `at`, for each protocol.
+    pub(super) fn gaps(&self, at: Instant) -> [Option<Downtime>; 2] {
         self.by.each_ref().map(|clients| {
             let seen: Vec<Vec<Instant>> = clients.iter().map(|client| client.borrow().clone()).collect();
-            (!seen.is_empty()).then(|| Gaps::of(&seen, at))
+            (!seen.is_empty()).then(|| Downtime::of(&seen, at))
         })
     }
 }

@@ -1,10 +1,10 @@
-//! From when writes succeeded to how long none did.
+//! Computes downtime from the times of successful writes.
 
 use std::time::{Duration, Instant};
 
-/// What one fault cost.
+/// The downtime caused by one fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Gaps {
+pub(super) struct Downtime {
     /// Longest time without a success of any client before the fault.
     pub(super) normal: Duration,
     /// The same from the fault on.
@@ -13,8 +13,8 @@ pub(super) struct Gaps {
     pub(super) client: Duration,
 }
 
-impl Gaps {
-    /// Of the successes of each client, in order; the fault was at `at`.
+impl Downtime {
+    /// Computes the downtime from each client's ordered success times and the fault time `at`.
     pub(super) fn of(clients: &[Vec<Instant>], at: Instant) -> Self {
         let mut all: Vec<Instant> = clients.iter().flatten().copied().collect();
         all.sort_unstable();
@@ -33,9 +33,9 @@ fn longest(successes: &[Instant], from: Option<Instant>) -> Duration {
     successes.windows(2).filter(ends_late).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
-/// The smallest of the figures that `share` of them do not exceed (nearest rank).
-pub(super) fn quantile(figures: impl Iterator<Item = Duration>, share: f64) -> Duration {
-    let mut sorted: Vec<Duration> = figures.collect();
+/// Returns the `share` quantile of the samples, by nearest rank.
+pub(super) fn quantile(samples: impl Iterator<Item = Duration>, share: f64) -> Duration {
+    let mut sorted: Vec<Duration> = samples.collect();
     sorted.sort_unstable();
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
@@ -52,24 +52,25 @@ mod tests {
         let zero = Instant::now();
         let at = |ms: &[u32]| ms.iter().map(|ms| zero + *ms * MS).collect::<Vec<_>>();
         let clients = [at(&[0, 5, 10, 300, 305]), at(&[2, 9, 60, 65, 70, 310])];
-        let gaps = Gaps::of(&clients, zero + 11 * MS);
-        // Of both together 70 to 300 is the longest; of the first 10 to 300, of the second 70 to 310.
-        assert_eq!(gaps, Gaps { normal: 4 * MS, service: 230 * MS, client: 290 * MS });
+        let gaps = Downtime::of(&clients, zero + 11 * MS);
+        // The longest gap is 70 to 300 for both clients combined, 10 to 300 for the first, and 70 to 310 for
+        // the second.
+        assert_eq!(gaps, Downtime { normal: 4 * MS, service: 230 * MS, client: 290 * MS });
     }
 
     #[test]
-    fn a_pause_before_the_fault_is_not_its_doing() {
+    fn gap_before_the_fault_is_not_attributed_to_it() {
         let zero = Instant::now();
         let clients = [vec![zero, zero + 500 * MS, zero + 501 * MS, zero + 503 * MS]];
-        let gaps = Gaps::of(&clients, zero + 501 * MS + MS / 2);
-        assert_eq!(gaps, Gaps { normal: 500 * MS, service: 2 * MS, client: 2 * MS });
+        let gaps = Downtime::of(&clients, zero + 501 * MS + MS / 2);
+        assert_eq!(gaps, Downtime { normal: 500 * MS, service: 2 * MS, client: 2 * MS });
     }
 
     #[test]
     fn quantiles_are_of_the_nearest_rank() {
-        let figures = || (1..=20).map(|ms| ms * MS);
-        assert_eq!((quantile(figures(), 0.5), quantile(figures(), 0.99)), (10 * MS, 20 * MS));
-        assert_eq!(quantile(figures(), 1.0), 20 * MS);
+        let samples = || (1..=20).map(|ms| ms * MS);
+        assert_eq!((quantile(samples(), 0.5), quantile(samples(), 0.99)), (10 * MS, 20 * MS));
+        assert_eq!(quantile(samples(), 1.0), 20 * MS);
         assert_eq!(quantile(std::iter::empty(), 0.5), Duration::ZERO);
     }
 }

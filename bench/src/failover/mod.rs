@@ -1,10 +1,10 @@
-//! `quorate-bench failover`: how long no write succeeds when the leader goes. It starts three nodes with one data
-//! group, lets clients write all the time, does something to the leader, and measures the longest time between two
-//! successes; many times over.
+//! `quorate-bench failover`: measures write downtime when the leader fails. It starts three nodes with one
+//! data group, keeps clients writing, injects a fault into the leader, and records the longest gap between
+//! two successful writes, repeatedly.
 //!
-//! Each client prefers a node of its own and goes to the next one when a write fails or takes too long. `service` is
-//! the time in which no client had a success, `client` the longest any single one had to wait: that one waits for
-//! its own timeout first when its node falls silent.
+//! Each client starts on its own node and moves to the next when a write fails or times out. `service` is the
+//! longest time in which no client succeeded. `client` is the longest that any one client waited, which
+//! includes its own timeout if its node stops responding.
 
 mod client;
 mod clients;
@@ -22,56 +22,55 @@ use serde_json::json;
 use tokio::task::LocalSet;
 
 use self::clients::Clients;
-use self::downtime::{Gaps, quantile};
+use self::downtime::{Downtime, quantile};
 use self::network::Network;
 use self::nodes::Nodes;
 use crate::load::arguments::duration;
 use crate::store::table::{self, Table};
 
-/// Successes of each client before anything is done, so that all are at full speed.
+/// The successful writes that each client needs before a fault, as a warm-up.
 const WARM_SUCCESSES: usize = 50;
-/// How long clients are watched after the leader was struck, at least.
+/// The minimum time for which clients are observed after the fault.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// Rest before a fault: a node that has just started votes for nobody until a lease has run out, so a leader that falls
-/// within that time is missed for as long.
+/// The delay before a fault. A node that has just started does not vote for one lease duration, which would
+/// prolong the failover.
 const SETTLE: Duration = Duration::from_millis(1500);
 
-/// What to measure.
+/// Arguments of the `failover` command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FailoverArguments {
-    /// The program [default: `quorate` beside this one].
+    /// The server binary [default: `quorate` next to this binary].
     #[arg(long)]
     quorate: Option<PathBuf>,
-    /// How often each fault is done.
+    /// Number of repetitions of each fault.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     repeats: u64,
-    /// What is done to the leader.
+    /// Faults to inject into the leader.
     #[arg(long, value_enum, value_delimiter = ',')]
     #[arg(default_values_t = [Fault::Stop, Fault::Kill, Fault::Pause, Fault::Cut])]
     faults: Vec<Fault>,
-    /// After so long without an answer a client tries the next node.
+    /// Time without a reply after which a client tries the next node.
     #[arg(long, default_value = "100ms", value_parser = duration)]
     client_timeout: Duration,
-    /// Where the nodes' folders are made; on a real disk [default: /var/tmp].
+    /// Parent of the nodes' data directories, on a real disk [default: /var/tmp].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Prints a JSON array in place of the table.
+    /// Print a JSON array instead of the table.
     #[arg(long)]
     json: bool,
 }
 
-/// What is done to the leader.
+/// A fault that is injected into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Fault {
-    /// Asked to stop (SIGTERM): it hands its groups over.
+    /// Graceful shutdown (SIGTERM), with leadership transfer.
     Stop,
-    /// Killed (SIGKILL): its connections are closed by the system.
+    /// Crash (SIGKILL). The kernel closes its connections.
     Kill,
-    /// Stopped in its tracks (SIGSTOP): it is silent.
+    /// Freeze (SIGSTOP). The node stops responding.
     Pause,
-    /// Its cable is pulled: it is silent to the others, and they to it. Needs root; puts the nodes into network
-    /// namespaces.
+    /// Network partition. Requires root, and runs the nodes in network namespaces.
     Cut,
 }
 
@@ -85,8 +84,8 @@ impl Fault {
         }
     }
 
-    /// Does it to a node.
-    fn strike(self, nodes: &Nodes, node: usize) -> anyhow::Result<()> {
+    /// Injects the fault into a node.
+    fn inject(self, nodes: &Nodes, node: usize) -> anyhow::Result<()> {
         match self {
             Self::Stop => nodes.signal(node, Signal::TERM),
             Self::Kill => nodes.signal(node, Signal::KILL),
@@ -95,7 +94,7 @@ impl Fault {
         }
     }
 
-    /// Makes the node as it was.
+    /// Undoes the fault.
     async fn heal(self, nodes: &mut Nodes, node: usize) -> anyhow::Result<()> {
         match self {
             Self::Stop | Self::Kill => nodes.restart(node).await,
@@ -120,9 +119,9 @@ pub(crate) fn run(arguments: &FailoverArguments) -> anyhow::Result<()> {
 
 async fn measure_all(arguments: &FailoverArguments, table: &mut Table) -> anyhow::Result<()> {
     let beside = || Ok::<_, anyhow::Error>(std::env::current_exe()?.with_file_name("quorate"));
-    let program = arguments.quorate.clone().map_or_else(beside, Ok)?;
+    let binary = arguments.quorate.clone().map_or_else(beside, Ok)?;
     let network = arguments.faults.contains(&Fault::Cut).then(Network::new).transpose()?;
-    let mut nodes = Nodes::start(&program, arguments.dir.as_ref(), network)?;
+    let mut nodes = Nodes::start(&binary, arguments.dir.as_ref(), network)?;
     nodes.await_ready().await?;
     for fault in &arguments.faults {
         let (mut http, mut resp) = (Vec::new(), Vec::new());
@@ -140,8 +139,8 @@ async fn measure_all(arguments: &FailoverArguments, table: &mut Table) -> anyhow
     Ok(())
 }
 
-fn row(fault: Fault, by: &str, gaps: &[Gaps]) -> Vec<serde_json::Value> {
-    let ms = |of: fn(&Gaps) -> Duration, at| json!(quantile(gaps.iter().map(of), at).as_secs_f64() * 1000.0);
+fn row(fault: Fault, by: &str, gaps: &[Downtime]) -> Vec<serde_json::Value> {
+    let ms = |of: fn(&Downtime) -> Duration, at| json!(quantile(gaps.iter().map(of), at).as_secs_f64() * 1000.0);
     vec![
         json!(fault.name()),
         json!(by),
@@ -153,18 +152,18 @@ fn row(fault: Fault, by: &str, gaps: &[Gaps]) -> Vec<serde_json::Value> {
     ]
 }
 
-/// Strikes the leader once: what it cost by each protocol.
+/// Injects the fault into the leader once, and returns the downtime for each protocol.
 async fn measure_one(
     arguments: &FailoverArguments,
     nodes: &mut Nodes,
     fault: Fault,
-) -> anyhow::Result<[Option<Gaps>; 2]> {
+) -> anyhow::Result<[Option<Downtime>; 2]> {
     tokio::time::sleep(SETTLE).await;
     let leader = nodes.await_ready().await?;
     let clients = Clients::start(nodes, arguments.client_timeout)?;
     clients.until(|client| client.len() >= WARM_SUCCESSES).await?;
     let at = Instant::now();
-    fault.strike(nodes, leader)?;
+    fault.inject(nodes, leader)?;
     tokio::time::sleep(WATCH).await;
     let watched = Instant::now();
     clients.until(|client| client.last().is_some_and(|success| *success > watched)).await?;

@@ -1,5 +1,5 @@
-//! A network for the nodes alone: each in a network namespace of its own, on one bridge, so that one can be cut off
-//! from the others and from the clients as by a pulled cable. Needs root and `ip` (iproute2).
+//! An isolated network for partition tests. Each node runs in its own network namespace on one bridge, so
+//! that it can be cut off from the other nodes and the clients. Requires root and `ip` (iproute2).
 
 use std::process::Command;
 
@@ -8,14 +8,15 @@ use rustix::process::{geteuid, getpid};
 
 use super::nodes::NODES;
 
-/// First bytes of the addresses; the third is of this process, so that several networks can be beside each other.
+/// The first two address octets. The third is derived from the process id, so that several networks can
+/// coexist.
 const ADDRESSES: &str = "10.213";
 /// The clients' own address on it.
 const OWN: u64 = 254;
 
 /// The network; taken down when dropped.
 pub(super) struct Network {
-    /// Begins the names of all its parts.
+    /// The prefix of all device and namespace names.
     name: String,
     third: i32,
 }
@@ -23,7 +24,7 @@ pub(super) struct Network {
 impl Network {
     /// Sets it up.
     pub(super) fn new() -> anyhow::Result<Self> {
-        ensure!(geteuid().is_root(), "a cut needs root, for a network of its own");
+        ensure!(geteuid().is_root(), "the cut fault requires root, to create network namespaces");
         let pid = getpid().as_raw_nonzero().get();
         let network = Self { name: format!("qb{pid}"), third: pid % 256 };
         network.up().context("set up a network for the nodes")?;
@@ -52,15 +53,15 @@ impl Network {
         self.address(node as u64 + 1)
     }
 
-    /// A command that runs a program where a node is.
+    /// Returns a command that runs a binary in a node's network namespace.
     pub(super) fn command(&self, node: usize) -> Command {
         let mut command = Command::new("ip");
-        // It becomes the program, so the process that is started is the node.
+        // `ip` execs the binary, so the spawned process is the node itself.
         command.args(["netns", "exec", &self.space(node)]);
         command
     }
 
-    /// Pulls a node's cable, or plugs it in again.
+    /// Takes a node's link down, or brings it up again.
     pub(super) fn cut(&self, node: usize, cut: bool) -> anyhow::Result<()> {
         ip(&format!("link set {} {}", self.device(node), if cut { "down" } else { "up" }))
     }
@@ -80,7 +81,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // What is not there any more, or never was, need not go. A device goes with its namespace.
+        // Errors are ignored, since setup may have been partial. A device is deleted with its namespace.
         for node in 0..NODES as usize {
             let _ = ip(&format!("netns del {}", self.space(node)));
         }

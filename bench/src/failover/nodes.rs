@@ -1,4 +1,4 @@
-//! Three nodes of Quorate on this machine, as processes that can be stopped, killed and started again.
+//! A local three-node Quorate cluster, as processes that can be stopped, killed and restarted.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -19,40 +19,40 @@ use crate::store::process::scratch;
 
 /// How many there are.
 pub(super) const NODES: u64 = 3;
-/// The data group whose leader is struck; the only one.
+/// The only data group, whose leader gets the fault.
 const GROUP: u64 = 1;
 /// Nodes that are not ready after so long are an error.
 const READY_MAX: Duration = Duration::from_secs(60);
-/// How often they are asked.
-const ASK_INTERVAL: Duration = Duration::from_millis(20);
-/// An answer for which nobody waits longer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How often the nodes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout for a status request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The nodes; ended when dropped.
+/// The nodes, which are killed when this is dropped.
 pub(super) struct Nodes {
-    program: PathBuf,
-    folder: TempDir,
+    binary: PathBuf,
+    scratch_dir: TempDir,
     /// Ports of each: HTTP, peers, Redis, Redis Cluster.
     ports: Vec<[u16; 4]>,
     speaks_resp: bool,
     children: Vec<Child>,
-    /// After the children, so that it goes after them.
+    /// Declared after the children, so that it is dropped after them.
     network: Option<Network>,
 }
 
 impl Nodes {
-    /// Starts them on free ports: on a network of their own, if there is one, else on loopback.
+    /// Starts the nodes on free ports, on `network` if given and otherwise on loopback.
     pub(super) fn start(
-        program: &Path,
+        binary: &Path,
         dir: Option<&PathBuf>,
         network: Option<Network>,
     ) -> anyhow::Result<Self> {
-        let help = Command::new(program).args(["serve", "--help"]).output();
-        let help = help.with_context(|| format!("start {}", program.display()))?;
+        let help = Command::new(binary).args(["serve", "--help"]).output();
+        let help = help.with_context(|| format!("start {}", binary.display()))?;
         let speaks_resp = String::from_utf8_lossy(&help.stdout).contains("--resp-cluster");
         let mut nodes = Self {
-            program: program.into(),
-            folder: scratch(dir)?,
+            binary: binary.into(),
+            scratch_dir: scratch(dir)?,
             ports: free_ports()?,
             speaks_resp,
             children: Vec::new(),
@@ -65,13 +65,13 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Addresses by HTTP, and by Redis's protocol where the program speaks it.
+    /// Returns the HTTP endpoints, and the RESP endpoints if the binary supports RESP.
     pub(super) fn endpoints(&self) -> anyhow::Result<(Vec<Endpoint>, Option<Vec<Endpoint>>)> {
         let of = |which: usize| (0..self.ports.len()).map(|node| self.endpoint(node, which)).collect();
         Ok((of(0)?, self.speaks_resp.then(|| of(2)).transpose()?))
     }
 
-    /// Waits until every node says it is ready, and all name the same leader: that node.
+    /// Waits until all nodes are ready and agree on the leader, and returns that node.
     pub(super) async fn await_ready(&mut self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + READY_MAX;
         while Instant::now() < deadline {
@@ -80,10 +80,10 @@ impl Nodes {
             }
             for child in &mut self.children {
                 if let Some(status) = child.try_wait()? {
-                    bail!("a node ended with {status}; its words are in {}", self.folder.path().display());
+                    bail!("a node exited with {status}; its log is in {}", self.scratch_dir.path().display());
                 }
             }
-            sleep(ASK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         bail!("the nodes are not ready after {READY_MAX:?}")
     }
@@ -105,13 +105,13 @@ impl Nodes {
             let mut stream = self.endpoint(node, 0)?.connect().await?;
             let head = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
             stream.write_all(head.as_bytes()).await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await?;
-            let head = Head::read(&answer)?.context("half an answer")?;
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await?;
+            let head = Head::read(&response)?.context("incomplete response")?;
             ensure!(head.status == 200, "{path}: {}", head.status);
-            Ok(answer.split_off(head.bytes))
+            Ok(response.split_off(head.bytes))
         };
-        timeout(ANSWER_MAX, exchange).await.context("no answer")?
+        timeout(REQUEST_TIMEOUT, exchange).await.context("request timed out")?
     }
 
     /// Sends a signal to a node.
@@ -125,21 +125,21 @@ impl Nodes {
         self.network.as_ref().context("the nodes have no network of their own")?.cut(node, cut)
     }
 
-    /// Starts a node again that ended or is about to.
+    /// Restarts a node that has exited or is about to.
     pub(super) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_MAX;
         while self.children[node].try_wait()?.is_none() {
-            ensure!(Instant::now() < deadline, "a node that was told to end runs after {READY_MAX:?}");
-            sleep(ASK_INTERVAL).await;
+            ensure!(Instant::now() < deadline, "a node is still running {READY_MAX:?} after it was signalled to stop");
+            sleep(POLL_INTERVAL).await;
         }
         self.children[node] = self.spawn(node)?;
         Ok(())
     }
 
     fn command(&self, node: usize) -> Command {
-        let Some(network) = &self.network else { return Command::new(&self.program) };
+        let Some(network) = &self.network else { return Command::new(&self.binary) };
         let mut command = network.command(node);
-        command.arg(&self.program);
+        command.arg(&self.binary);
         command
     }
 
@@ -155,43 +155,43 @@ impl Nodes {
     fn spawn(&self, node: usize) -> anyhow::Result<Child> {
         let [http, peer, resp, cluster] = [0, 1, 2, 3].map(|which| self.address(node, which));
         let seeds: Vec<String> = (0..self.ports.len()).map(|node| self.address(node, 1)).collect();
-        let folder = self.folder.path();
+        let data_root = self.scratch_dir.path();
         let log =
-            File::options().create(true).append(true).open(folder.join(format!("node-{}.log", node + 1)))?;
+            File::options().create(true).append(true).open(data_root.join(format!("node-{}.log", node + 1)))?;
         let mut command = self.command(node);
         command.args(["serve", "--groups", "1", "--bootstrap-expect", "3", "--id", &(node + 1).to_string()]);
         command.args(["--http", &http, "--peer", &peer, "--seeds", &seeds.join(",")]);
-        command.arg("--data-dir").arg(folder.join(format!("node-{}", node + 1)));
+        command.arg("--data-dir").arg(data_root.join(format!("node-{}", node + 1)));
         if self.network.is_some() {
-            // Its addresses are no loopback ones, and nothing but this bench reaches them.
+            // The addresses are not loopback, but only this benchmark can reach them.
             command.arg("--allow-insecure=yes");
         }
         if self.speaks_resp {
             command.args(["--resp", &resp, "--resp-cluster", &cluster]);
         }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        command.spawn().with_context(|| format!("start {}", self.program.display()))
+        command.spawn().with_context(|| format!("start {}", self.binary.display()))
     }
 }
 
 impl Drop for Nodes {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // One that has ended cannot be killed, and need not be.
+            // `kill` fails if the child has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// Ports nobody listens on now.
+/// Returns ports that are currently free.
 fn free_ports() -> anyhow::Result<Vec<[u16; 4]>> {
-    let mut held = Vec::new();
+    let mut listeners = Vec::new();
     let mut free = || {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let port = listener.local_addr()?.port();
-        // Held until all are found, so that none comes twice.
-        held.push(listener);
+        // Keep the listeners open until all ports are found, so that none is returned twice.
+        listeners.push(listener);
         std::io::Result::Ok(port)
     };
     (0..NODES).map(|_| Ok([free()?, free()?, free()?, free()?])).collect()

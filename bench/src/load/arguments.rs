@@ -1,4 +1,4 @@
-//! What can be asked for, and what it comes to.
+//! Command-line arguments of the load generator.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -13,11 +13,11 @@ use crate::driver::target::Endpoint;
 
 /// Most connections.
 const CONNECTIONS_MAX: u64 = 65_536;
-/// Most requests under way on one connection.
+/// The maximum number of requests in flight on one connection.
 const PIPELINE_MAX: u64 = 4_096;
 /// Most threads.
 const THREADS_MAX: u64 = 256;
-/// Bytes of a value, unless told otherwise; of YCSB's records: ten fields of 100.
+/// The default value size in bytes, and that of YCSB's records (ten fields of 100).
 const VALUE_BYTES: u32 = 100;
 const YCSB_VALUE_BYTES: u32 = 1_000;
 
@@ -26,9 +26,9 @@ const YCSB_VALUE_BYTES: u32 = 1_000;
 pub(crate) enum Protocol {
     /// Quorate's HTTP JSON API.
     Http,
-    /// Redis's protocol: Quorate's plain port, Redis, any such server.
+    /// RESP: Quorate's standalone port, Redis, or any compatible server.
     Resp,
-    /// Redis's protocol, each request to the node that has its slot.
+    /// RESP with Redis Cluster slot routing.
     RespCluster,
     /// etcd's gRPC API, version 3.
     Etcd,
@@ -37,7 +37,7 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
-    /// As it is printed.
+    /// Returns the display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -49,7 +49,7 @@ impl Protocol {
     }
 }
 
-/// How fresh reads must be.
+/// The read consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Consistency {
     Linearizable,
@@ -58,7 +58,7 @@ pub(crate) enum Consistency {
 }
 
 impl Consistency {
-    /// As Quorate writes it.
+    /// Returns Quorate's name for the level.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Linearizable => "linearizable",
@@ -68,87 +68,90 @@ impl Consistency {
     }
 }
 
-/// Where to, what, how hard and for how long.
+/// Arguments of the `load` command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoadArguments {
     /// The protocol to speak.
     #[arg(value_enum)]
     pub(crate) protocol: Protocol,
-    /// Address of a server; given several times, connections are spread over all [default: where a local one listens].
+    /// Server address. Repeat to spread connections over several servers [default: the protocol's local
+    /// default port].
     #[arg(long = "endpoint", value_name = "HOST:PORT")]
     pub(crate) endpoints: Vec<Endpoint>,
-    /// How fresh reads must be, where the server can be told.
+    /// Read consistency level, if the server supports it.
     #[arg(long, value_enum)]
     pub(crate) consistency: Option<Consistency>,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CONNECTIONS_MAX))]
     pub(crate) connections: u64,
-    /// Most requests under way on each connection.
+    /// Maximum requests in flight on each connection.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=PIPELINE_MAX))]
     pub(crate) pipeline: u64,
-    /// Threads; the load shares the machine with what it measures, so one unless one is too slow.
+    /// Number of load threads. The load may share the machine with the server, so use more only if one is too
+    /// slow.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=THREADS_MAX))]
     pub(crate) threads: u64,
     /// How long to measure.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub(crate) duration: Duration,
-    /// How long to push before that.
+    /// Warm-up time before measuring.
     #[arg(long, default_value = "2s", value_parser = duration)]
     pub(crate) warmup: Duration,
-    /// Open loop: operations each second, whether or not earlier ones are answered; latencies count from when an
-    /// operation was due. Without it a closed loop.
+    /// Run an open loop at this many operations per second, regardless of replies. Latency is measured from
+    /// each operation's scheduled time. The default is a closed loop.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rate: Option<u64>,
-    /// Open loops at each of these rates in turn.
+    /// Run an open loop at each of these rates in sequence.
     #[arg(long, value_name = "PER_SECOND,…", value_delimiter = ',', conflicts_with = "rate")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) sweep: Vec<u64>,
-    /// Share of reads: 0.0 writes only, 1.0 reads only (of keys that are written first).
+    /// Fraction of reads, from 0.0 (writes only) to 1.0 (reads only). Keys are written first.
     #[arg(long, default_value_t = 0.0, value_parser = ratio)]
     pub(crate) read_ratio: f64,
-    /// One of YCSB's workloads: its operations, its choice of keys and its values of 1,000 bytes.
+    /// Use a YCSB workload's operation mix, key distribution and 1,000-byte values.
     #[arg(long, value_enum, ignore_case = true, conflicts_with = "read_ratio")]
     pub(crate) ycsb: Option<Ycsb>,
     /// Number of keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// How keys are chosen [default: uniform, or what the YCSB workload says].
+    /// Key distribution [default: uniform, or that of the YCSB workload].
     #[arg(long, value_enum)]
     pub(crate) distribution: Option<Distribution>,
     /// Skew of the distributions that are not uniform, between 0 and 1.
     #[arg(long, default_value_t = 0.99, value_parser = skew)]
     pub(crate) zipf_theta: f64,
-    /// Bytes of a key.
+    /// Key size in bytes.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) key_size: u16,
-    /// Bytes of a value [default: 100; with --ycsb 1000].
+    /// Value size in bytes [default: 100, or 1000 with --ycsb].
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=64 << 20))]
     pub(crate) value_size: Option<u32>,
-    /// Length of the pieces of time that figures over time are of.
+    /// Sampling interval of the time series.
     #[arg(long, default_value = "1s", value_parser = duration)]
     pub(crate) interval: Duration,
-    /// Reads keys as they are there, without writing them first.
+    /// Read existing keys without writing them first.
     #[arg(long)]
     pub(crate) no_fill: bool,
-    /// A server's process on this machine; the report then says what an operation costs all of them.
+    /// Process id of a local server. The report then includes the servers' CPU cost per operation. Can be
+    /// repeated.
     #[arg(long = "server-pid", value_name = "PID")]
     pub(crate) server_pids: Vec<u32>,
-    /// Where keys, operations and the value come from.
+    /// Random seed for keys, operations and values.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// What this run is, as SYSTEM/WORKLOAD: for `quorate-bench ratios`.
+    /// Label of this run for `quorate-bench ratios`, as SYSTEM/WORKLOAD.
     #[arg(long, value_name = "SYSTEM/WORKLOAD")]
     pub(crate) label: Option<Label>,
-    /// Writes everything measured to this file, `-` for stdout in place of the table.
+    /// Write all results as JSON to this file, or with `-` to stdout instead of the table.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-    /// Writes a page with tables and plots to this file.
+    /// Write an HTML report with tables and plots to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
 
 impl LoadArguments {
-    /// What is done in which proportion.
+    /// Returns the operation mix.
     pub(crate) fn mix(&self) -> Mix {
         self.ycsb.map_or_else(|| Mix::of_reads(self.read_ratio), Ycsb::mix)
     }
@@ -164,25 +167,25 @@ impl LoadArguments {
         self.value_size.unwrap_or(default)
     }
 
-    /// Refuses what does not go together.
+    /// Rejects invalid combinations of arguments.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         ensure!(
             !self.duration.is_zero() && !self.interval.is_zero(),
-            "--duration and --interval are at least 1ms"
+            "--duration and --interval must be at least 1ms"
         );
-        ensure!(self.threads <= self.connections, "more --threads than --connections");
+        ensure!(self.threads <= self.connections, "--threads must not exceed --connections");
         let slow = |rate: &u64| *rate < self.threads;
-        ensure!(!self.rates().iter().flatten().any(slow), "a rate below one for each thread");
+        ensure!(!self.rates().iter().flatten().any(slow), "the rate must be at least the number of threads");
         Ok(())
     }
 
-    /// The runs, each with its rate; none is a closed loop.
+    /// Returns the rate of each run. `None` means a closed loop.
     pub(crate) fn rates(&self) -> Vec<Option<u64>> {
         if self.sweep.is_empty() { vec![self.rate] } else { self.sweep.iter().copied().map(Some).collect() }
     }
 }
 
-/// What a run is: of which system, which workload.
+/// The system and workload of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Label {
     pub(crate) system: String,
@@ -197,7 +200,7 @@ impl FromStr for Label {
             Some((system, workload)) if !system.is_empty() && !workload.is_empty() => {
                 Ok(Self { system: system.into(), workload: workload.into() })
             }
-            _ => Err("a label is like quorate/set-64"),
+            _ => Err("expected SYSTEM/WORKLOAD, such as quorate/set-64"),
         }
     }
 }
@@ -207,20 +210,20 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
     let parse = |(unit, ms): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
     let ms = units.into_iter().find_map(parse);
-    ms.map(Duration::from_millis).ok_or_else(|| "a duration is like 500ms, 10s or 2m".into())
+    ms.map(Duration::from_millis).ok_or_else(|| "expected an integer and a unit, such as 500ms, 10s or 2m".into())
 }
 
 fn ratio(text: &str) -> Result<f64, &'static str> {
-    let ratio: f64 = text.parse().map_err(|_| "a ratio is like 0.0, 0.5 or 1.0")?;
-    if (0.0..=1.0).contains(&ratio) { Ok(ratio) } else { Err("a ratio is from 0.0 to 1.0") }
+    let ratio: f64 = text.parse().map_err(|_| "expected a number, such as 0.5")?;
+    if (0.0..=1.0).contains(&ratio) { Ok(ratio) } else { Err("the ratio must be from 0.0 to 1.0") }
 }
 
 fn skew(text: &str) -> Result<f64, &'static str> {
-    let skew: f64 = text.parse().map_err(|_| "a skew is like 0.99")?;
-    if skew > 0.0 && skew < 1.0 { Ok(skew) } else { Err("a skew is between 0 and 1") }
+    let skew: f64 = text.parse().map_err(|_| "expected a number, such as 0.99")?;
+    if skew > 0.0 && skew < 1.0 { Ok(skew) } else { Err("the skew must be greater than 0 and less than 1") }
 }
 
-/// The arguments a command line comes to.
+/// Parses a command line.
 #[cfg(test)]
 pub(crate) fn parsed(line: &str) -> Result<LoadArguments, clap::Error> {
     use clap::Parser;
@@ -248,11 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn a_preset_brings_its_keys_and_values_unless_told_otherwise() {
+    fn preset_sets_distribution_and_value_size_unless_overridden() {
         let preset = parsed("http --ycsb d").unwrap();
         assert_eq!((preset.distribution(), preset.value_bytes()), (Distribution::Latest, 1000));
-        let told = parsed("http --ycsb A --distribution uniform --value-size 10").unwrap();
-        assert_eq!((told.distribution(), told.value_bytes()), (Distribution::Uniform, 10));
+        let overridden = parsed("http --ycsb A --distribution uniform --value-size 10").unwrap();
+        assert_eq!((overridden.distribution(), overridden.value_bytes()), (Distribution::Uniform, 10));
         let plain = parsed("resp --read-ratio 0.5").unwrap();
         assert_eq!((plain.distribution(), plain.value_bytes()), (Distribution::Uniform, 100));
         assert!(parsed("http --ycsb a --read-ratio 0.5").is_err());
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn invalid_combinations_are_rejected() {
         assert!(parsed("http").unwrap().check().is_ok());
         for line in ["http --threads 2 --connections 1", "http --duration 0s", "http --threads 2 --rate 1"] {
             assert!(parsed(line).unwrap().check().is_err(), "{line}");

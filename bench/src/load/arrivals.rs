@@ -1,6 +1,6 @@
-//! When operations begin. In a closed loop a connection begins as many as it may as soon as it is free. In an open
-//! loop operations come due at a rate, and free connections take them in turn; whatever waits for a connection is
-//! late, and its latency counts from when it was due (what Tene calls coordinated omission does not happen).
+//! Operation arrivals. In a closed loop, a connection starts a full batch as soon as it is free. In an open
+//! loop, operations are scheduled at a fixed rate and free connections take them in FIFO order. Latency is
+//! measured from the scheduled time, which avoids coordinated omission (Tene).
 
 use std::time::{Duration, Instant};
 
@@ -10,21 +10,21 @@ use super::timer::Timer;
 use super::window::Window;
 use crate::schedule::Schedule;
 
-/// After the end of an open loop's window, what came due before is still begun for so long.
+/// How long after the end of an open loop's window its overdue operations are still started.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// Tells connections of one thread when to begin.
+/// Decides when the connections of one thread start operations.
 #[derive(Debug)]
 pub(crate) enum Arrivals {
-    /// At once, until the window ends.
+    /// Immediately, until the window ends.
     Closed(Window),
-    /// As it comes due.
-    Open(Window, Mutex<Due>),
+    /// On schedule.
+    Open(Window, Mutex<Pacer>),
 }
 
-/// What comes due, and the timer that says so.
+/// An open loop's schedule and its timer.
 #[derive(Debug)]
-pub(crate) struct Due {
+pub(crate) struct Pacer {
     schedule: Schedule,
     timer: Timer,
 }
@@ -33,28 +33,28 @@ impl Arrivals {
     /// A closed loop, or `rate` operations each second from the beginning of the warm-up on.
     pub(crate) fn new(window: Window, rate: Option<u64>) -> std::io::Result<Self> {
         let Some(rate) = rate else { return Ok(Self::Closed(window)) };
-        let due = Due { schedule: Schedule::new(window.begin, rate), timer: Timer::new()? };
+        let due = Pacer { schedule: Schedule::new(window.begin, rate), timer: Timer::new()? };
         Ok(Self::Open(window, Mutex::new(due)))
     }
 
-    /// Waits for the caller's turn, and puts the beginnings of up to `max` operations into `begun`. Nothing when the
-    /// run is over.
-    pub(crate) async fn take(&self, max: u64, begun: &mut Vec<Instant>) -> std::io::Result<()> {
-        begun.clear();
+    /// Waits until the caller may start operations, and fills `starts` with the start times of up to `max` of
+    /// them. Leaves it empty when the run is over.
+    pub(crate) async fn take(&self, max: u64, starts: &mut Vec<Instant>) -> std::io::Result<()> {
+        starts.clear();
         match self {
             Self::Closed(window) => {
                 let now = Instant::now();
                 let count = if now < window.end { max } else { 0 };
-                begun.extend((0..count).map(|_| now));
+                starts.extend((0..count).map(|_| now));
                 Ok(())
             }
-            // The lock is fair, so free connections wait in a row; the first waits for the timer.
-            Self::Open(window, due) => due.lock().await.take(window, max, begun).await,
+            // The lock is fair, so free connections queue in FIFO order and the first waits for the timer.
+            Self::Open(window, due) => due.lock().await.take(window, max, starts).await,
         }
     }
 
-    /// Operations due within the window that never began.
-    pub(crate) async fn left(&self) -> u64 {
+    /// Returns the number of operations scheduled within the window that never started.
+    pub(crate) async fn unstarted(&self) -> u64 {
         let Self::Open(window, due) = self else { return 0 };
         let schedule = due.lock().await.schedule;
         let first = schedule.taken().max(schedule.due_before(window.start));
@@ -62,8 +62,8 @@ impl Arrivals {
     }
 }
 
-impl Due {
-    async fn take(&mut self, window: &Window, max: u64, begun: &mut Vec<Instant>) -> std::io::Result<()> {
+impl Pacer {
+    async fn take(&mut self, window: &Window, max: u64, starts: &mut Vec<Instant>) -> std::io::Result<()> {
         loop {
             let now = Instant::now();
             if self.schedule.next_at() >= window.end || now >= window.end + DRAIN_MAX {
@@ -72,7 +72,7 @@ impl Due {
             let before_end = self.schedule.due_before(window.end) - self.schedule.taken();
             let taken = self.schedule.take_due(now, max.min(before_end));
             if !taken.is_empty() {
-                begun.extend(taken.map(|k| self.schedule.due_at(k)));
+                starts.extend(taken.map(|k| self.schedule.due_at(k)));
                 return Ok(());
             }
             self.timer.wait(self.schedule.next_at().saturating_duration_since(now)).await?;
@@ -89,29 +89,29 @@ mod tests {
     #[tokio::test]
     async fn a_closed_loop_begins_at_once_and_ends() {
         let arrivals = Arrivals::new(Window::from_now(MS, 10 * MS), None).unwrap();
-        let (mut begun, mut batches) = (Vec::new(), 0);
+        let (mut starts, mut batches) = (Vec::new(), 0);
         loop {
-            arrivals.take(3, &mut begun).await.unwrap();
-            if begun.is_empty() {
+            arrivals.take(3, &mut starts).await.unwrap();
+            if starts.is_empty() {
                 break;
             }
-            assert_eq!(begun.len(), 3);
+            assert_eq!(starts.len(), 3);
             batches += 1;
         }
         assert!(batches > 0);
     }
 
     #[tokio::test]
-    async fn an_open_loop_begins_each_when_it_is_due_whatever_was_late() {
+    async fn open_loop_keeps_scheduled_times_after_a_stall() {
         let arrivals = Arrivals::new(Window::from_now(10 * MS, 40 * MS), Some(1000)).unwrap();
-        let (mut begun, mut all) = (Vec::new(), Vec::new());
+        let (mut starts, mut all) = (Vec::new(), Vec::new());
         loop {
-            arrivals.take(4, &mut begun).await.unwrap();
-            if begun.is_empty() {
+            arrivals.take(4, &mut starts).await.unwrap();
+            if starts.is_empty() {
                 break;
             }
-            assert!(begun.iter().all(|due| *due <= Instant::now()));
-            all.append(&mut begun);
+            assert!(starts.iter().all(|due| *due <= Instant::now()));
+            all.append(&mut starts);
             if all.len() == 5 {
                 // A stall: what comes due meanwhile is taken later, with the time at which it was due.
                 std::thread::sleep(15 * MS);
@@ -120,15 +120,15 @@ mod tests {
         // 50 ms at 1,000 each second.
         assert_eq!(all.len(), 50);
         assert!(all.windows(2).all(|pair| pair[1] - pair[0] == MS));
-        assert_eq!(arrivals.left().await, 0);
+        assert_eq!(arrivals.unstarted().await, 0);
     }
 
     #[tokio::test]
-    async fn what_never_began_is_counted() {
+    async fn unstarted_operations_are_counted() {
         let arrivals = Arrivals::new(Window::from_now(10 * MS, 20 * MS), Some(1000)).unwrap();
-        let mut begun = Vec::new();
-        arrivals.take(1, &mut begun).await.unwrap();
+        let mut starts = Vec::new();
+        arrivals.take(1, &mut starts).await.unwrap();
         // Due at 0, 1, … 29 ms; those of the warm-up do not count.
-        assert_eq!(arrivals.left().await, 20);
+        assert_eq!(arrivals.unstarted().await, 20);
     }
 }

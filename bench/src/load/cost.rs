@@ -1,4 +1,5 @@
-//! What a load costs servers on this machine. Unlike a rate, that does not depend on how many cores they share.
+//! The CPU cost of a load on local servers. Unlike throughput, it does not depend on how many cores they
+//! share.
 
 use std::fs;
 use std::thread::{JoinHandle, sleep, spawn};
@@ -9,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::window::Window;
 
-/// What all server processes have used together.
+/// The total resource usage of all server processes.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Cost {
-    /// Processor time, the kernel's included.
+    /// CPU time, user and system.
     pub(crate) cpu_us: f64,
     /// Context switches of the threads that still live.
     pub(crate) switches: f64,
@@ -31,8 +32,8 @@ impl Cost {
         })
     }
 
-    /// Returns the share of each of so many operations, if there were any.
-    pub(crate) fn each_of(self, operations: u64) -> Option<Self> {
+    /// Returns the cost per operation, or `None` if there were no operations.
+    pub(crate) fn per_operation(self, operations: u64) -> Option<Self> {
         let count = operations as f64;
         (operations > 0).then(|| Self { cpu_us: self.cpu_us / count, switches: self.switches / count })
     }
@@ -53,7 +54,8 @@ impl Cost {
     }
 }
 
-/// Returns `utime` and `stime` of proc_pid_stat(5) together. The name before them may hold anything.
+/// Returns the sum of `utime` and `stime` from proc_pid_stat(5). The command name before them may contain any
+/// characters.
 fn ticks(stat: &str) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum()
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_figures_are_found() {
+    fn proc_files_are_parsed() {
         assert_eq!(ticks("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 30 12 500 600 20"), 42.0);
         assert_eq!(
             switches("Threads:\t9\nvoluntary_ctxt_switches:\t5\nnonvoluntary_ctxt_switches:\t2\n"),

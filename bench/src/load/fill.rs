@@ -1,16 +1,16 @@
-//! Writes every key once, before reads of them are measured.
+//! The fill phase: writes every key once before reads are measured.
 
 use anyhow::{Context, bail};
 use tokio::task::JoinSet;
 
-use crate::driver::{Answer, Connection, Driver, Request};
+use crate::driver::{Reply, Connection, Driver, Request};
 
 /// Connections that write, at most.
 const CONNECTIONS_MAX: u64 = 64;
-/// Writes under way on each.
+/// The writes in flight on each connection.
 const PIPELINE: usize = 16;
 
-/// Writes keys `0..keys`; the first error ends it, as reads would miss.
+/// Writes keys `0..keys`. Stops at the first error, since reads would then miss.
 pub(crate) async fn fill<D: Driver>(driver: &D, keys: u64) -> anyhow::Result<()> {
     let count = CONNECTIONS_MAX.min(keys);
     let mut writers = JoinSet::new();
@@ -30,14 +30,14 @@ async fn write_all(
     numbers: impl Iterator<Item = u64>,
 ) -> anyhow::Result<()> {
     let mut requests = numbers.map(Request::Set).peekable();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     while requests.peek().is_some() {
         let batch: Vec<Request> = requests.by_ref().take(PIPELINE).collect();
-        answers.clear();
-        connection.carry_out(&batch, &mut answers).await?;
-        for answered in &answers {
-            if let Answer::Refused(why) = &answered.answer {
-                bail!("{why}");
+        replies.clear();
+        connection.execute(&batch, &mut replies).await?;
+        for timed_reply in &replies {
+            if let Reply::Refused(reason) = &timed_reply.reply {
+                bail!("{reason}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Draws operations: what kind, on which key.
+//! Operation generator: samples each operation's kind and key.
 
 use std::sync::Arc;
 
@@ -10,47 +10,47 @@ use super::mix::{Distribution, Kind, Mix};
 use super::zipf::{Zipf, scramble};
 use crate::driver::Request;
 
-/// Most keys of a scan; the number is drawn evenly from 1 up, as YCSB does.
+/// The maximum keys per scan. The number is uniform from 1, as in YCSB.
 const SCAN_KEYS_MAX: u32 = 100;
 
 /// One operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Operation {
-    /// What it counts as.
+    /// The kind under which it is recorded.
     pub(crate) kind: Kind,
-    /// What is sent for it first; a read-modify-write then sends a write of the same key.
+    /// The first request. A read-modify-write follows it with a write of the same key.
     pub(crate) request: Request,
 }
 
-/// What is drawn from, shared by all connections.
+/// The operation mix and key distribution, shared by all connections.
 #[derive(Debug)]
-pub(crate) struct Choice {
+pub(crate) struct Workload {
     mix: Mix,
     distribution: Distribution,
     keys: u64,
     zipf: Option<Zipf>,
-    /// Keys there are; inserts add to them.
+    /// The keys that exist. Inserts add to them.
     pub(crate) inserted: Inserted,
 }
 
-impl Choice {
-    /// Of `keys` keys; `theta` skews what is not even.
+impl Workload {
+    /// Creates a workload over `keys` keys. `theta` is the skew of non-uniform distributions.
     pub(crate) fn new(mix: Mix, distribution: Distribution, keys: u64, theta: f64) -> Self {
         let zipf = (distribution != Distribution::Uniform).then(|| Zipf::new(keys, theta));
         Self { mix, distribution, keys, zipf, inserted: Inserted::new(keys) }
     }
 }
 
-/// Draws for one connection.
+/// Generates operations for one connection.
 #[derive(Debug)]
 pub(crate) struct Chooser {
-    choice: Arc<Choice>,
+    choice: Arc<Workload>,
     random: SmallRng,
 }
 
 impl Chooser {
-    /// The draws that come of this seed.
-    pub(crate) fn new(choice: Arc<Choice>, seed: u64) -> Self {
+    /// Creates a generator with this seed.
+    pub(crate) fn new(choice: Arc<Workload>, seed: u64) -> Self {
         Self { choice, random: SmallRng::seed_from_u64(seed) }
     }
 
@@ -60,27 +60,27 @@ impl Chooser {
         let request = match kind {
             Kind::Get | Kind::Rmw => Request::Get(self.key()),
             Kind::Set => Request::Set(self.key()),
-            Kind::Insert => Request::Set(self.choice.inserted.give()),
+            Kind::Insert => Request::Set(self.choice.inserted.allocate()),
             Kind::Scan => Request::Scan(self.key(), self.random.random_range(1..=SCAN_KEYS_MAX)),
         };
         Operation { kind, request }
     }
 
-    /// What became of an insert.
+    /// Records whether an insert succeeded.
     pub(crate) fn settle(&self, operation: Operation, written: bool) {
         if let Operation { kind: Kind::Insert, request: Request::Set(number) } = operation {
             self.choice.inserted.settle(number, written);
         }
     }
 
-    /// A key that is there.
+    /// Samples an existing key.
     fn key(&mut self) -> u64 {
-        let Choice { keys, distribution, zipf, inserted, .. } = &*self.choice;
+        let Workload { keys, distribution, zipf, inserted, .. } = &*self.choice;
         let Some(zipf) = zipf else { return self.random.random_range(0..*keys) };
-        let rank = zipf.draw(&mut self.random);
+        let rank = zipf.sample(&mut self.random);
         match distribution {
             // Ranks count back from the newest key.
-            Distribution::Latest => inserted.there() - 1 - rank,
+            Distribution::Latest => inserted.contiguous() - 1 - rank,
             Distribution::Zipfian | Distribution::Uniform => scramble(rank, *keys),
         }
     }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     fn chooser(preset: Ycsb, keys: u64) -> Chooser {
-        Chooser::new(Arc::new(Choice::new(preset.mix(), preset.distribution(), keys, 0.99)), 1)
+        Chooser::new(Arc::new(Workload::new(preset.mix(), preset.distribution(), keys, 0.99)), 1)
     }
 
     #[test]
@@ -103,17 +103,17 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_that_are_there_are_read() {
+    fn only_existing_keys_are_read() {
         let mut chooser = chooser(Ycsb::D, 50);
         for _ in 0..10_000 {
-            let there = chooser.choice.inserted.there();
+            let contiguous = chooser.choice.inserted.contiguous();
             let operation = chooser.next();
             match operation.request {
-                Request::Get(number) => assert!(number < there && number >= there - 50),
+                Request::Get(number) => assert!(number < contiguous && number >= contiguous - 50),
                 _ => chooser.settle(operation, true),
             }
         }
-        assert!(chooser.choice.inserted.there() > 400);
+        assert!(chooser.choice.inserted.contiguous() > 400);
     }
 
     #[test]
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_draws_the_same() {
+    fn same_seed_generates_the_same_operations() {
         let (mut one, mut other) = (chooser(Ycsb::E, 100), chooser(Ycsb::E, 100));
         assert!((0..100).all(|_| one.next() == other.next()));
     }

@@ -1,39 +1,39 @@
-//! New keys: each number is given out once, and readers see only what is there without a gap, as in YCSB's
-//! acknowledged counter.
+//! Key allocation for inserts, like YCSB's acknowledged counter: each number is allocated once, and readers
+//! see only the contiguous prefix of written keys.
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
-/// Which keys are there.
+/// Tracks which keys exist.
 #[derive(Debug)]
 pub(crate) struct Inserted(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// Every key below is there.
-    there: u64,
-    /// There too, above a gap.
+    /// All keys below this number exist.
+    contiguous: u64,
+    /// Keys that exist beyond a gap.
     above: BTreeSet<u64>,
-    /// The next number never given out.
+    /// The next unallocated number.
     next: u64,
-    /// Given out, and not written.
+    /// Numbers whose insert failed.
     failed: Vec<u64>,
 }
 
 impl Inserted {
-    /// Keys below `there` are.
-    pub(crate) fn new(there: u64) -> Self {
-        Self(Mutex::new(State { there, above: BTreeSet::new(), next: there, failed: Vec::new() }))
+    /// Creates a tracker in which all keys below `contiguous` exist.
+    pub(crate) fn new(contiguous: u64) -> Self {
+        Self(Mutex::new(State { contiguous, above: BTreeSet::new(), next: contiguous, failed: Vec::new() }))
     }
 
-    /// Every key below this is there.
-    pub(crate) fn there(&self) -> u64 {
-        self.0.lock().there
+    /// Returns the number below which all keys exist.
+    pub(crate) fn contiguous(&self) -> u64 {
+        self.0.lock().contiguous
     }
 
-    /// A number for a new key: one that failed, if there is one, so that gaps close.
-    pub(crate) fn give(&self) -> u64 {
+    /// Allocates a number for a new key. Failed numbers are reused first, so that gaps close.
+    pub(crate) fn allocate(&self) -> u64 {
         let mut state = self.0.lock();
         state.failed.pop().unwrap_or_else(|| {
             state.next += 1;
@@ -41,7 +41,7 @@ impl Inserted {
         })
     }
 
-    /// What became of a number that was given out.
+    /// Records whether the insert of an allocated number succeeded.
     pub(crate) fn settle(&self, number: u64, written: bool) {
         let mut state = self.0.lock();
         if !written {
@@ -49,9 +49,9 @@ impl Inserted {
             return;
         }
         state.above.insert(number);
-        while state.above.first() == Some(&state.there) {
+        while state.above.first() == Some(&state.contiguous) {
             state.above.pop_first();
-            state.there += 1;
+            state.contiguous += 1;
         }
     }
 }
@@ -63,21 +63,21 @@ mod tests {
     #[test]
     fn readers_see_no_key_beyond_a_gap() {
         let inserted = Inserted::new(10);
-        assert_eq!([inserted.give(), inserted.give(), inserted.give()], [10, 11, 12]);
+        assert_eq!([inserted.allocate(), inserted.allocate(), inserted.allocate()], [10, 11, 12]);
         inserted.settle(11, true);
-        assert_eq!(inserted.there(), 10);
+        assert_eq!(inserted.contiguous(), 10);
         inserted.settle(10, true);
-        assert_eq!(inserted.there(), 12);
+        assert_eq!(inserted.contiguous(), 12);
     }
 
     #[test]
-    fn what_failed_is_given_out_again() {
+    fn failed_numbers_are_allocated_again() {
         let inserted = Inserted::new(0);
-        let (first, second) = (inserted.give(), inserted.give());
+        let (first, second) = (inserted.allocate(), inserted.allocate());
         inserted.settle(second, true);
         inserted.settle(first, false);
-        assert_eq!((inserted.there(), inserted.give()), (0, first));
+        assert_eq!((inserted.contiguous(), inserted.allocate()), (0, first));
         inserted.settle(first, true);
-        assert_eq!((inserted.there(), inserted.give()), (2, 2));
+        assert_eq!((inserted.contiguous(), inserted.allocate()), (2, 2));
     }
 }

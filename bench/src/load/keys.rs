@@ -1,4 +1,4 @@
-//! Keys and values of the wanted sizes.
+//! Generation of keys and values of the configured sizes.
 
 use bytes::Bytes;
 
@@ -6,7 +6,8 @@ use crate::store::fill::{self, mix};
 
 /// Digits of the largest number.
 const DIGITS_MAX: usize = 20;
-/// Bytes that values are cut from: many times what a compressor looks back, so that it does not find them again.
+/// The size of the text from which values are sliced. It is much larger than a compressor's window, so
+/// repeats are not found.
 const TEXT_BYTES: usize = 1 << 20;
 
 /// How keys and values are written.
@@ -20,7 +21,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// Keys of `key_bytes` and values of `value_bytes`, which are drawn from `seed`.
+    /// Creates keys of `key_bytes` and values of `value_bytes`, generated from `seed`.
     pub(crate) fn new(key_bytes: usize, value_bytes: usize, seed: u64) -> Self {
         Self { key_bytes, value_bytes, text: fill::value(seed, TEXT_BYTES + value_bytes) }
     }
@@ -30,7 +31,7 @@ impl Shape {
         &self.text[mix(n) as usize % TEXT_BYTES..][..self.value_bytes]
     }
 
-    /// Appends key number `n`: decimal digits after as many zeros as fill its length.
+    /// Appends key number `n` as zero-padded decimal digits.
     pub(crate) fn push_key(&self, n: u64, out: &mut Vec<u8>) {
         let mut digits = [b'0'; DIGITS_MAX];
         let (mut rest, mut first) = (n, DIGITS_MAX);
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_text_that_json_takes_as_it_is() {
+    fn values_need_no_json_escaping() {
         let shape = Shape::new(16, 1000, 7);
         let value = shape.value(1);
         let json = serde_json::to_vec(std::str::from_utf8(value).unwrap()).unwrap();

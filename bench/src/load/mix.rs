@@ -1,5 +1,5 @@
-//! What is done in which proportion, and to which keys: the shares of a mix, and YCSB's presets (Cooper et al.,
-//! "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010).
+//! Operation mixes, key distributions, and the YCSB presets (Cooper et al., "Benchmarking Cloud Serving
+//! Systems with YCSB", SoCC 2010).
 
 use clap::ValueEnum;
 
@@ -8,11 +8,11 @@ use clap::ValueEnum;
 pub(crate) enum Kind {
     /// Reads a key.
     Get,
-    /// Writes a key that is there.
+    /// Overwrites an existing key.
     Set,
     /// Writes a new key.
     Insert,
-    /// Reads keys in order from one on.
+    /// Reads a range of keys in order.
     Scan,
     /// Reads a key, then writes it: one operation.
     Rmw,
@@ -22,7 +22,7 @@ impl Kind {
     /// All of them, in the order they are printed.
     pub(crate) const ALL: [Self; 5] = [Self::Get, Self::Set, Self::Insert, Self::Scan, Self::Rmw];
 
-    /// As it is printed.
+    /// Returns the display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -34,19 +34,19 @@ impl Kind {
     }
 }
 
-/// Which of the keys.
+/// The key distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
-    /// All alike.
+    /// All keys are equally likely.
     Uniform,
-    /// A few very often, spread over all keys.
+    /// A few hot keys, scattered over the key space.
     Zipfian,
-    /// The newest most often.
+    /// The newest keys are the hottest.
     Latest,
 }
 
 impl Distribution {
-    /// As it is printed.
+    /// Returns the display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -68,7 +68,7 @@ impl Mix {
         Self { percents: [100.0 * ratio, 100.0 - 100.0 * ratio, 0.0, 0.0, 0.0] }
     }
 
-    /// The kind that stands at `point`, from 0 to below 100, when all are laid side by side.
+    /// Returns the kind at `point` (from 0 to below 100) of the cumulative distribution.
     pub(crate) fn at(&self, point: f64) -> Kind {
         let mut end = 0.0;
         for (kind, percent) in Kind::ALL.into_iter().zip(self.percents) {
@@ -81,17 +81,17 @@ impl Mix {
         self.kinds().last().map_or(Kind::Set, |(kind, _)| kind)
     }
 
-    /// The kinds that come up, and their percentages.
+    /// Returns the kinds that occur, with their percentages.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = (Kind, f64)> {
         Kind::ALL.into_iter().zip(self.percents).filter(|(_, percent)| *percent > 0.0)
     }
 
-    /// Whether a kind comes up.
-    pub(crate) fn has(&self, wanted: Kind) -> bool {
-        self.kinds().any(|(kind, _)| kind == wanted)
+    /// Returns whether a kind occurs.
+    pub(crate) fn has(&self, expected: Kind) -> bool {
+        self.kinds().any(|(kind, _)| kind == expected)
     }
 
-    /// Whether keys have to be there before it begins.
+    /// Returns whether the mix reads, so that keys must be written first.
     pub(crate) fn reads(&self) -> bool {
         [Kind::Get, Kind::Scan, Kind::Rmw].into_iter().any(|kind| self.has(kind))
     }
@@ -115,7 +115,7 @@ pub(crate) enum Ycsb {
 }
 
 impl Ycsb {
-    /// What is done.
+    /// Returns the operation mix.
     pub(crate) fn mix(self) -> Mix {
         let percents = match self {
             Self::A => [50.0, 50.0, 0.0, 0.0, 0.0],
@@ -128,7 +128,7 @@ impl Ycsb {
         Mix { percents }
     }
 
-    /// To which keys.
+    /// Returns the key distribution.
     pub(crate) fn distribution(self) -> Distribution {
         if self == Self::D { Distribution::Latest } else { Distribution::Zipfian }
     }

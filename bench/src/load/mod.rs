@@ -1,5 +1,5 @@
-//! The load: what is asked for, how it is driven, what is counted. [`run`] brings it together; the command's driver
-//! knows how to speak, nothing here does.
+//! The protocol-independent load generator: its options, its workers and its measurements. [`run`] is the
+//! entry point.
 
 pub(crate) mod arguments;
 mod arrivals;
@@ -27,31 +27,31 @@ use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::arguments::LoadArguments;
-use self::generator::Choice;
+use self::generator::Workload;
 pub(crate) use self::measure::Measured;
 use self::mix::Kind;
 use self::progress::Progress;
 use crate::driver::Driver;
 
-/// Writes every key if any is read, then drives the load: what was measured.
+/// Writes every key first if the workload reads, then runs the load and returns the measurements.
 pub(crate) fn run<D: Driver>(driver: &D, load: &LoadArguments) -> anyhow::Result<Vec<Measured>> {
     let mix = load.mix();
     ensure!(
         D::SCANS || !mix.has(Kind::Scan),
-        "this server cannot read keys in order from one on: no workload E"
+        "this protocol does not support range scans, which YCSB workload E requires"
     );
     raise_open_files();
     let progress = Progress::new();
     if mix.reads() && !load.no_fill {
-        progress.say("writing the keys that will be read");
+        progress.show("writing the keys that will be read");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(fill::fill(driver, load.keys))?;
     }
-    let choice = Arc::new(Choice::new(mix, load.distribution(), load.keys, load.zipf_theta));
+    let choice = Arc::new(Workload::new(mix, load.distribution(), load.keys, load.zipf_theta));
     load.rates().into_iter().map(|rate| measure::measure(driver, load, rate, &choice, &progress)).collect()
 }
 
-/// As many sockets as the system lets this process have; too few of them show when connecting.
+/// Raises the open file limit to its maximum. If that is too low, connecting fails later.
 fn raise_open_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

@@ -1,11 +1,11 @@
-//! What a person sees while it runs: one line on stderr, if that is a terminal.
+//! The progress line, shown on stderr if that is a terminal.
 
 use std::io::{IsTerminal, Write};
 
 use super::series::Sample;
 
-/// Begins the line anew.
-const ANEW: &str = "\r\x1b[K";
+/// The escape sequence that clears the line.
+const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// The line.
 #[derive(Debug)]
@@ -14,39 +14,39 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A line, if somebody may be looking.
+    /// Creates a progress line that is shown only on a terminal.
     pub(crate) fn new() -> Self {
         Self { shown: std::io::stderr().is_terminal() }
     }
 
-    /// Shows some words in place of what stood there.
-    pub(crate) fn say(&self, words: &str) {
+    /// Replaces the line with `text`.
+    pub(crate) fn show(&self, text: &str) {
         if self.shown {
             let mut out = std::io::stderr().lock();
-            // What a terminal does not take is nobody's loss.
-            let _ = write!(out, "{ANEW}{words}").and_then(|()| out.flush());
+            // Errors writing the progress line are ignored.
+            let _ = write!(out, "{CLEAR_LINE}{text}").and_then(|()| out.flush());
         }
     }
 
-    /// Shows what was seen last.
+    /// Shows the latest sample.
     pub(crate) fn sample(&self, rate: Option<u64>, sample: Option<Sample>) {
         if let Some(sample) = sample {
-            self.say(&line(rate, &sample));
+            self.show(&line(rate, &sample));
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.say("");
+        self.show("");
     }
 }
 
 fn line(rate: Option<u64>, sample: &Sample) -> String {
     let Sample { at_s, per_second, errors, p50_us, p99_us, max_us } = sample;
-    let wanted = rate.map_or(String::new(), |rate| format!(" of {rate}"));
+    let target = rate.map_or(String::new(), |rate| format!(" of {rate}"));
     format!(
-        "{at_s:4.0} s  {per_second:.0}{wanted} ops/s  p50 {p50_us:.0} µs  p99 {p99_us:.0} µs  max {max_us:.0} µs  {errors} errors"
+        "{at_s:4.0} s  {per_second:.0}{target} ops/s  p50 {p50_us:.0} µs  p99 {p99_us:.0} µs  max {max_us:.0} µs  {errors} errors"
     )
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_tells_rate_and_latencies() {
+    fn line_shows_rate_and_latencies() {
         let sample =
             Sample { at_s: 3.0, per_second: 999.6, errors: 2, p50_us: 10.4, p99_us: 20.0, max_us: 30.0 };
         let text = line(Some(1500), &sample);

@@ -1,7 +1,9 @@
-//! What one thread's connections saw: a histogram for each kind of operation, one for the current interval, errors.
+//! The measurements of one thread: a latency histogram for each kind of operation, one for the current
+//! interval, and errors.
 //!
-//! In a closed loop an answer counts if it came within the window; in an open loop if its operation was due within,
-//! however late it came. Rates are always of answers that came within.
+//! In a closed loop, a latency counts if its reply arrived within the window. In an open loop, it counts if
+//! the operation was scheduled within the window, however late the reply. Throughput always counts the
+//! replies that arrived within the window.
 
 use std::time::{Duration, Instant};
 
@@ -12,26 +14,26 @@ use super::window::Window;
 
 /// Longest latency a histogram holds, ns; longer ones count as this.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
-/// Significant figures a histogram keeps.
-const FIGURES: u8 = 3;
-/// Errors shown in words; all are counted.
+/// The histogram precision in significant digits.
+const SIGNIFICANT_DIGITS: u8 = 3;
+/// The number of error messages that are kept. All errors are counted.
 const ERRORS_SHOWN_MAX: usize = 3;
 
 /// A histogram of ns.
 pub(crate) fn histogram() -> anyhow::Result<Histogram<u64>> {
-    Ok(Histogram::new_with_bounds(1, LATENCY_NS_MAX, FIGURES)?)
+    Ok(Histogram::new_with_bounds(1, LATENCY_NS_MAX, SIGNIFICANT_DIGITS)?)
 }
 
 /// One kind's operations.
 #[derive(Debug, Clone)]
 pub(crate) struct Counted {
-    /// From when they were due (open loop) or begun (closed loop) to the answer, ns.
+    /// The time to the reply in ns, from the scheduled time (open loop) or the start (closed loop).
     pub(crate) latencies: Histogram<u64>,
-    /// Answers that came within the window.
+    /// The number of replies that arrived within the window.
     pub(crate) within: u64,
 }
 
-/// What was seen in the window.
+/// The measurements within the window.
 #[derive(Debug, Clone)]
 pub(crate) struct Recorder {
     window: Window,
@@ -42,30 +44,30 @@ pub(crate) struct Recorder {
     pub(crate) waits: Histogram<u64>,
     /// All kinds since the last [`Recorder::take_interval`].
     interval: Interval,
-    /// Operations without a good answer.
+    /// The number of failed operations.
     pub(crate) errors: u64,
-    /// Some of them in words.
+    /// A sample of their error messages.
     pub(crate) error_samples: Vec<String>,
 }
 
-/// What was seen in some time.
+/// The measurements of one interval.
 #[derive(Debug, Clone)]
 pub(crate) struct Interval {
-    /// Of good answers, ns.
+    /// The latencies of successful operations, in ns.
     pub(crate) latencies: Histogram<u64>,
-    /// Operations without one.
+    /// The number of failed operations.
     pub(crate) errors: u64,
 }
 
 impl Interval {
-    /// Nothing yet.
+    /// Creates an empty interval.
     pub(crate) fn new() -> anyhow::Result<Self> {
         Ok(Self { latencies: histogram()?, errors: 0 })
     }
 }
 
 impl Recorder {
-    /// Nothing yet.
+    /// Creates an empty recorder.
     pub(crate) fn new(window: Window, open: bool) -> anyhow::Result<Self> {
         let counted = || anyhow::Ok(Counted { latencies: histogram()?, within: 0 });
         Ok(Self {
@@ -86,8 +88,8 @@ impl Recorder {
         }
     }
 
-    /// An operation due at `due` was answered at `at`.
-    pub(crate) fn answered(&mut self, kind: Kind, due: Instant, at: Instant) {
+    /// Records that an operation scheduled for `due` succeeded at `at`.
+    pub(crate) fn succeeded(&mut self, kind: Kind, due: Instant, at: Instant) {
         let counted = &mut self.kinds[kind as usize];
         counted.within += u64::from(self.window.has(at));
         if self.window.has(if self.open { due } else { at }) {
@@ -97,22 +99,22 @@ impl Recorder {
         }
     }
 
-    /// An operation due at `due` had no good answer by `at`.
-    pub(crate) fn failed(&mut self, due: Instant, at: Instant, why: impl FnOnce() -> String) {
+    /// Records that an operation scheduled for `due` failed at `at`.
+    pub(crate) fn failed(&mut self, due: Instant, at: Instant, reason: impl FnOnce() -> String) {
         if self.window.has(if self.open { due } else { at }) {
             self.errors += 1;
             self.interval.errors += 1;
         }
-        // Errors of the warm-up are told as well: they may explain why nothing follows.
+        // Warm-up errors are sampled too, because they may explain an empty result.
         if self.error_samples.len() < ERRORS_SHOWN_MAX {
-            let why = why();
-            if !self.error_samples.contains(&why) {
-                self.error_samples.push(why);
+            let reason = reason();
+            if !self.error_samples.contains(&reason) {
+                self.error_samples.push(reason);
             }
         }
     }
 
-    /// What was seen since this was last asked.
+    /// Moves the measurements since the last call into `into`.
     pub(crate) fn take_interval(&mut self, into: &mut Interval) -> anyhow::Result<()> {
         into.latencies.add(&self.interval.latencies)?;
         into.errors += self.interval.errors;
@@ -121,7 +123,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Adds what another thread saw.
+    /// Merges another thread's measurements.
     pub(crate) fn add(&mut self, other: Self) -> anyhow::Result<()> {
         for (mine, theirs) in self.kinds.iter_mut().zip(other.kinds) {
             mine.latencies.add(&theirs.latencies)?;
@@ -158,27 +160,27 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_loop_counts_what_was_answered_within() {
+    fn closed_loop_counts_replies_within_the_window() {
         let (mut recorder, start) = recorder(false);
-        recorder.answered(Kind::Set, start - MS, start + MS);
-        recorder.answered(Kind::Set, start + 9 * MS, start + 11 * MS);
-        recorder.answered(Kind::Set, start - 2 * MS, start - MS);
+        recorder.succeeded(Kind::Set, start - MS, start + MS);
+        recorder.succeeded(Kind::Set, start + 9 * MS, start + 11 * MS);
+        recorder.succeeded(Kind::Set, start - 2 * MS, start - MS);
         assert_eq!(counts(&recorder), (1, 1));
         assert!(recorder.kinds[Kind::Set as usize].latencies.max() >= 2_000_000);
     }
 
     #[test]
-    fn an_open_loop_counts_what_was_due_within_however_late() {
+    fn open_loop_counts_operations_scheduled_within_the_window() {
         let (mut recorder, start) = recorder(true);
-        recorder.answered(Kind::Set, start + 9 * MS, start + 900 * MS);
-        recorder.answered(Kind::Set, start - MS, start + MS);
+        recorder.succeeded(Kind::Set, start + 9 * MS, start + 900 * MS);
+        recorder.succeeded(Kind::Set, start - MS, start + MS);
         assert_eq!(counts(&recorder), (1, 1));
         let latencies = &recorder.kinds[Kind::Set as usize].latencies;
         assert!(latencies.min() >= 890_000_000 && latencies.max() <= 892_000_000);
     }
 
     #[test]
-    fn errors_count_in_no_latency_and_alike_ones_are_told_once() {
+    fn errors_have_no_latency_and_messages_are_deduplicated() {
         let (mut recorder, start) = recorder(false);
         for _ in 0..5 {
             recorder.failed(start, start + MS, || "busy".into());
@@ -191,7 +193,7 @@ mod tests {
     #[test]
     fn an_interval_is_taken_once() {
         let (mut recorder, start) = recorder(false);
-        recorder.answered(Kind::Get, start, start + MS);
+        recorder.succeeded(Kind::Get, start, start + MS);
         let (mut first, mut second) = (Interval::new().unwrap(), Interval::new().unwrap());
         recorder.take_interval(&mut first).unwrap();
         recorder.take_interval(&mut second).unwrap();
@@ -202,8 +204,8 @@ mod tests {
     fn threads_add_up() {
         let (mut one, start) = recorder(false);
         let mut other = one.clone();
-        one.answered(Kind::Set, start, start + MS);
-        other.answered(Kind::Set, start, start + MS);
+        one.succeeded(Kind::Set, start, start + MS);
+        other.succeeded(Kind::Set, start, start + MS);
         other.failed(start, start + MS, || "busy".into());
         one.add(other).unwrap();
         assert_eq!((counts(&one), one.errors), ((2, 2), 1));

@@ -1,4 +1,4 @@
-//! What was seen over time: rate and latencies of each interval.
+//! The time series: throughput and latency of each interval.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::recorder::{Interval, Recorder};
 use super::us;
 
-/// What was seen in one interval; latencies count where the answer came, however long before it was due.
+/// The measurements of one interval. A latency counts in the interval in which its reply arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sample {
     /// End of the interval, seconds from the beginning of the window.
     pub(crate) at_s: f64,
-    /// Good answers a second.
+    /// Successful operations per second.
     pub(crate) per_second: f64,
-    /// Operations without one, in all.
+    /// The number of failed operations.
     pub(crate) errors: u64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
@@ -43,7 +43,7 @@ impl Sampler {
         self.last + self.interval
     }
 
-    /// What was seen since the last sample, which is `at`'s unless nothing was.
+    /// Ends the current interval at `at`, and returns its sample unless it is empty.
     pub(crate) fn sample(
         &mut self,
         recorders: &[Arc<Mutex<Recorder>>],
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_is_what_was_seen_in_its_interval() {
+    fn sample_covers_only_its_interval() {
         let second = Duration::from_secs(1);
         let window = Window::from_now(Duration::ZERO, 10 * second);
         let start = window.start;
         let recorders = [Arc::new(Mutex::new(Recorder::new(window, false).unwrap()))];
         let mut sampler = Sampler::new(start, 2 * second);
         for _ in 0..10 {
-            recorders[0].lock().answered(Kind::Get, start, start + second);
+            recorders[0].lock().succeeded(Kind::Get, start, start + second);
         }
         let first = sampler.sample(&recorders, sampler.next_at()).unwrap().unwrap();
         assert_eq!((first.at_s, first.per_second, first.errors), (2.0, 5.0, 0));

@@ -1,4 +1,4 @@
-//! The load against a driver that answers from this process.
+//! Tests of the load generator against an in-process fake driver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 
 use super::arguments::{LoadArguments, parsed};
 use super::*;
-use crate::driver::{Answer, Answered, Connection, Request};
+use crate::driver::{Reply, TimedReply, Connection, Request};
 
-const ANSWER_TIME: Duration = Duration::from_millis(2);
+const REPLY_DELAY: Duration = Duration::from_millis(2);
 
 /// What the fake does wrong.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -26,12 +26,12 @@ enum Fault {
     Stalls,
 }
 
-/// Answers after a fixed time, and remembers what it was asked.
+/// A driver that replies after a fixed delay and records the requests.
 #[derive(Clone, Default)]
 struct Fake {
     connects: Arc<AtomicU64>,
     batches: Arc<AtomicU64>,
-    asked: Arc<Mutex<Vec<Request>>>,
+    received: Arc<Mutex<Vec<Request>>>,
     fault: Fault,
 }
 
@@ -45,24 +45,24 @@ impl Driver for Fake {
 }
 
 impl Connection for Fake {
-    async fn carry_out(&mut self, requests: &[Request], answers: &mut Vec<Answered>) -> anyhow::Result<()> {
-        tokio::time::sleep(ANSWER_TIME).await;
+    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
+        tokio::time::sleep(REPLY_DELAY).await;
         let batch = self.batches.fetch_add(1, Ordering::Relaxed);
         if self.fault == Fault::Stalls && batch == 20 {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         for (index, request) in requests.iter().enumerate() {
             let count = {
-                let mut asked = self.asked.lock();
-                asked.push(*request);
-                asked.len()
+                let mut received = self.received.lock();
+                received.push(*request);
+                received.len()
             };
-            let answer = match self.fault {
+            let reply = match self.fault {
                 Fault::Breaks if count % 10 == 0 => bail!("broken"),
-                Fault::Refuses if count % 10 == 0 => Answer::Refused("busy".into()),
-                _ => Answer::Done,
+                Fault::Refuses if count % 10 == 0 => Reply::Refused("busy".into()),
+                _ => Reply::Done,
             };
-            answers.push(Answered { index, answer, at: Instant::now() });
+            replies.push(TimedReply { index, reply, at: Instant::now() });
         }
         Ok(())
     }
@@ -81,13 +81,13 @@ fn count(measured: &Measured, kind: Kind) -> u64 {
 }
 
 #[test]
-fn answers_count_within_the_window_only() {
+fn replies_count_only_within_the_window() {
     let fake = Fake::default();
     let measured = measured(&fake, "--seed 2");
     let sets = count(&measured, Kind::Set);
     assert_eq!((count(&measured, Kind::Get), measured.recorder.errors), (0, 0));
-    assert!(sets > 0 && sets < fake.asked.lock().len() as u64);
-    assert!(measured.recorder.kinds[Kind::Set as usize].latencies.min() >= ANSWER_TIME.as_nanos() as u64);
+    assert!(sets > 0 && sets < fake.received.lock().len() as u64);
+    assert!(measured.recorder.kinds[Kind::Set as usize].latencies.min() >= REPLY_DELAY.as_nanos() as u64);
     assert_eq!(measured.series.iter().map(|sample| sample.errors).sum::<u64>(), 0);
 }
 
@@ -95,11 +95,11 @@ fn answers_count_within_the_window_only() {
 fn reads_are_of_keys_written_before() {
     let fake = Fake::default();
     let measured = measured(&fake, "--read-ratio 1.0");
-    let asked = fake.asked.lock();
-    let mut first: Vec<Request> = asked[..8].to_vec();
+    let received = fake.received.lock();
+    let mut first: Vec<Request> = received[..8].to_vec();
     first.sort_by_key(|request| format!("{request:?}"));
     assert_eq!(first, (0..8).map(Request::Set).collect::<Vec<_>>());
-    assert!(asked[8..].iter().all(|request| matches!(request, Request::Get(0..8))));
+    assert!(received[8..].iter().all(|request| matches!(request, Request::Get(0..8))));
     assert!(count(&measured, Kind::Get) > 0 && count(&measured, Kind::Set) == 0);
 }
 
@@ -126,10 +126,10 @@ fn a_read_modify_write_is_one_operation_of_two_requests() {
     let fake = Fake::default();
     let measured = measured(&fake, "--ycsb f --connections 1 --seed 3");
     let rmw = &measured.recorder.kinds[Kind::Rmw as usize].latencies;
-    assert!(!rmw.is_empty() && rmw.min() >= 2 * ANSWER_TIME.as_nanos() as u64);
-    let asked = fake.asked.lock();
+    assert!(!rmw.is_empty() && rmw.min() >= 2 * REPLY_DELAY.as_nanos() as u64);
+    let received = fake.received.lock();
     // After the keys were written, each write is of the key read just before.
-    for (before, request) in asked[7..].iter().zip(&asked[8..]) {
+    for (before, request) in received[7..].iter().zip(&received[8..]) {
         if let Request::Set(number) = request {
             assert_eq!(*before, Request::Get(*number));
         }
@@ -137,7 +137,7 @@ fn a_read_modify_write_is_one_operation_of_two_requests() {
 }
 
 #[test]
-fn a_stall_makes_all_that_was_due_meanwhile_late() {
+fn stall_delays_all_operations_scheduled_during_it() {
     let fake = Fake { fault: Fault::Stalls, ..Fake::default() };
     let measured = measured(&fake, "--rate 200 --connections 1 --duration 400ms");
     let sets = &measured.recorder.kinds[Kind::Set as usize].latencies;
@@ -153,13 +153,14 @@ fn a_rate_beyond_the_server_is_seen_as_such() {
     let fake = Fake::default();
     let measured = measured(&fake, "--rate 2000 --connections 1 --duration 100ms --warmup 0s");
     let set = &measured.recorder.kinds[Kind::Set as usize];
-    // One connection carries out fewer than 500 a second: all are carried out in the end, late, few within.
+    // One connection executes fewer than 500 per second, so all operations complete, but few within the
+    // window.
     assert_eq!(set.latencies.len(), 200);
     assert!(set.within <= 50 && set.latencies.max() >= 200_000_000);
 }
 
 #[test]
-fn a_scan_is_refused_where_there_is_none() {
+fn scan_workload_is_rejected_without_scan_support() {
     let refused = run(&Fake::default(), &load("--ycsb e")).unwrap_err();
     assert!(refused.to_string().contains("workload E"), "{refused}");
 }

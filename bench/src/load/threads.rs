@@ -1,4 +1,4 @@
-//! The threads of a run, each with a runtime, connections and a recorder of its own.
+//! The load threads of a run, each with its own runtime, connections and recorder.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::arguments::LoadArguments;
 use super::arrivals::Arrivals;
-use super::generator::{Choice, Chooser};
+use super::generator::{Workload, Chooser};
 use super::recorder::Recorder;
 use super::window::Window;
 use super::worker::Worker;
@@ -22,7 +22,7 @@ use crate::driver::Driver;
 /// Connections opened at a time, by each thread.
 const CONNECTING_MAX: usize = 128;
 
-/// What a thread is told once all are connected.
+/// The start signal that a thread receives once all threads are connected.
 #[derive(Debug)]
 struct Start {
     window: Window,
@@ -31,7 +31,7 @@ struct Start {
 
 /// The threads of a run.
 #[derive(Debug)]
-pub(crate) struct Crew {
+pub(crate) struct LoadThreads {
     threads: Vec<JoinHandle<anyhow::Result<u64>>>,
     starts: Vec<oneshot::Sender<Start>>,
     open: bool,
@@ -39,19 +39,19 @@ pub(crate) struct Crew {
     running: Receiver<()>,
 }
 
-impl Crew {
+impl LoadThreads {
     /// Starts the threads and waits until all their connections are open.
     pub(crate) fn connect<D: Driver>(
         driver: &D,
         load: &LoadArguments,
         rate: Option<u64>,
-        choice: &Arc<Choice>,
+        choice: &Arc<Workload>,
     ) -> anyhow::Result<Self> {
         let ((ready, connected), (run, running)) = (channel(), channel());
-        let mut crew = Self { threads: Vec::new(), starts: Vec::new(), open: rate.is_some(), running };
+        let mut load_threads = Self { threads: Vec::new(), starts: Vec::new(), open: rate.is_some(), running };
         for thread in 0..load.threads {
             let (start, started) = oneshot::channel();
-            let member = Member {
+            let member = LoadThread {
                 driver: driver.clone(),
                 choice: choice.clone(),
                 connections: (thread..load.connections).step_by(load.threads as usize).collect(),
@@ -59,34 +59,34 @@ impl Crew {
                 seed: load.seed,
                 rate: rate.map(|rate| share(rate, load.threads, thread)),
             };
-            crew.threads.push(std::thread::spawn(member.thread(ready.clone(), run.clone(), started)));
-            crew.starts.push(start);
+            load_threads.threads.push(std::thread::spawn(member.thread(ready.clone(), run.clone(), started)));
+            load_threads.starts.push(start);
         }
         drop((ready, run));
-        // A thread that cannot connect ends without a word.
-        let all = crew.threads.len();
-        if connected.iter().count() == all { Ok(crew) } else { Err(crew.failure()) }
+        // A thread that cannot connect exits without signalling.
+        let all = load_threads.threads.len();
+        if connected.iter().count() == all { Ok(load_threads) } else { Err(load_threads.failure()) }
     }
 
-    /// Starts all threads at once; what each of them sees from now on.
+    /// Starts all threads, and returns their recorders.
     pub(crate) fn start(&mut self, window: Window) -> anyhow::Result<Vec<Arc<Mutex<Recorder>>>> {
         let mut recorders = Vec::new();
         for start in self.starts.drain(..) {
             let recorder = Arc::new(Mutex::new(Recorder::new(window, self.open)?));
             recorders.push(recorder.clone());
-            // One that has ended says why in `finish`.
+            // A thread that has exited reports its error in `finish`.
             let _ = start.send(Start { window, recorder });
         }
         Ok(recorders)
     }
 
-    /// Waits until `at`, or until all threads have ended: whether they have.
+    /// Waits until `at` or until all threads have exited. Returns whether they have.
     pub(crate) fn ended_by(&self, at: Instant) -> bool {
         let wait = at.saturating_duration_since(Instant::now());
         matches!(self.running.recv_timeout(wait), Err(RecvTimeoutError::Disconnected))
     }
 
-    /// Waits for the threads. Operations that were due and never begun.
+    /// Joins the threads. Returns the number of scheduled operations that never started.
     pub(crate) fn finish(self) -> anyhow::Result<u64> {
         self.threads.into_iter().map(joined).sum()
     }
@@ -103,23 +103,23 @@ fn joined(thread: JoinHandle<anyhow::Result<u64>>) -> anyhow::Result<u64> {
     thread.join().map_err(|_| anyhow!("a thread of the load ended early"))?
 }
 
-/// Part `number` of `whole`, cut into `parts` that differ by one at most.
-fn share(whole: u64, parts: u64, number: u64) -> u64 {
-    whole / parts + u64::from(number < whole % parts)
+/// Returns share `number` of `total`, divided into `parts` shares that differ by at most one.
+fn share(total: u64, parts: u64, number: u64) -> u64 {
+    total / parts + u64::from(number < total % parts)
 }
 
-/// One thread's part.
-struct Member<D> {
+/// One thread's share of the load.
+struct LoadThread<D> {
     driver: D,
-    choice: Arc<Choice>,
+    choice: Arc<Workload>,
     connections: Vec<u64>,
     pipeline: u64,
     seed: u64,
     rate: Option<u64>,
 }
 
-impl<D: Driver> Member<D> {
-    /// What the thread does; `ready` is used once it is connected, `run` is dropped when it ends.
+impl<D: Driver> LoadThread<D> {
+    /// Returns the thread's body. It signals `ready` once connected, and drops `run` when it exits.
     fn thread(
         self,
         ready: Sender<()>,
@@ -162,7 +162,7 @@ impl<D: Driver> Member<D> {
         while let Some(ended) = workers.join_next().await {
             ended.context("a connection's task ended early")??;
         }
-        Ok(arrivals.left().await)
+        Ok(arrivals.unstarted().await)
     }
 }
 
@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn shares_add_up() {
-        for (whole, parts) in [(10, 3), (2, 2), (100, 7)] {
-            assert_eq!((0..parts).map(|number| share(whole, parts, number)).sum::<u64>(), whole);
+        for (total, parts) in [(10, 3), (2, 2), (100, 7)] {
+            assert_eq!((0..parts).map(|number| share(total, parts, number)).sum::<u64>(), total);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A timer finer than tokio's millisecond: an open loop's operations are due at their microsecond.
+//! A timerfd-based timer with microsecond precision for open loops. tokio's timers have only millisecond
+//! resolution.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,10 +13,10 @@ use tokio::net::unix::pipe::Receiver;
 /// One timer of the kernel.
 #[derive(Debug)]
 pub(crate) struct Timer {
-    /// Sets it.
+    /// The descriptor that arms the timer.
     set: OwnedFd,
-    /// Hears of it: to a reader a timer is a pipe that gives eight bytes once it is time.
-    rung: Receiver,
+    /// The descriptor to wait on. It reads like a pipe that yields eight bytes when the timer fires.
+    fired: Receiver,
 }
 
 impl Timer {
@@ -23,10 +24,10 @@ impl Timer {
     pub(crate) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let set = timerfd_create(TimerfdClockId::Monotonic, flags)?;
-        Ok(Self { rung: Receiver::from_owned_fd_unchecked(set.try_clone()?)?, set })
+        Ok(Self { fired: Receiver::from_owned_fd_unchecked(set.try_clone()?)?, set })
     }
 
-    /// Waits; not a moment if there is nothing to wait for.
+    /// Waits for `time`. Returns immediately if that is zero.
     pub(crate) async fn wait(&mut self, time: Duration) -> io::Result<()> {
         if time.is_zero() {
             return Ok(());
@@ -36,9 +37,9 @@ impl Timer {
         let once = Itimerspec { it_interval: never, it_value: value };
         timerfd_settime(&self.set, TimerfdTimerFlags::empty(), &once)?;
         loop {
-            self.rung.readable().await?;
-            match self.rung.try_read(&mut [0; 8]) {
-                // It rang for a wait that was given up, and setting it anew silenced it.
+            self.fired.readable().await?;
+            match self.fired.try_read(&mut [0; 8]) {
+                // Stale readiness from a cancelled wait, which rearming the timer has cleared.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 read => return read.map(drop),
             }
@@ -55,27 +56,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waits_as_long_as_it_is_told_each_time() {
+    async fn waits_for_the_requested_time() {
         let mut timer = Timer::new().unwrap();
-        let began = Instant::now();
+        let start = Instant::now();
         for _ in 0..10 {
             timer.wait(Duration::from_micros(300)).await.unwrap();
         }
-        assert!(began.elapsed() >= Duration::from_millis(3));
+        assert!(start.elapsed() >= Duration::from_millis(3));
         timer.wait(Duration::ZERO).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_wait_given_up_does_not_end_the_next_one_early() {
+    async fn cancelled_wait_does_not_end_the_next_one_early() {
         let mut timer = Timer::new().unwrap();
         let wait = Duration::from_millis(50);
-        let began = Instant::now();
+        let start = Instant::now();
         assert!(timer.wait(wait).now_or_never().is_none());
-        while began.elapsed() <= wait {
+        while start.elapsed() <= wait {
             std::thread::yield_now();
         }
-        let began = Instant::now();
+        let start = Instant::now();
         timer.wait(Duration::from_millis(5)).await.unwrap();
-        assert!(began.elapsed() >= Duration::from_millis(5));
+        assert!(start.elapsed() >= Duration::from_millis(5));
     }
 }

@@ -1,13 +1,13 @@
-//! When what happens counts.
+//! The measurement window of a run.
 
 use std::time::{Duration, Instant};
 
-/// A run: the warm-up, then the window in which things count.
+/// A run's timeline: the warm-up, then the measurement window.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     /// Beginning of the warm-up.
     pub(crate) begin: Instant,
-    /// Its end.
+    /// End of the warm-up, and start of the measurement.
     pub(crate) start: Instant,
     /// End of the run.
     pub(crate) end: Instant,
@@ -20,7 +20,7 @@ impl Window {
         Self { begin, start: begin + warmup, end: begin + warmup + duration }
     }
 
-    /// Whether what happens at `at` counts.
+    /// Returns whether `at` is within the measurement window.
     pub(crate) fn has(&self, at: Instant) -> bool {
         (self.start..self.end).contains(&at)
     }

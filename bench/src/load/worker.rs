@@ -1,4 +1,4 @@
-//! One connection's loop: wait for operations, send them, count what comes back.
+//! One connection's loop: wait for operations, send them, and record the replies.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,9 +11,9 @@ use super::arrivals::Arrivals;
 use super::generator::{Chooser, Operation};
 use super::mix::Kind;
 use super::recorder::Recorder;
-use crate::driver::{Answer, Answered, Connection, Driver, Request};
+use crate::driver::{Reply, TimedReply, Connection, Driver, Request};
 
-/// A batch without all its answers for so long is an error.
+/// The timeout for all replies of a batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after an error, so that a refusing server is not flooded.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
@@ -31,53 +31,54 @@ pub(crate) struct Worker<D: Driver> {
     pub(crate) recorder: Arc<Mutex<Recorder>>,
 }
 
-/// Operations under way, one after the other in all lists.
+/// The operations in flight, as parallel vectors.
 #[derive(Debug, Default)]
 struct Batch {
     /// When each was due.
     due: Vec<Instant>,
     operations: Vec<Operation>,
-    /// Which of them are counted.
+    /// Whether each one has been recorded.
     settled: Vec<bool>,
-    /// What is sent, and of which operation it is.
+    /// The requests to send, and the operation that each belongs to.
     requests: Vec<Request>,
-    of: Vec<usize>,
-    answers: Vec<Answered>,
+    operation_indexes: Vec<usize>,
+    replies: Vec<TimedReply>,
     /// Whether the server refused one.
     refused: bool,
 }
 
 impl Batch {
-    /// Draws an operation for each that is due.
-    fn draw(&mut self, chooser: &mut Chooser) {
+    /// Generates an operation for each scheduled time.
+    fn generate(&mut self, chooser: &mut Chooser) {
         self.operations.clear();
         self.operations.extend(self.due.iter().map(|_| chooser.next()));
         self.settled.clear();
         self.settled.resize(self.due.len(), false);
         self.requests.clear();
         self.requests.extend(self.operations.iter().map(|operation| operation.request));
-        self.of.clear();
-        self.of.extend(0..self.due.len());
+        self.operation_indexes.clear();
+        self.operation_indexes.extend(0..self.due.len());
         self.refused = false;
     }
 
-    /// The writes of read-modify-writes whose read is done: all that is not settled after the first round.
-    fn turn_to_writes(&mut self) {
+    /// Queues the writes of the read-modify-writes, which are the only operations still unsettled after the
+    /// first round.
+    fn queue_rmw_writes(&mut self) {
         self.requests.clear();
-        self.of.clear();
+        self.operation_indexes.clear();
         for (index, operation) in self.operations.iter().enumerate() {
             if let Operation { kind: Kind::Rmw, request: Request::Get(number) } = operation
                 && !self.settled[index]
             {
                 self.requests.push(Request::Set(*number));
-                self.of.push(index);
+                self.operation_indexes.push(index);
             }
         }
     }
 }
 
 impl<D: Driver> Worker<D> {
-    /// Carries out operations until the run is over.
+    /// Executes operations until the run is over.
     pub(crate) async fn run(mut self) -> anyhow::Result<()> {
         let mut batch = Batch::default();
         loop {
@@ -85,8 +86,8 @@ impl<D: Driver> Worker<D> {
             if batch.due.is_empty() {
                 return Ok(());
             }
-            batch.draw(&mut self.chooser);
-            if let Err(error) = self.carry_out(&mut batch).await {
+            batch.generate(&mut self.chooser);
+            if let Err(error) = self.execute(&mut batch).await {
                 self.connection = None;
                 self.fail_rest(&mut batch, &error);
                 tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -96,7 +97,7 @@ impl<D: Driver> Worker<D> {
         }
     }
 
-    async fn carry_out(&mut self, batch: &mut Batch) -> anyhow::Result<()> {
+    async fn execute(&mut self, batch: &mut Batch) -> anyhow::Result<()> {
         if self.connection.is_none() {
             let connect = timeout(BATCH_TIMEOUT, self.driver.connect(self.index));
             let Ok(connection) = connect.await else { bail!("not connected within {BATCH_TIMEOUT:?}") };
@@ -105,44 +106,44 @@ impl<D: Driver> Worker<D> {
         let sent = Instant::now();
         batch.due.iter().for_each(|due| self.recorder.lock().sent(*due, sent));
         self.exchange(batch, true).await?;
-        batch.turn_to_writes();
+        batch.queue_rmw_writes();
         if batch.requests.is_empty() { Ok(()) } else { self.exchange(batch, false).await }
     }
 
-    /// Sends the batch's requests and counts the answers. In the `first` round reads of read-modify-writes count not
-    /// yet.
+    /// Sends the batch's requests and records the replies. In the `first` round, the reads of
+    /// read-modify-writes are not recorded yet.
     async fn exchange(&mut self, batch: &mut Batch, first: bool) -> anyhow::Result<()> {
         let Some(connection) = &mut self.connection else { bail!("no connection") };
-        batch.answers.clear();
-        let asked = timeout(BATCH_TIMEOUT, connection.carry_out(&batch.requests, &mut batch.answers)).await;
-        let answers = std::mem::take(&mut batch.answers);
-        for answered in &answers {
-            let index = batch.of[answered.index];
-            let half = first && batch.operations[index].kind == Kind::Rmw && answered.answer == Answer::Done;
+        batch.replies.clear();
+        let outcome = timeout(BATCH_TIMEOUT, connection.execute(&batch.requests, &mut batch.replies)).await;
+        let replies = std::mem::take(&mut batch.replies);
+        for timed_reply in &replies {
+            let index = batch.operation_indexes[timed_reply.index];
+            let half = first && batch.operations[index].kind == Kind::Rmw && timed_reply.reply == Reply::Done;
             if !half {
-                self.settle(batch, index, answered);
+                self.settle(batch, index, timed_reply);
             }
         }
-        batch.answers = answers;
-        let Ok(result) = asked else { bail!("no answer within {BATCH_TIMEOUT:?}") };
+        batch.replies = replies;
+        let Ok(result) = outcome else { bail!("no reply within {BATCH_TIMEOUT:?}") };
         result
     }
 
-    fn settle(&self, batch: &mut Batch, index: usize, answered: &Answered) {
+    fn settle(&self, batch: &mut Batch, index: usize, timed_reply: &TimedReply) {
         let (operation, due) = (batch.operations[index], batch.due[index]);
         let mut recorder = self.recorder.lock();
-        match &answered.answer {
-            Answer::Done => recorder.answered(operation.kind, due, answered.at),
-            Answer::Miss => {
-                recorder.failed(due, answered.at, || "a key that was written is not there".into())
+        match &timed_reply.reply {
+            Reply::Done => recorder.succeeded(operation.kind, due, timed_reply.at),
+            Reply::Miss => {
+                recorder.failed(due, timed_reply.at, || "a key that was written is missing".into())
             }
-            Answer::Refused(why) => {
+            Reply::Refused(reason) => {
                 batch.refused = true;
-                recorder.failed(due, answered.at, || why.clone());
+                recorder.failed(due, timed_reply.at, || reason.clone());
             }
         }
         drop(recorder);
-        self.chooser.settle(operation, answered.answer == Answer::Done);
+        self.chooser.settle(operation, timed_reply.reply == Reply::Done);
         batch.settled[index] = true;
     }
 

@@ -1,7 +1,7 @@
-//! Zipfian numbers: rank `r` (from 0) comes up in proportion to `1 / (r + 1)^theta`.
+//! A Zipfian generator: rank `r` (from 0) occurs in proportion to `1 / (r + 1)^theta`.
 //!
-//! The method is of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994), as YCSB uses
-//! it: exact for the two first ranks, a close fit for the others, one random number for each draw.
+//! It uses the method of Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994),
+//! as YCSB does: exact for the first two ranks, a close fit for the others, and one random number per sample.
 
 use rand::Rng;
 
@@ -30,8 +30,8 @@ impl Zipf {
         Self { items, alpha: 1.0 / (1.0 - theta), zeta, eta, first_two }
     }
 
-    /// A rank; 0 is the commonest.
-    pub(crate) fn draw(&self, random: &mut impl Rng) -> u64 {
+    /// Samples a rank; 0 is the most frequent.
+    pub(crate) fn sample(&self, random: &mut impl Rng) -> u64 {
         let uniform: f64 = random.random();
         let share = uniform * self.zeta;
         if share < 1.0 || self.items == 1 {
@@ -46,7 +46,7 @@ impl Zipf {
 }
 
 fn zeta(items: u64, theta: f64) -> f64 {
-    // The small ones first, so that they are not lost beside the large.
+    // Sum the small terms first, to limit rounding error.
     (1..=items).rev().map(|i| 1.0 / (i as f64).powf(theta)).sum()
 }
 
@@ -54,8 +54,8 @@ fn zeta_two(theta: f64) -> f64 {
     1.0 + 0.5_f64.powf(theta)
 }
 
-/// Spreads ranks over `0..items`, so that the commonest keys are no neighbours (YCSB's scrambled zipfian). Several
-/// ranks may meet in one number.
+/// Scatters ranks over `0..items`, so that the hottest keys are not adjacent (YCSB's scrambled Zipfian).
+/// Several ranks may map to the same number.
 pub(crate) fn scramble(rank: u64, items: u64) -> u64 {
     let hash = rank
         .to_le_bytes()
@@ -71,17 +71,17 @@ mod tests {
 
     use super::*;
 
-    const DRAWS: u32 = 1_000_000;
+    const SAMPLES: u32 = 1_000_000;
 
     fn shares(items: u64, theta: f64) -> Vec<f64> {
         let (zipf, mut random) = (Zipf::new(items, theta), SmallRng::seed_from_u64(1));
         let mut counts = vec![0_u32; items as usize];
-        (0..DRAWS).for_each(|_| counts[zipf.draw(&mut random) as usize] += 1);
-        counts.into_iter().map(|count| f64::from(count) / f64::from(DRAWS)).collect()
+        (0..SAMPLES).for_each(|_| counts[zipf.sample(&mut random) as usize] += 1);
+        counts.into_iter().map(|count| f64::from(count) / f64::from(SAMPLES)).collect()
     }
 
-    /// What rank `r` should have.
-    fn due(rank: usize, items: u64, theta: f64) -> f64 {
+    /// Returns the expected share of a rank.
+    fn expected_share(rank: usize, items: u64, theta: f64) -> f64 {
         1.0 / ((rank + 1) as f64).powf(theta) / zeta(items, theta)
     }
 
@@ -89,8 +89,8 @@ mod tests {
     fn the_first_ranks_have_their_shares() {
         let shares = shares(1000, 0.99);
         for rank in [0, 1] {
-            let due = due(rank, 1000, 0.99);
-            assert!((shares[rank] / due - 1.0).abs() < 0.02, "rank {rank}: {} of {due}", shares[rank]);
+            let expected = expected_share(rank, 1000, 0.99);
+            assert!((shares[rank] / expected - 1.0).abs() < 0.02, "rank {rank}: {} of {expected}", shares[rank]);
         }
     }
 
@@ -99,15 +99,15 @@ mod tests {
         for theta in [0.5, 0.99] {
             let shares = shares(1000, theta);
             for upto in [10, 100, 500] {
-                let (seen, due): (f64, f64) =
-                    (shares[..upto].iter().sum(), (0..upto).map(|rank| due(rank, 1000, theta)).sum());
-                assert!((seen / due - 1.0).abs() < 0.05, "theta {theta}, first {upto}: {seen} of {due}");
+                let (seen, expected): (f64, f64) =
+                    (shares[..upto].iter().sum(), (0..upto).map(|rank| expected_share(rank, 1000, theta)).sum());
+                assert!((seen / expected - 1.0).abs() < 0.05, "theta {theta}, first {upto}: {seen} of {expected}");
             }
         }
     }
 
     #[test]
-    fn every_draw_is_an_item() {
+    fn every_sample_is_in_range() {
         for items in [1, 2, 3, 7] {
             assert_eq!(shares(items, 0.99).len() as u64, items);
         }

@@ -1,5 +1,5 @@
-//! The report as one page that needs nothing else: the table, latency and rate over time, latencies by percentile,
-//! and for a sweep throughput against latency.
+//! The self-contained HTML report: the table, latency and throughput over time, latency percentiles, and for
+//! a sweep, throughput against latency.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use super::plot::{Axis, Line, Scale, escape, plot};
 use super::summary::{Report, Run};
 use super::text;
 
-/// How the page looks, by day and by night.
+/// The style sheet, with light and dark themes.
 const STYLE: &str = "
 body{font:15px system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;color:#222;background:#fff}
 pre{overflow-x:auto;background:#8881;padding:1rem}svg{width:100%}svg line{stroke:#8884}svg text{font-size:12px;fill:#777}
@@ -21,7 +21,7 @@ polyline.c4{stroke:#6b46c1}circle.c4{fill:#6b46c1}i.c4{background:#6b46c1}
 polyline.c5{stroke:#718096}circle.c5{fill:#718096}i.c5{background:#718096}
 @media(prefers-color-scheme:dark){body{color:#ddd;background:#181818}}";
 
-/// Latencies of a figure, each with its name.
+/// A named latency statistic and its accessor.
 type Latency<T> = (&'static str, fn(&T) -> f64);
 
 /// Writes the page.
@@ -43,9 +43,10 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Throughput against latency, a point for each run that answered anything; nothing for a single run.
+/// Plots throughput against latency, with one point per run that had replies. Returns nothing for a single
+/// run.
 fn sweep(runs: &[Run]) -> String {
-    let rows: Vec<_> = runs.iter().filter_map(Run::whole).collect();
+    let rows: Vec<_> = runs.iter().filter_map(Run::overall).collect();
     if rows.len() < 2 {
         return String::new();
     }
@@ -55,32 +56,32 @@ fn sweep(runs: &[Run]) -> String {
         name: name.into(),
         points: rows.iter().map(|row| (row.per_second, of(&row.latencies))).collect(),
     });
-    section("Throughput against latency", axis("operations a second", Scale::Linear), lines.as_slice())
+    section("Throughput against latency", axis("operations per second", Scale::Linear), lines.as_slice())
 }
 
 fn of_run(run: &Run) -> String {
-    let title = run.rate.map_or("Closed loop".into(), |rate| format!("{rate} operations due each second"));
+    let title = run.rate.map_or("Closed loop".into(), |rate| format!("Open loop, {rate} operations per second"));
     let latencies: [Latency<crate::load::series::Sample>; 3] =
         [("p50", |s| s.p50_us), ("p99", |s| s.p99_us), ("max", |s| s.max_us)];
-    // An interval without a good answer has no latency.
-    let answered = || run.series.iter().filter(|sample| sample.per_second > 0.0);
+    // An interval without a successful operation has no latency.
+    let successful = || run.series.iter().filter(|sample| sample.per_second > 0.0);
     let over_time = latencies.map(|(name, of)| Line {
         name: name.into(),
-        points: answered().map(|sample| (sample.at_s, of(sample))).collect(),
+        points: successful().map(|sample| (sample.at_s, of(sample))).collect(),
     });
     let rate = Line {
-        name: "answers".into(),
+        name: "replies".into(),
         points: run.series.iter().map(|sample| (sample.at_s, sample.per_second)).collect(),
     };
     let percentiles = Line { name: "latency".into(), points: run.distribution.iter().map(tail).collect() };
-    let rate_plot = plot(axis("s", Scale::Linear), axis("operations a second", Scale::Linear), &[rate]);
+    let rate_plot = plot(axis("s", Scale::Linear), axis("operations per second", Scale::Linear), &[rate]);
     format!("<h2>{title}</h2>\n")
         + &section("Latency over time", axis("s", Scale::Linear), &over_time)
         + &format!("<h3>Rate over time</h3>{rate_plot}\n")
-        + &section("Latency by percentile", axis("one in so many is slower", Scale::Log), &[percentiles])
+        + &section("Latency by percentile", axis("1 in N requests is slower", Scale::Log), &[percentiles])
 }
 
-/// A percentile as one in how many, as far as the distribution goes; and its latency.
+/// Converts a percentile to a "1 in N" value, capped at the last plotted percentile, with its latency.
 fn tail((percentile, us): &(f64, f64)) -> (f64, f64) {
     const LAST: f64 = 99.9999;
     (100.0 / (100.0 - percentile.min(LAST)), *us)
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_stands_by_itself() {
+    fn page_is_self_contained() {
         let page = page(&sample("a<b", "set", 10.0, None));
         assert_eq!(page.matches("<svg").count(), 3);
         assert!(!page.contains("src=") && !page.contains("href=") && !page.contains("http"));
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_go_as_far_as_they_say() {
+    fn percentiles_convert_to_one_in_n() {
         assert_eq!((tail(&(0.0, 1.0)).0, tail(&(50.0, 1.0)).0), (1.0, 2.0));
         assert!((tail(&(99.9, 7.0)).0 - 1000.0).abs() < 0.1 && tail(&(100.0, 7.0)).0.is_finite());
     }

@@ -1,4 +1,4 @@
-//! The report as JSON, and back.
+//! Reading and writing reports as JSON.
 
 use std::io::Write;
 
@@ -15,7 +15,7 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> anyhow::Result<()>
 /// Reads a report.
 pub(crate) fn read(bytes: &[u8]) -> anyhow::Result<Report> {
     let report: Report = serde_json::from_slice(bytes)?;
-    ensure!(report.format == FORMAT, "a report of format {}, not {FORMAT}", report.format);
+    ensure!(report.format == FORMAT, "unsupported report format {}; expected {FORMAT}", report.format);
     Ok(report)
 }
 
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn report_round_trips() {
         let mut bytes = Vec::new();
         write(&sample("quorate", "set", 10.0, Some(12)), &mut bytes).unwrap();
         assert!(bytes.ends_with(b"}\n"));

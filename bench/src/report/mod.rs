@@ -1,4 +1,4 @@
-//! What was measured, for people and for programs: [`summary`] is what all forms show.
+//! Benchmark reports as text, JSON and HTML. All formats render the same [`summary`].
 
 mod html;
 pub(crate) mod json;
@@ -16,7 +16,7 @@ use self::summary::Report;
 use crate::load::Measured;
 use crate::load::arguments::LoadArguments;
 
-/// Prints the table, and writes the files that were asked for.
+/// Prints the table, and writes the requested files.
 pub(crate) fn write(load: &LoadArguments, measured: &[Measured]) -> anyhow::Result<()> {
     let report = Report::new(load, measured)?;
     let to_stdout = load.json.as_deref() == Some(Path::new("-"));

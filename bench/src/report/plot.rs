@@ -1,20 +1,20 @@
-//! Lines on axes, as SVG that stands in a page by itself.
+//! Line plots as inline SVG.
 
 use std::fmt::Write;
 
-/// Size of a plot and room for its numbers, in its own units; it is shown as wide as the page.
+/// The plot's size and margins in SVG units. It is scaled to the page width.
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 300.0;
 const LEFT: f64 = 70.0;
 const RIGHT: f64 = 20.0;
 const ABOVE: f64 = 10.0;
 const BELOW: f64 = 45.0;
-/// Marks of a linear axis, about.
+/// The approximate number of ticks on a linear axis.
 const TICKS: f64 = 6.0;
 /// Classes of lines; the page has a colour for each.
 const COLOURS: usize = 6;
 
-/// How numbers become places.
+/// The scale of an axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scale {
     /// From zero on.
@@ -46,25 +46,25 @@ pub(super) fn plot(x: Axis, y: Axis, lines: &[Line]) -> String {
     let at_y = |value| HEIGHT - BELOW - (HEIGHT - ABOVE - BELOW) * y_range.share(value);
     let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
     for tick in x_range.ticks() {
-        svg += &mark(at_x(tick), ABOVE, at_x(tick), HEIGHT - BELOW);
-        svg += &words(at_x(tick), HEIGHT - BELOW + 16.0, "middle", &short(tick));
+        svg += &grid_line(at_x(tick), ABOVE, at_x(tick), HEIGHT - BELOW);
+        svg += &text(at_x(tick), HEIGHT - BELOW + 16.0, "middle", &short(tick));
     }
     for tick in y_range.ticks() {
-        svg += &mark(LEFT, at_y(tick), WIDTH - RIGHT, at_y(tick));
-        svg += &words(LEFT - 6.0, at_y(tick) + 4.0, "end", &short(tick));
+        svg += &grid_line(LEFT, at_y(tick), WIDTH - RIGHT, at_y(tick));
+        svg += &text(LEFT - 6.0, at_y(tick) + 4.0, "end", &short(tick));
     }
-    svg += &words((LEFT + WIDTH) / 2.0, HEIGHT - 8.0, "middle", x.title);
-    svg += &words(LEFT + 6.0, ABOVE + 12.0, "start", y.title);
+    svg += &text((LEFT + WIDTH) / 2.0, HEIGHT - 8.0, "middle", x.title);
+    svg += &text(LEFT + 6.0, ABOVE + 12.0, "start", y.title);
     for (number, line) in lines.iter().enumerate() {
-        svg += &drawn(line, number % COLOURS, at_x, at_y);
+        svg += &line_svg(line, number % COLOURS, at_x, at_y);
     }
     svg + "</svg>" + &legend(lines)
 }
 
-fn drawn(line: &Line, colour: usize, at_x: impl Fn(f64) -> f64, at_y: impl Fn(f64) -> f64) -> String {
-    let places: Vec<String> =
+fn line_svg(line: &Line, colour: usize, at_x: impl Fn(f64) -> f64, at_y: impl Fn(f64) -> f64) -> String {
+    let coordinates: Vec<String> =
         line.points.iter().map(|(x, y)| format!("{:.1},{:.1}", at_x(*x), at_y(*y))).collect();
-    let mut svg = format!(r#"<polyline class="c{colour}" points="{}"/>"#, places.join(" "));
+    let mut svg = format!(r#"<polyline class="c{colour}" points="{}"/>"#, coordinates.join(" "));
     for (x, y) in &line.points {
         let name = escape(&line.name);
         let _ = write!(
@@ -86,15 +86,15 @@ fn legend(lines: &[Line]) -> String {
     format!("<p class=\"legend\">{}</p>", lines.iter().enumerate().map(item).collect::<String>())
 }
 
-fn mark(x1: f64, y1: f64, x2: f64, y2: f64) -> String {
+fn grid_line(x1: f64, y1: f64, x2: f64, y2: f64) -> String {
     format!(r#"<line x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}"/>"#)
 }
 
-fn words(x: f64, y: f64, anchor: &str, words: &str) -> String {
-    format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}">{}</text>"#, escape(words))
+fn text(x: f64, y: f64, anchor: &str, text: &str) -> String {
+    format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}">{}</text>"#, escape(text))
 }
 
-/// From where to where an axis goes.
+/// The value range of an axis.
 #[derive(Debug, Clone, Copy)]
 struct Range {
     scale: Scale,
@@ -136,7 +136,7 @@ impl Range {
     }
 }
 
-/// A number in few signs.
+/// Formats a number compactly.
 fn short(value: f64) -> String {
     match value.abs() {
         1e6.. => format!("{}M", trimmed(value / 1e6)),
@@ -150,7 +150,7 @@ fn trimmed(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Text in a page.
+/// Escapes text for HTML.
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plot_has_each_line_and_no_markup_of_others() {
+    fn plot_has_each_line_and_escapes_names() {
         let axis = |title| Axis { title, scale: Scale::Linear };
         let line = Line { name: "<p99>".into(), points: vec![(0.0, 1.0), (1.0, 2.0)] };
         let svg = plot(axis("s"), axis("µs"), &[line.clone(), line]);

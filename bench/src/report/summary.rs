@@ -1,4 +1,4 @@
-//! The figures that every form of report shows.
+//! The result summary that all report formats share.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ use crate::load::recorder::{Counted, histogram};
 use crate::load::series::Sample;
 use crate::load::{Measured, us};
 
-/// Layout of what is written; a reader refuses every other.
+/// The report format version. Readers reject any other.
 pub(crate) const FORMAT: u32 = 1;
 /// Percentiles of the distribution.
 const PERCENTILES: [f64; 18] = [
@@ -43,7 +43,7 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
 }
 
-/// What was asked for.
+/// The load settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) protocol: String,
@@ -63,10 +63,10 @@ pub(crate) struct Load {
     pub(crate) seed: u64,
 }
 
-/// What one run gave.
+/// The results of one run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// Operations due each second; none in a closed loop.
+    /// The target rate in operations per second, or `None` in a closed loop.
     pub(crate) rate: Option<u64>,
     /// One row for each kind that came up, and one for all where there are several.
     pub(crate) operations: Vec<Row>,
@@ -74,7 +74,7 @@ pub(crate) struct Run {
     pub(crate) cost: Option<Cost>,
     pub(crate) errors: u64,
     pub(crate) error_samples: Vec<String>,
-    /// Operations that were due and never begun.
+    /// Scheduled operations that never started.
     pub(crate) unsent: u64,
     /// Open loop: how long operations waited for a free connection.
     pub(crate) wait: Option<Latencies>,
@@ -93,7 +93,7 @@ pub(crate) struct Row {
     pub(crate) latencies: Latencies,
 }
 
-/// A histogram in a few figures.
+/// Summary statistics of a latency histogram.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Latencies {
     pub(crate) mean_us: f64,
@@ -159,7 +159,7 @@ impl Load {
 impl Run {
     fn new(measured: &Measured) -> anyhow::Result<Self> {
         let Measured { rate, elapsed, recorder, unsent, cost, series } = measured;
-        let seen =
+        let recorded =
             Kind::ALL.into_iter().zip(&recorder.kinds).filter(|(_, counted)| !counted.latencies.is_empty());
         let row = |name: &str, counted: &Counted| Row {
             operation: name.into(),
@@ -167,7 +167,7 @@ impl Run {
             per_second: counted.within as f64 / elapsed.as_secs_f64(),
             latencies: Latencies::of(&counted.latencies),
         };
-        let mut operations: Vec<Row> = seen.map(|(kind, counted)| row(kind.name(), counted)).collect();
+        let mut operations: Vec<Row> = recorded.map(|(kind, counted)| row(kind.name(), counted)).collect();
         let mut all = Counted { latencies: histogram()?, within: 0 };
         for counted in &recorder.kinds {
             all.latencies.add(&counted.latencies)?;
@@ -179,7 +179,7 @@ impl Run {
         Ok(Self {
             rate: *rate,
             operations,
-            cost: cost.and_then(|cost| cost.each_of(all.within)),
+            cost: cost.and_then(|cost| cost.per_operation(all.within)),
             errors: recorder.errors,
             error_samples: recorder.error_samples.clone(),
             unsent: *unsent,
@@ -189,8 +189,8 @@ impl Run {
         })
     }
 
-    /// The row that stands for the whole run: the only one, or that of all.
-    pub(crate) fn whole(&self) -> Option<&Row> {
+    /// Returns the row for the whole run: the only row, or the total.
+    pub(crate) fn overall(&self) -> Option<&Row> {
         self.operations.last()
     }
 }
@@ -209,7 +209,7 @@ impl Latencies {
     }
 }
 
-/// A report as the load would make it, for tests of what is made of it.
+/// Returns a sample report for tests.
 #[cfg(test)]
 pub(crate) fn sample(system: &str, workload: &str, per_second: f64, rate: Option<u64>) -> Report {
     let latencies =

@@ -1,4 +1,4 @@
-//! The report as a table.
+//! The report as a text table.
 
 use super::summary::{Latencies, Load, Report, Run};
 
@@ -23,7 +23,7 @@ fn head(load: &Load) -> String {
 
 fn of_run(run: &Run) -> String {
     let mut text = match run.rate {
-        Some(rate) => format!("\nopen loop, {rate} operations due each second\n"),
+        Some(rate) => format!("\nopen loop, {rate} operations per second\n"),
         None => "\nclosed loop\n".into(),
     };
     text += &line(HEAD.map(str::to_owned));
@@ -36,12 +36,12 @@ fn of_run(run: &Run) -> String {
     }
     if let Some(cost) = run.cost {
         text += &format!(
-            "servers, for each: {:.1} µs of processors, {:.2} context switches\n",
+            "server cost per operation: {:.1} µs of CPU, {:.2} context switches\n",
             cost.cpu_us, cost.switches
         );
     }
     if run.unsent > 0 {
-        text += &format!("never begun, as no connection was free: {}\n", run.unsent);
+        text += &format!("not started because no connection was free: {}\n", run.unsent);
     }
     text += &format!("errors: {}\n", run.errors);
     run.error_samples.iter().fold(text, |text, sample| format!("{text}  {sample}\n"))
@@ -75,9 +75,9 @@ mod tests {
     }
 
     #[test]
-    fn an_open_loop_tells_what_was_due_and_what_waited() {
+    fn open_loop_shows_rate_and_wait_times() {
         let table = table(&sample("quorate", "set", 10.0, Some(15)));
-        assert!(table.contains("15 operations due each second"), "{table}");
+        assert!(table.contains("15 operations per second"), "{table}");
         assert!(table.lines().any(|line| line.starts_with("wait")), "{table}");
     }
 }

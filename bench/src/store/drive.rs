@@ -1,56 +1,56 @@
-//! Drives one replica as a leader drives its group: what is due waits for one entry, which is appended, synced and
-//! applied before the next one; ticks move group time while deadlines are held.
+//! Drives one replica like a leader: all due writes are batched into one entry, which is appended, synced and
+//! applied before the next. Ticks advance group time while any key has a deadline.
 
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use quorate_state::command::{Command, PackedEntry, Packer};
-use quorate_base::limits::PACKED_COMMANDS_MAX;
+use quorate_state::command::{Command, CommandBatch, BatchBuilder};
+use quorate_base::limits::BATCH_COMMANDS_MAX;
 
 use super::latency::{histogram, record};
 use super::replica::Replica;
 use crate::schedule::Schedule;
 
-/// Longest a leader lets group time stand still while it holds deadlines.
+/// The longest that a leader leaves group time unchanged while any key has a deadline.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest the driver sleeps, so that it sees in time that what it waits for is over.
-const NAP_MAX: Duration = Duration::from_millis(1);
+/// The driver's longest sleep, so that it notices promptly when a phase ends.
+const SLEEP_MAX: Duration = Duration::from_millis(1);
 
 /// Writes at a fixed rate.
 pub(crate) struct Driver<F> {
     /// Group time counts from here.
     zero: Instant,
     schedule: Schedule,
-    /// The command for piece `k`.
+    /// Returns the command for operation `k`.
     command: F,
     last_entry: Instant,
 }
 
-/// What was seen while driving.
-pub(crate) struct Seen {
+/// The latencies measured while driving.
+pub(crate) struct Samples {
     /// From when a write was due to when it was applied.
     pub(crate) writes: Histogram<u64>,
     /// Applying one entry.
     pub(crate) applies: Histogram<u64>,
-    began: Instant,
-    ended: Instant,
+    start: Instant,
+    end: Instant,
 }
 
-impl Seen {
-    /// Nothing yet.
+impl Samples {
+    /// Creates empty histograms.
     pub(crate) fn new() -> anyhow::Result<Self> {
         let now = Instant::now();
-        Ok(Self { writes: histogram()?, applies: histogram()?, began: now, ended: now })
+        Ok(Self { writes: histogram()?, applies: histogram()?, start: now, end: now })
     }
 
     /// From the beginning to the end of the last step.
     pub(crate) fn seconds(&self) -> f64 {
-        (self.ended - self.began).as_secs_f64()
+        (self.end - self.start).as_secs_f64()
     }
 
     /// Time since the beginning.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        self.start.elapsed()
     }
 }
 
@@ -66,28 +66,28 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
         self.zero.elapsed().as_millis() as u64
     }
 
-    /// One entry with what is due, or a short wait when nothing is. Returns the entry.
+    /// Commits one entry with all due writes and returns it, or sleeps briefly if nothing is due.
     pub(crate) async fn step(
         &mut self,
         replica: &mut Replica,
-        seen: &mut Seen,
-    ) -> anyhow::Result<Option<PackedEntry>> {
-        let due = self.schedule.take_due(Instant::now(), PACKED_COMMANDS_MAX as u64);
+        samples: &mut Samples,
+    ) -> anyhow::Result<Option<CommandBatch>> {
+        let due = self.schedule.take_due(Instant::now(), BATCH_COMMANDS_MAX as u64);
         if due.is_empty() && !self.tick_is_due(replica) {
             let wait = self.schedule.next_at().saturating_duration_since(Instant::now());
-            std::thread::sleep(wait.min(NAP_MAX));
+            std::thread::sleep(wait.min(SLEEP_MAX));
             return Ok(None);
         }
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         due.clone().for_each(|k| packer.push(&(self.command)(k)));
         let now_ms = self.now_ms();
         let entry = packer.finish(now_ms, now_ms);
         let apply = replica.commit(entry.clone()).await?;
         let done = Instant::now();
-        record(&mut seen.applies, apply);
-        due.for_each(|k| record(&mut seen.writes, done.saturating_duration_since(self.schedule.due_at(k))));
+        record(&mut samples.applies, apply);
+        due.for_each(|k| record(&mut samples.writes, done.saturating_duration_since(self.schedule.due_at(k))));
         self.last_entry = done;
-        seen.ended = done;
+        samples.end = done;
         Ok(Some(entry))
     }
 
@@ -98,11 +98,11 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
     }
 
     /// Drives for some time.
-    pub(crate) async fn run(&mut self, replica: &mut Replica, time: Duration) -> anyhow::Result<Seen> {
-        let mut seen = Seen::new()?;
-        while seen.elapsed() < time {
-            self.step(replica, &mut seen).await?;
+    pub(crate) async fn run(&mut self, replica: &mut Replica, time: Duration) -> anyhow::Result<Samples> {
+        let mut samples = Samples::new()?;
+        while samples.elapsed() < time {
+            self.step(replica, &mut samples).await?;
         }
-        Ok(seen)
+        Ok(samples)
     }
 }

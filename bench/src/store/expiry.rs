@@ -1,20 +1,21 @@
-//! `store expiry`: many keys that expire within one second, while writes go on.
+//! The `store expiry` benchmark: many keys expire within one second while writes continue.
 //!
-//! One replica is driven as a leader drives its group, with ticks when a deadline is due. What it proposed is then
-//! applied to a second map, and half-way a third is restored from a snapshot of that: all must end the same.
+//! One replica is driven like a leader, with ticks when a deadline is due. Its entries are then replayed on a
+//! second map, and on a third that is restored from a snapshot halfway through. All three must end in the
+//! same state.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use quorate_state::command::{Command, Expiry, PackedEntry};
+use quorate_state::command::{Command, Expiry, CommandBatch};
 use quorate_state::map::TtlMap;
 use quorate_state::snapshot;
 use quorate_state::snapshot::ChunkWriter;
 use serde_json::json;
 
-use super::drive::{Driver, Seen};
+use super::drive::{Driver, Samples};
 use super::fill::{FILL_BATCH, mix, packed, set, shuffled};
 use super::process::scratch;
 use super::replica::{Replica, open_log, open_snapshots, runtime};
@@ -25,7 +26,7 @@ use super::table::{QUANTILES, Table, quantiles};
 const FIRST_DUE_MS: u64 = 2_000;
 /// The time within which they expire, ms.
 const BURST_MS: u64 = 1_000;
-/// When keys expire that do not within the burst: never while this runs, and spread over as much again, ms.
+/// The other keys expire between this many ms and twice as many, which is after the run.
 const LATER_MS: u64 = 24 * 3_600_000;
 /// When to give up waiting for due keys to be removed.
 const DRAIN_MAX: Duration = Duration::from_secs(600);
@@ -39,32 +40,32 @@ pub(crate) struct ExpiryArguments {
     /// Keys that expire within one second.
     #[arg(long, default_value_t = 500_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) expire: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     pub(crate) value_bytes: usize,
     /// Writes each second, to keys that do not expire.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) rate: u64,
-    /// Where to write, on a real disk.
+    /// Directory for the data, on a real disk.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
 
 /// The run, phase by phase.
 struct Run {
-    phases: Vec<(&'static str, Seen)>,
+    phases: Vec<(&'static str, Samples)>,
     /// Most keys due and not removed.
     pending_max: u64,
     /// From the last deadline to when all were removed.
     drained: Duration,
-    proposed: Vec<PackedEntry>,
+    proposed: Vec<CommandBatch>,
     digest: u64,
     bytes_per_key: f64,
 }
 
 /// Fills, drives, compares.
 pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
-    ensure!(arguments.expire < arguments.keys, "some keys must stay to be written to");
+    ensure!(arguments.expire < arguments.keys, "--expire must be less than --keys");
     let run = arguments.drive()?;
     let columns = ["phase", "seconds", "entries", "apply_p99_us", "apply_p99.9_us", "apply_max_us", "writes"];
     let title = format!(
@@ -72,11 +73,11 @@ pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
         arguments.expire, arguments.keys, arguments.rate
     );
     let mut writes = Table::new(title, columns.into_iter().chain(QUANTILES));
-    for (phase, seen) in &run.phases {
-        let mut cells = vec![json!(phase), json!(seen.seconds()), json!(seen.applies.len())];
-        cells.extend(quantiles(&seen.applies).into_iter().skip(1));
-        cells.push(json!(seen.writes.len()));
-        cells.extend(quantiles(&seen.writes));
+    for (phase, samples) in &run.phases {
+        let mut cells = vec![json!(phase), json!(samples.seconds()), json!(samples.applies.len())];
+        cells.extend(quantiles(&samples.applies).into_iter().skip(1));
+        cells.push(json!(samples.writes.len()));
+        cells.extend(quantiles(&samples.writes));
         writes.row(cells);
     }
     let columns = ["pending_max", "pending_max_mib", "drained_after_s", "same_digest", "same_from_snapshot"];
@@ -94,7 +95,7 @@ pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
 }
 
 impl ExpiryArguments {
-    fn filling(&self) -> impl Iterator<Item = PackedEntry> {
+    fn filling(&self) -> impl Iterator<Item = CommandBatch> {
         let expiry = |n| Expiry::AfterMs(deadline(n, self.expire));
         packed(shuffled(self.keys, 0).map(move |n| set(n, self.value_bytes, expiry(n))), FILL_BATCH, 0)
     }
@@ -123,16 +124,16 @@ impl ExpiryArguments {
         })
     }
 
-    /// Before the first deadline; while keys come due; while what is due is removed; after.
+    /// Runs four phases: before the first deadline, the expiry burst, draining the expired keys, and after.
     async fn drive_phases(&self, replica: &mut Replica) -> anyhow::Result<Run> {
         let zero = Instant::now();
         let mut driver = Driver::new(zero, self.rate, |k| self.write(k));
         let (mut proposed, mut phases) = (Vec::new(), Vec::new());
         let (mut pending_max, mut drained) = (0, Duration::ZERO);
         for phase in ["before", "burst", "drain", "after"] {
-            let mut seen = Seen::new()?;
+            let mut samples = Samples::new()?;
             loop {
-                proposed.extend(driver.step(replica, &mut seen).await?);
+                proposed.extend(driver.step(replica, &mut samples).await?);
                 let (now_ms, first) = (driver.now_ms(), replica.map().read().next_deadline());
                 pending_max = pending_max.max(pending(now_ms, first, self.expire));
                 let empty = first.is_none_or(|first| first >= LATER_MS);
@@ -140,23 +141,23 @@ impl ExpiryArguments {
                     "before" => now_ms >= FIRST_DUE_MS,
                     "burst" => now_ms >= FIRST_DUE_MS + BURST_MS,
                     "drain" => empty,
-                    _ => seen.elapsed() >= Duration::from_secs(1),
+                    _ => samples.elapsed() >= Duration::from_secs(1),
                 };
                 if over {
                     break;
                 }
-                ensure!(seen.elapsed() < DRAIN_MAX, "due keys are left after {DRAIN_MAX:?}");
+                ensure!(samples.elapsed() < DRAIN_MAX, "due keys are left after {DRAIN_MAX:?}");
             }
             if phase == "drain" {
-                drained = seen.elapsed();
+                drained = samples.elapsed();
             }
-            phases.push((phase, seen));
+            phases.push((phase, samples));
         }
         Ok(Run { phases, pending_max, drained, proposed, digest: 0, bytes_per_key: 0.0 })
     }
 
     /// The same entries on a second map, and on a third restored from the second half-way: their digests.
-    fn replay(&self, proposed: &[PackedEntry]) -> anyhow::Result<[u64; 2]> {
+    fn replay(&self, proposed: &[CommandBatch]) -> anyhow::Result<[u64; 2]> {
         let mut second = TtlMap::owning_all();
         let (first_half, second_half) = proposed.split_at(proposed.len() / 2);
         super::fill::apply(&mut second, self.filling().chain(first_half.iter().cloned()))?;
@@ -174,8 +175,8 @@ fn deadline(n: u64, expire: u64) -> u64 {
     if n < expire { FIRST_DUE_MS + n * BURST_MS / expire } else { LATER_MS + mix(n) % LATER_MS }
 }
 
-/// Keys due at `now_ms` and not removed, when `first` is the earliest deadline left: removal is in order of deadlines.
-/// Exact to the keys of one millisecond.
+/// Returns the number of keys expired at `now_ms` but not yet removed, given the earliest remaining deadline
+/// `first`. Keys are removed in deadline order, so this is exact to one millisecond.
 fn pending(now_ms: u64, first: Option<u64>, expire: u64) -> u64 {
     let due_by = |ms: u64| ms.saturating_sub(FIRST_DUE_MS).min(BURST_MS) * expire / BURST_MS;
     first.map_or(0, |first| due_by(now_ms + 1).saturating_sub(due_by(first)))
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_is_what_is_due_less_what_went() {
+    fn pending_counts_expired_keys_not_yet_removed() {
         let count = |now_ms, first| {
             let due = |n: &u64| (first..=now_ms).contains(&deadline(*n, 5000));
             (0..5000_u64).filter(due).count() as u64

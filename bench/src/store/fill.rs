@@ -1,7 +1,7 @@
-//! Keys, values and packed entries, each a function of its number: what one run wrote another can write again.
+//! Deterministic test data: keys, values and log entries as functions of a number.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, PackedEntry, Packer, Set};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, CommandBatch, BatchBuilder, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::TtlMap;
 
@@ -20,20 +20,21 @@ pub(crate) fn mix(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Key `n`: [`KEY_BYTES`] hexadecimal digits, without order, so that neighbours by number are none in the map.
+/// Returns key `n`: [`KEY_BYTES`] pseudo-random hexadecimal digits, so that consecutive numbers are scattered
+/// in the map.
 pub(crate) fn key(n: u64) -> Key {
     let text = format!("{:016x}", mix(n));
-    Key::new(DEFAULT_NAMESPACE, text.as_bytes()).expect("a key of 16 bytes is within its bounds")
+    Key::new(DEFAULT_NAMESPACE, text.as_bytes()).expect("16 bytes is a valid key length")
 }
 
-/// A value of `len` bytes: blocks of hexadecimal digits that differ, and between them blocks that do not, so that it
-/// compresses as text does and not away. JSON takes it as it is.
+/// Returns a value of `len` bytes that alternates random hexadecimal blocks with constant ones, so that it
+/// compresses like text. It needs no JSON escaping.
 pub(crate) fn value(n: u64, len: usize) -> Bytes {
     let mut out = Vec::with_capacity(len + 2 * BLOCK);
-    let mut word = n ^ 0x5555_5555;
+    let mut state = n ^ 0x5555_5555;
     while out.len() < len {
-        word = mix(word);
-        out.extend_from_slice(format!("{word:016x}").as_bytes());
+        state = mix(state);
+        out.extend_from_slice(format!("{state:016x}").as_bytes());
         out.extend_from_slice(b";name=the value;");
     }
     out.truncate(len);
@@ -56,22 +57,22 @@ pub(crate) fn packed(
     commands: impl Iterator<Item = Command>,
     batch: u64,
     time_ms: u64,
-) -> impl Iterator<Item = PackedEntry> {
+) -> impl Iterator<Item = CommandBatch> {
     let mut commands = commands.peekable();
     std::iter::from_fn(move || {
         commands.peek()?;
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         commands.by_ref().take(batch as usize).for_each(|command| packer.push(&command));
         Some(packer.finish(time_ms, time_ms))
     })
 }
 
 /// Applies entries.
-pub(crate) fn apply(map: &mut TtlMap, mut entries: impl Iterator<Item = PackedEntry>) -> anyhow::Result<()> {
+pub(crate) fn apply(map: &mut TtlMap, mut entries: impl Iterator<Item = CommandBatch>) -> anyhow::Result<()> {
     entries.try_for_each(|entry| Ok(map.apply(&entry).map(drop)?))
 }
 
-/// `0..count` in an order that jumps: each number once.
+/// Returns a pseudo-random permutation of `0..count`.
 pub(crate) fn shuffled(count: u64, round: u64) -> impl Iterator<Item = u64> {
     // A Feistel network over the next even power of two, walked until it falls below `count` (Black and Rogaway,
     // "Ciphers with Arbitrary Finite Domains", 2002).
@@ -123,8 +124,8 @@ mod tests {
     #[test]
     fn entries_hold_every_command() {
         let commands = (0..130).map(|n| set(n, 10, Expiry::Never));
-        let entries: Vec<PackedEntry> = packed(commands, 64, 5).collect();
-        assert_eq!(entries.iter().map(PackedEntry::len).collect::<Vec<_>>(), [64, 64, 2]);
+        let entries: Vec<CommandBatch> = packed(commands, 64, 5).collect();
+        assert_eq!(entries.iter().map(CommandBatch::len).collect::<Vec<_>>(), [64, 64, 2]);
         let mut map = TtlMap::owning_all();
         apply(&mut map, entries.into_iter()).unwrap();
         assert_eq!((map.stats().items, map.time_ms()), (130, 5));

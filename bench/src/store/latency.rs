@@ -6,12 +6,12 @@ use hdrhistogram::Histogram;
 
 /// Longest latency a histogram holds, µs; longer ones count as this.
 const LATENCY_US_MAX: u64 = 600_000_000;
-/// Significant figures a histogram keeps.
-const FIGURES: u8 = 3;
+/// The histogram precision in significant digits.
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// A histogram of µs.
 pub(crate) fn histogram() -> anyhow::Result<Histogram<u64>> {
-    Ok(Histogram::new_with_bounds(1, LATENCY_US_MAX, FIGURES)?)
+    Ok(Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)?)
 }
 
 /// Counts a duration.

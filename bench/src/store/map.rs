@@ -1,11 +1,11 @@
-//! `store map`: nanoseconds for one operation on the map, of this thread's CPU time, so that what else the machine does
-//! counts little. Changes go through [`TtlMap::apply`], in entries of one and
-//! of many commands, packed before the clock starts; reads through [`TtlMap::get`].
+//! The `store map` benchmark: nanoseconds of thread CPU time per map operation, which is little affected by
+//! other load on the machine. Writes go through [`TtlMap::apply`], in pre-encoded entries of one or many
+//! commands, and reads through [`TtlMap::get`].
 
 use std::time::Duration;
 
 use clap::Args;
-use quorate_state::command::{Command, Expiry, PackedEntry};
+use quorate_state::command::{Command, Expiry, CommandBatch};
 use quorate_state::map::{Lookup, TtlMap};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
@@ -24,13 +24,13 @@ pub(crate) struct MapArguments {
     /// Keys in the map.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     pub(crate) value_bytes: usize,
     /// Operations in each round.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) operations: u64,
-    /// Gives every key a deadline far away.
+    /// Give every key a long TTL.
     #[arg(long)]
     pub(crate) ttl: bool,
 }
@@ -71,9 +71,9 @@ impl MapArguments {
 
     fn get(&self, map: &TtlMap, round: u64) -> anyhow::Result<f64> {
         let keys: Vec<_> = (0..self.operations).map(|n| key(mix(n ^ mix(round)) % self.keys)).collect();
-        let began = cpu_time();
+        let start = cpu_time();
         let found = keys.iter().filter(|key| matches!(map.get(key), Lookup::Hit(_))).count();
-        let elapsed = cpu_time() - began;
+        let elapsed = cpu_time() - start;
         anyhow::ensure!(found == keys.len(), "{} of {} keys are missing", keys.len() - found, keys.len());
         Ok(elapsed.as_nanos() as f64 / self.operations as f64)
     }
@@ -84,12 +84,12 @@ impl MapArguments {
         batch: u64,
         commands: impl Iterator<Item = Command>,
     ) -> anyhow::Result<f64> {
-        let entries: Vec<PackedEntry> = packed(commands, batch, 1).collect();
-        let began = cpu_time();
+        let entries: Vec<CommandBatch> = packed(commands, batch, 1).collect();
+        let start = cpu_time();
         for entry in &entries {
             map.apply(entry)?;
         }
-        Ok((cpu_time() - began).as_nanos() as f64 / self.operations as f64)
+        Ok((cpu_time() - start).as_nanos() as f64 / self.operations as f64)
     }
 }
 

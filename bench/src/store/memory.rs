@@ -1,7 +1,8 @@
-//! `store memory`: bytes for each key above key and value, by what the process holds and by what the map says.
+//! The `store memory` benchmark: overhead per key beyond its key and value, by resident set size and by the
+//! map's own accounting.
 //!
-//! Each filling is a process of its own, so that one leaves nothing behind for the next. After the filling every key
-//! is written anew twice, in other orders and with other lengths, which is where an allocator's holes show.
+//! Each measurement runs in its own process. After the fill, every key is overwritten twice, in different
+//! orders and with different lengths, to expose allocator fragmentation.
 
 use clap::{Args, ValueEnum};
 use quorate_state::command::Expiry;
@@ -15,7 +16,7 @@ use super::table::Table;
 
 /// Times every key is overwritten after the filling.
 const CHURN_ROUNDS: u64 = 2;
-/// Deadlines are so far away that none comes, and spread over as much again, ms.
+/// TTLs range from this many ms to twice as many, so that no key expires.
 const DEADLINE_MS: u64 = 3_600_000;
 
 /// Arguments of `store memory`.
@@ -24,10 +25,10 @@ pub(crate) struct MemoryArguments {
     /// Numbers of keys, each filled in its own process.
     #[arg(long, value_delimiter = ',', default_value = "1000000,5000000")]
     keys: Vec<u64>,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value_bytes: usize,
-    /// Measures also with deadlines on half of the keys and on all.
+    /// Also measure with TTLs on half of the keys and on all of them.
     #[arg(long)]
     ttl: bool,
 }
@@ -70,35 +71,35 @@ pub(crate) struct OneArguments {
     pub(crate) deadlines: Deadlines,
 }
 
-/// Memory at one moment.
+/// Memory usage at one moment.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct MemoryUsage {
     /// Bytes of the users' keys and values.
     user: u64,
-    /// Bytes of the process beyond those of the empty one.
+    /// Resident bytes, minus those before the fill.
     resident: u64,
     /// Bytes by the map's accounting.
     accounted: u64,
 }
 
-impl Held {
-    /// Bytes for each key above key and value: resident, accounted.
-    fn above(&self, keys: u64) -> (f64, f64) {
+impl MemoryUsage {
+    /// Returns the overhead per key in bytes: resident, and accounted.
+    fn overhead(&self, keys: u64) -> (f64, f64) {
         let above = |bytes: u64| (bytes as f64 - self.user as f64) / keys as f64;
         (above(self.resident), above(self.accounted))
     }
 
-    /// How much more the accounting says than the process holds, %.
+    /// Returns by how many percent the accounting exceeds the resident size.
     fn difference(&self) -> f64 {
         (self.accounted as f64 / self.resident as f64 - 1.0) * 100.0
     }
 }
 
-/// What one filling held: once filled, and after the churn.
+/// One measurement: after the fill, and after the churn.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct One {
-    filled: Held,
-    churned: Held,
+pub(crate) struct Measurement {
+    filled: MemoryUsage,
+    churned: MemoryUsage,
 }
 
 /// Measures all fillings.
@@ -121,7 +122,7 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<Vec<Table>> {
     for &keys in &arguments.keys {
         let mut without = None;
         for &deadlines in kinds {
-            let one: One = in_child(&child_arguments(keys, arguments.value_bytes, deadlines))?;
+            let one: Measurement = in_child(&child_arguments(keys, arguments.value_bytes, deadlines))?;
             let bare = *without.get_or_insert(one);
             rows(&mut table, keys, deadlines, &one, &bare);
         }
@@ -131,7 +132,7 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<Vec<Table>> {
 
 fn child_arguments(keys: u64, value_bytes: usize, deadlines: Deadlines) -> Vec<String> {
     let (keys, value_bytes) = (keys.to_string(), value_bytes.to_string());
-    let words = [
+    let args = [
         "store",
         "memory-one",
         "--keys",
@@ -141,54 +142,55 @@ fn child_arguments(keys: u64, value_bytes: usize, deadlines: Deadlines) -> Vec<S
         "--deadlines",
         deadlines.name(),
     ];
-    words.map(str::to_owned).to_vec()
+    args.map(str::to_owned).to_vec()
 }
 
-/// One row once filled, one after the churn; what a deadline costs is the difference to `bare`, which has none.
-fn rows(table: &mut Table, keys: u64, deadlines: Deadlines, one: &One, bare: &One) {
-    for (when, held, bare) in [("filled", one.filled, bare.filled), ("churned", one.churned, bare.churned)] {
-        let (resident, accounted) = held.above(keys);
-        let more = held.resident as f64 - bare.resident as f64;
+/// Adds one row for after the fill and one for after the churn. A deadline's cost is the difference from
+/// `bare`, which has none.
+fn rows(table: &mut Table, keys: u64, deadlines: Deadlines, one: &Measurement, bare: &Measurement) {
+    for (when, usage, bare) in [("filled", one.filled, bare.filled), ("churned", one.churned, bare.churned)] {
+        let (resident, accounted) = usage.overhead(keys);
+        let more = usage.resident as f64 - bare.resident as f64;
         let per_deadline = match deadlines {
             Deadlines::None => Value::from(""),
             Deadlines::Half => json!(more / (keys / 2) as f64),
             Deadlines::All => json!(more / keys as f64),
         };
-        let mib = super::size::mib(held.resident);
-        let cells = [json!(resident), json!(accounted), json!(held.difference()), json!(mib), per_deadline];
+        let mib = super::size::mib(usage.resident);
+        let cells = [json!(resident), json!(accounted), json!(usage.difference()), json!(mib), per_deadline];
         let head = [json!(keys), json!(deadlines), json!(when)];
         table.row(head.into_iter().chain(cells).collect());
     }
 }
 
-/// One filling in this process; prints what it held as JSON.
+/// Runs one measurement in this process and prints it as JSON.
 pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
     let measured = measure(arguments, settled_bytes)?;
     super::table::print_json(&measured)
 }
 
-/// Fills and churns a map, asking `resident` what the process holds.
+/// Fills and churns a map, using `resident` to measure the process's memory.
 pub(crate) fn measure(
     arguments: &OneArguments,
     resident: impl Fn() -> anyhow::Result<u64>,
-) -> anyhow::Result<One> {
+) -> anyhow::Result<Measurement> {
     let &OneArguments { keys, value_bytes, deadlines } = arguments;
     let empty = resident()?;
     let mut map = TtlMap::owning_all();
-    let held = |map: &TtlMap, values: u64| {
+    let usage = |map: &TtlMap, values: u64| {
         let user = keys * KEY_BYTES as u64 + values;
-        anyhow::Ok(Held { user, resident: resident()?.saturating_sub(empty), accounted: map.stats().bytes })
+        anyhow::Ok(MemoryUsage { user, resident: resident()?.saturating_sub(empty), accounted: map.stats().bytes })
     };
     let commands = shuffled(keys, 0).map(|n| set(n, value_bytes, deadlines.expiry(n)));
     apply(&mut map, packed(commands, FILL_BATCH, 1))?;
-    let filled = held(&map, keys * value_bytes as u64)?;
+    let filled = usage(&map, keys * value_bytes as u64)?;
     for round in 1..=CHURN_ROUNDS {
         let commands =
             shuffled(keys, round).map(|n| set(n, churned_len(n, round, value_bytes), deadlines.expiry(n)));
         apply(&mut map, packed(commands, FILL_BATCH, 1))?;
     }
     let values = (0..keys).map(|n| churned_len(n, CHURN_ROUNDS, value_bytes) as u64).sum();
-    Ok(One { filled, churned: held(&map, values)? })
+    Ok(Measurement { filled, churned: usage(&map, values)? })
 }
 
 /// A length from half of `value_bytes` to one and a half of it.
@@ -203,13 +205,13 @@ mod tests {
 
     #[test]
     fn overhead_is_what_is_above_key_and_value() {
-        let held = Held { user: 1160, resident: 2160, accounted: 2060 };
-        assert_eq!(held.above(10), (100.0, 90.0));
-        assert!((held.difference() + 4.63).abs() < 0.01);
+        let usage = MemoryUsage { user: 1160, resident: 2160, accounted: 2060 };
+        assert_eq!(usage.overhead(10), (100.0, 90.0));
+        assert!((usage.difference() + 4.63).abs() < 0.01);
     }
 
     #[test]
-    fn lengths_of_the_churn_stand_around_the_value() {
+    fn churned_lengths_average_the_value_size() {
         let lens: Vec<usize> = (0..1000).map(|n| churned_len(n, 1, 100)).collect();
         assert!(lens.iter().all(|len| (50..=150).contains(len)));
         let mean = lens.iter().sum::<usize>() / lens.len();
@@ -228,8 +230,8 @@ mod tests {
 
     #[test]
     fn a_deadline_costs_the_difference() {
-        let at = |resident| Held { user: 0, resident, accounted: 1 };
-        let one = |resident| One { filled: at(resident), churned: at(resident) };
+        let at = |resident| MemoryUsage { user: 0, resident, accounted: 1 };
+        let one = |resident| Measurement { filled: at(resident), churned: at(resident) };
         let mut table = Table::new("", ["k", "d", "w", "r", "a", "diff", "m", "per"]);
         rows(&mut table, 100, Deadlines::Half, &one(6000), &one(1000));
         rows(&mut table, 100, Deadlines::All, &one(6000), &one(1000));

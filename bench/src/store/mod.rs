@@ -1,9 +1,4 @@
-//! What the store costs: memory, time, pauses, disk. One file for each command; nothing here speaks to a server.
-//!
-//! What several commands need stands beside them: `fill` (keys, values, packed entries), `replica` (one group as a
-//! node holds it), `latency` (histograms), `drive` (the leader's
-//! loop), `process` (this process's memory, folders, the page cache), `table`
-//! (what is printed).
+//! In-process benchmarks of the storage layer: memory, CPU time, pauses and disk usage. They need no server.
 
 mod drive;
 mod expiry;
@@ -27,27 +22,27 @@ use clap::Subcommand;
 /// What to measure.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
-    /// Bytes of memory for each key, by the process and by the store's own accounting.
+    /// Memory per key, by resident set size and by the store's own accounting.
     Memory(memory::MemoryArguments),
-    /// One filling of `memory`, in a process of its own.
+    /// One measurement of `memory`, in its own process.
     #[command(hide = true)]
     MemoryOne(memory::OneArguments),
-    /// Time of single operations on the map.
+    /// CPU time of single map operations.
     Map(map::MapArguments),
-    /// The pause, the writes, the memory and the disk while a snapshot is taken.
+    /// Pause, write latency, memory and disk usage during a snapshot.
     Snapshot(snapshot::SnapshotArguments),
-    /// Time to open log and snapshots and to load all maps.
+    /// Startup time: opening the log and snapshots and loading all maps.
     Start(start::StartArguments),
-    /// One start of `start`, in a process of its own.
+    /// One measurement of `start`, in its own process.
     #[command(hide = true)]
     StartOne(start::OneArguments),
-    /// Writes while many keys expire at once.
+    /// Write latency while many keys expire at once.
     Expiry(expiry::ExpiryArguments),
-    /// Appends to the shared log.
+    /// Append latency and throughput of the write-ahead log.
     Log(log::LogArguments),
 }
 
-/// Carries the command out and prints its tables.
+/// Runs the command and prints its tables.
 pub(crate) fn run(command: StoreCommand, json: bool) -> anyhow::Result<()> {
     let tables = match command {
         StoreCommand::Memory(arguments) => memory::run(&arguments)?,

@@ -1,4 +1,4 @@
-//! What the system says of this process and of folders: memory, disk blocks, the page cache, children.
+//! Process and file system helpers: memory usage, disk usage, the page cache and child processes.
 
 use std::fs;
 use std::io;
@@ -14,18 +14,19 @@ use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-/// How often memory is looked at while something runs.
+/// How often memory is sampled during a run.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-/// How often memory is looked at while it settles.
+/// How often memory is sampled while it settles.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Looks after which memory counts as settled, whatever it does: allocators give back with a delay of seconds.
-const SETTLE_LOOKS_MAX: usize = 60;
-/// Looks in a row that must agree.
-const SETTLE_LOOKS_SAME: usize = 8;
+/// The number of samples after which memory counts as settled regardless. Allocators release memory with a
+/// delay of seconds.
+const SETTLE_SAMPLES_MAX: usize = 60;
+/// The number of consecutive samples that must agree.
+const SETTLE_SAMPLES_STABLE: usize = 8;
 /// Bytes of a block as `stat` counts them.
 const BLOCK_BYTES: u64 = 512;
 
-/// Resident bytes of this process that are no file's: what it allocated.
+/// Returns this process's anonymous resident bytes.
 pub(crate) fn resident_bytes() -> anyhow::Result<u64> {
     let statm = fs::read_to_string("/proc/self/statm")?;
     anonymous_pages(&statm).map(|pages| pages * rustix::param::page_size() as u64).context("/proc/self/statm")
@@ -41,7 +42,7 @@ fn anonymous_pages(statm: &str) -> Option<u64> {
 /// [`resident_bytes`] once they have stayed within a thousandth for two seconds.
 pub(crate) fn settled_bytes() -> anyhow::Result<u64> {
     let (mut reference, mut same) = (resident_bytes()?, 0);
-    for _ in 0..SETTLE_LOOKS_MAX {
+    for _ in 0..SETTLE_SAMPLES_MAX {
         std::thread::sleep(SETTLE_INTERVAL);
         let now = resident_bytes()?;
         if now.abs_diff(reference) > reference / 1000 {
@@ -49,7 +50,7 @@ pub(crate) fn settled_bytes() -> anyhow::Result<u64> {
         } else {
             same += 1;
         }
-        if same == SETTLE_LOOKS_SAME {
+        if same == SETTLE_SAMPLES_STABLE {
             return Ok(now);
         }
     }
@@ -85,8 +86,7 @@ impl MemoryPeak {
     }
 }
 
-/// A new folder below `dir`, removed when dropped; without `dir`, one below the system's folder for temporary files
-/// that outlive a restart, since `/tmp` may be in memory.
+/// Creates a temporary directory below `dir`. The default is `/var/tmp`, because `/tmp` may be in memory.
 pub(crate) fn scratch(dir: Option<&PathBuf>) -> anyhow::Result<TempDir> {
     let parent = dir.cloned().unwrap_or_else(|| "/var/tmp".into());
     fs::create_dir_all(&parent)?;
@@ -98,7 +98,7 @@ pub(crate) fn disk_bytes(dir: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // A file may be removed while this looks.
+        // A file may be removed during the scan.
         match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => sum += disk_bytes(&entry.path())?,
             Ok(metadata) => sum += metadata.blocks() * BLOCK_BYTES,
@@ -109,21 +109,21 @@ pub(crate) fn disk_bytes(dir: &Path) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// Writes back and empties the page cache of the whole machine; only root may. Says whether it did.
+/// Syncs and drops the machine's page cache, which requires root. Returns whether that succeeded.
 pub(crate) fn drop_page_cache() -> bool {
     rustix::fs::sync();
     fs::write("/proc/sys/vm/drop_caches", "3").is_ok()
 }
 
-/// Runs this program again with other arguments and reads the JSON it prints.
+/// Runs this binary with other arguments, and parses the JSON that it prints.
 pub(crate) fn in_child<T: DeserializeOwned>(arguments: &[String]) -> anyhow::Result<T> {
-    let program = std::env::current_exe()?;
-    let output = Command::new(program).args(arguments).stderr(Stdio::inherit()).output()?;
+    let binary = std::env::current_exe()?;
+    let output = Command::new(binary).args(arguments).stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "{} ended with {}", arguments.join(" "), output.status);
     serde_json::from_slice(&output.stdout).with_context(|| format!("what {} printed", arguments.join(" ")))
 }
 
-/// Nanoseconds since this process first asked: the clock the log's statistics are given.
+/// Returns nanoseconds since the first call. This is the clock for the log's statistics.
 pub(crate) fn clock_ns() -> u64 {
     static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     START.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_summed_by_blocks() {
+    fn directories_are_summed_by_blocks() {
         let dir = scratch(Some(&std::env::temp_dir())).unwrap();
         fs::create_dir(dir.path().join("in")).unwrap();
         fs::write(dir.path().join("in/a"), vec![1; 100_000]).unwrap();

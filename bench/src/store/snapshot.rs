@@ -1,7 +1,8 @@
-//! `store snapshot`: the pause, and what writes, memory and disk see of a snapshot being taken.
+//! The `store snapshot` benchmark: a snapshot's pause, and its effect on write latency, memory and disk
+//! usage.
 //!
-//! Map, log with fsync and snapshot store are a node's own; writes come at a fixed rate whatever happens, and their
-//! latency counts from when they were due.
+//! It uses a node's real map, log (with fsync) and snapshot store. Writes arrive at a fixed rate (open loop),
+//! and latency is measured from their scheduled time.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use quorate_state::command::{Command, Expiry};
 use quorate_snapshots::StoredSnapshot;
 use serde_json::{Value, json};
 
-use super::drive::{Driver, Seen};
+use super::drive::{Driver, Samples};
 use super::fill::{FILL_BATCH, KEY_BYTES, mix, packed, set, shuffled};
 use super::process::{MemoryPeak, disk_bytes, resident_bytes, scratch};
 use super::replica::{Replica, build, open_log, open_snapshots, runtime};
@@ -24,25 +25,25 @@ pub(crate) struct SnapshotArguments {
     /// Keys in the map.
     #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     pub(crate) value_bytes: usize,
-    /// Writes each second; a snapshot is taken at each of these rates.
+    /// Writes per second. One snapshot is taken at each rate.
     #[arg(long, value_delimiter = ',', default_value = "2000,10000,10000")]
     pub(crate) rate: Vec<u64>,
     /// How long writes are measured before each snapshot.
     #[arg(long, default_value = "5s", value_parser = crate::load::arguments::duration)]
     pub(crate) before: Duration,
-    /// Where to write, on a real disk.
+    /// Directory for the data, on a real disk.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
 
-/// What one snapshot cost beside the latencies.
-struct Taken {
+/// The cost of one snapshot, apart from write latency.
+struct SnapshotCost {
     pause: Duration,
     build: Duration,
-    /// Memory when it began and at the most, bytes.
+    /// Memory usage at the start and at the peak, in bytes.
     memory: (u64, u64),
     stored: StoredSnapshot,
 }
@@ -53,7 +54,7 @@ pub(crate) fn run(arguments: &SnapshotArguments) -> anyhow::Result<Vec<Table>> {
     let runtime = runtime()?;
     let (log, store) = (open_log(dir.path())?, open_snapshots(dir.path())?);
     let mut replica = Replica::new(0, &log, &store);
-    let folder = dir.path().join("snapshots");
+    let snapshot_dir = dir.path().join("snapshots");
     let (mut writes, mut costs) = tables(arguments);
     runtime.block_on(async {
         for entry in packed(shuffled(arguments.keys, 0).map(|n| arguments.set(n)), FILL_BATCH, 0) {
@@ -62,12 +63,12 @@ pub(crate) fn run(arguments: &SnapshotArguments) -> anyhow::Result<Vec<Table>> {
         for (nth, &rate) in (1..).zip(&arguments.rate) {
             let zero = Instant::now();
             let mut driver = Driver::new(zero, rate, |k| arguments.set(mix(k ^ mix(nth)) % arguments.keys));
-            let disk_before = disk_bytes(&folder)?;
+            let disk_before = disk_bytes(&snapshot_dir)?;
             let before = driver.run(&mut replica, arguments.before).await?;
-            let (taken, during) = take(&mut driver, &mut replica).await?;
+            let (cost, during) = snapshot_under_load(&mut driver, &mut replica).await?;
             add_writes(&mut writes, rate, "before", &before);
             add_writes(&mut writes, rate, "during", &during);
-            costs.row(arguments.cost(rate, &taken, &during, disk_before, &folder)?);
+            costs.row(arguments.cost(rate, &cost, &during, disk_before, &snapshot_dir)?);
             replica.purge().await?;
         }
         anyhow::Ok(())
@@ -97,28 +98,28 @@ fn tables(arguments: &SnapshotArguments) -> (Table, Table) {
     (writes, Table::new("snapshots, one after the other in one store", columns))
 }
 
-/// Takes a snapshot beside the writes.
-async fn take<F: FnMut(u64) -> Command>(
+/// Takes a snapshot while writes continue.
+async fn snapshot_under_load<F: FnMut(u64) -> Command>(
     driver: &mut Driver<F>,
     replica: &mut Replica,
-) -> anyhow::Result<(Taken, Seen)> {
+) -> anyhow::Result<(SnapshotCost, Samples)> {
     let memory_before = resident_bytes()?;
     let peak = MemoryPeak::watch();
-    let mut seen = Seen::new()?;
+    let mut samples = Samples::new()?;
     let (builder, pause) = replica.freeze().await;
     let building = tokio::spawn(build(builder));
     while !building.is_finished() {
-        driver.step(replica, &mut seen).await?;
+        driver.step(replica, &mut samples).await?;
     }
-    let build = seen.elapsed();
+    let build = samples.elapsed();
     let stored = building.await??;
-    Ok((Taken { pause, build, memory: (memory_before, peak.finish()?), stored }, seen))
+    Ok((SnapshotCost { pause, build, memory: (memory_before, peak.finish()?), stored }, samples))
 }
 
-fn add_writes(table: &mut Table, rate: u64, when: &str, seen: &Seen) {
-    let mut cells = vec![json!(rate), json!(when), json!(seen.writes.len()), json!(seen.seconds())];
-    cells.extend(quantiles(&seen.writes));
-    cells.push(json!(seen.applies.max()));
+fn add_writes(table: &mut Table, rate: u64, when: &str, samples: &Samples) {
+    let mut cells = vec![json!(rate), json!(when), json!(samples.writes.len()), json!(samples.seconds())];
+    cells.extend(quantiles(&samples.writes));
+    cells.push(json!(samples.applies.max()));
     table.row(cells);
 }
 
@@ -130,37 +131,37 @@ impl SnapshotArguments {
     fn cost(
         &self,
         rate: u64,
-        taken: &Taken,
-        during: &Seen,
+        cost: &SnapshotCost,
+        during: &Samples,
         disk_before: u64,
-        folder: &Path,
+        snapshot_dir: &Path,
     ) -> anyhow::Result<Vec<Value>> {
-        let (raw, read) = read_back(&taken.stored)?;
-        let (before, peak) = taken.memory;
+        let (raw, read) = read_back(&cost.stored)?;
+        let (before, peak) = cost.memory;
         let written = during.writes.len() * (KEY_BYTES + self.value_bytes) as u64;
         Ok(vec![
             json!(rate),
-            json!(taken.pause.as_secs_f64() * 1000.0),
-            json!(taken.build.as_secs_f64()),
+            json!(cost.pause.as_secs_f64() * 1000.0),
+            json!(cost.build.as_secs_f64()),
             json!(mib(raw)),
-            json!(mib(raw) / taken.build.as_secs_f64()),
-            json!(raw as f64 / taken.stored.bytes() as f64),
-            json!(mib(taken.stored.bytes())),
+            json!(mib(raw) / cost.build.as_secs_f64()),
+            json!(raw as f64 / cost.stored.bytes() as f64),
+            json!(mib(cost.stored.bytes())),
             json!(mib(raw) / read.as_secs_f64()),
             json!(mib(written)),
             json!(mib(peak.saturating_sub(before))),
             json!(mib(disk_before)),
-            json!(mib(disk_bytes(folder)?)),
+            json!(mib(disk_bytes(snapshot_dir)?)),
         ])
     }
 }
 
 /// Bytes of all chunks before compression, and how long reading them takes.
 fn read_back(stored: &StoredSnapshot) -> anyhow::Result<(u64, Duration)> {
-    let began = Instant::now();
+    let start = Instant::now();
     let mut raw = 0;
     for chunk in 0..stored.chunks() {
         raw += stored.read_chunk(chunk)?.len() as u64;
     }
-    Ok((raw, began.elapsed()))
+    Ok((raw, start.elapsed()))
 }

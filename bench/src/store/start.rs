@@ -1,16 +1,16 @@
-//! `store start`: how long a node takes from its data folder to maps that hold everything.
+//! The `store start` benchmark: how long a node takes to load all its data at startup.
 //!
-//! The folder is built once for each length of value: several groups with a snapshot each, and a log behind them: as
-//! long as asked, or as long as it gets in service before the node takes the next snapshot (`--tail due`). Then
-//! a fresh process opens it, by the code a node starts with; once with the page cache as the building left it, and once
-//! emptied, if this is root's process.
+//! For each value size it builds a data directory with several groups, each with a snapshot and a log tail.
+//! The tail has the requested size, or with `--tail due` the size at which a node would take its next
+//! snapshot. A fresh process then opens the directory with a node's startup code: once with a warm page
+//! cache, and, when run as root, once with a cold one.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
 use quorate_base::GroupId;
-use quorate_state::command::{Expiry, PackedEntry};
+use quorate_state::command::{Expiry, CommandBatch};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -23,7 +23,8 @@ use super::table::{Table, print_json};
 /// Entries appended with one sync while the log is built.
 const APPENDED_AT_ONCE: usize = 64;
 
-/// A node's `--snapshot-log`, and the changes that make a snapshot due whatever the log: a test holds both to its policy.
+/// A node's default `--snapshot-log`, and the number of changes that triggers a snapshot regardless of log
+/// size. A test checks both against the node's policy.
 const SNAPSHOT_LOG: u64 = 64 << 20;
 const SNAPSHOT_CHANGES: u64 = 500_000;
 
@@ -33,30 +34,30 @@ pub(crate) struct StartArguments {
     /// Bytes of keys and values in all snapshots.
     #[arg(long, default_value = "1g", value_parser = bytes)]
     pub(crate) bytes: u64,
-    /// Bytes of a value; several lengths are measured one after the other.
+    /// Value size in bytes. Several sizes are measured in sequence.
     #[arg(long, value_delimiter = ',', default_value = "100,1000")]
     pub(crate) value_bytes: Vec<usize>,
-    /// Bytes of entries in the log behind the snapshots, of all groups; `due`: just what makes each group's next
-    /// snapshot due by a node's default settings.
+    /// Total size of the log after the snapshots, or `due` for the size that triggers each group's next
+    /// snapshot with default settings.
     #[arg(long, default_value = "512m", value_parser = Tail::read)]
     pub(crate) tail: Tail,
-    /// Groups.
+    /// Number of groups.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) groups: GroupId,
-    /// Loads the groups side by side, and not one after the other.
+    /// Load the groups in parallel.
     #[arg(long)]
     pub(crate) parallel: bool,
-    /// Where to write, on a real disk.
+    /// Directory for the data, on a real disk.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
 
-/// How much log stands behind the snapshots.
+/// The size of the log after the snapshots.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Tail {
-    /// So many bytes, in equal parts for all groups.
+    /// This many bytes, divided equally among the groups.
     Bytes(u64),
-    /// The most that a node leaves there: what is written while a snapshot waits for its turn apart.
+    /// The size at which a node takes its next snapshot, ignoring writes made while that snapshot is queued.
     Due,
 }
 
@@ -65,8 +66,8 @@ impl Tail {
         if text == "due" { Ok(Self::Due) } else { bytes(text).map(Self::Bytes) }
     }
 
-    /// Bytes and commands, of which either ends the tail of one of `groups` groups, whose snapshot takes `snapshot_bytes` and
-    /// holds `items` entries.
+    /// Returns the limits in bytes and commands for the tail of one of `groups` groups, whose snapshot has
+    /// `snapshot_bytes` and `items` entries.
     pub(crate) fn of_group(self, groups: GroupId, snapshot_bytes: u64, items: u64) -> (u64, u64) {
         match self {
             Self::Bytes(bytes) => (bytes / u64::from(groups), u64::MAX),
@@ -80,15 +81,15 @@ impl Tail {
 /// Arguments of one start.
 #[derive(Debug, Args)]
 pub(crate) struct OneArguments {
-    /// The data folder.
+    /// The data directory.
     #[arg(long)]
     pub(crate) data_dir: PathBuf,
-    /// Loads the groups side by side.
+    /// Load the groups in parallel.
     #[arg(long)]
     pub(crate) parallel: bool,
 }
 
-/// How long each part of a start took, ms, and what was loaded.
+/// The duration of each startup phase in ms, and how much was loaded.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Phases {
     open_log: f64,
@@ -99,7 +100,7 @@ pub(crate) struct Phases {
     pub(crate) entries: u64,
 }
 
-/// Builds the folders and measures starts.
+/// Builds the data directories and measures startup.
 pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
     let columns = [
         "value_bytes",
@@ -117,7 +118,7 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
     let StartArguments { bytes, tail, groups, .. } = arguments;
     let log = match tail {
         Tail::Bytes(tail) => format!("{:.0} MiB of log", mib(*tail)),
-        Tail::Due => "as much log as a node leaves behind a snapshot".to_owned(),
+        Tail::Due => "the largest log tail that a node leaves after a snapshot".to_owned(),
     };
     let title = format!("start with {:.0} MiB in {groups} groups and {log}", mib(*bytes));
     let mut table = Table::new(title, columns);
@@ -147,9 +148,9 @@ impl StartArguments {
     /// A start in a fresh process.
     fn start(&self, dir: &Path) -> anyhow::Result<Phases> {
         let dir = dir.display().to_string();
-        let words = ["store", "start-one", "--data-dir", &dir];
+        let args = ["store", "start-one", "--data-dir", &dir];
         let parallel = self.parallel.then_some("--parallel");
-        in_child(&words.into_iter().chain(parallel).map(str::to_owned).collect::<Vec<_>>())
+        in_child(&args.into_iter().chain(parallel).map(str::to_owned).collect::<Vec<_>>())
     }
 
     /// Fills the groups, takes their snapshots, and then appends the tail to the log.
@@ -178,15 +179,15 @@ impl StartArguments {
     }
 }
 
-/// Appends entries until they hold so many bytes, or commands.
+/// Appends entries until either the byte limit or the command limit is reached.
 async fn append(
     replica: &mut Replica,
-    mut entries: impl Iterator<Item = PackedEntry>,
+    mut entries: impl Iterator<Item = CommandBatch>,
     (bytes, commands): (u64, u64),
 ) -> anyhow::Result<()> {
     let (mut appended, mut written) = (0, 0);
     while appended < bytes && written < commands {
-        let some: Vec<PackedEntry> = entries.by_ref().take(APPENDED_AT_ONCE).collect();
+        let some: Vec<CommandBatch> = entries.by_ref().take(APPENDED_AT_ONCE).collect();
         appended += some.iter().map(|entry| entry.as_bytes().len() as u64).sum::<u64>();
         written += some.iter().map(|entry| entry.len() as u64).sum::<u64>();
         replica.append(some).await?;
@@ -198,7 +199,7 @@ async fn append(
 pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
     let (phases, replicas) = measure(arguments)?;
     print_json(&phases)?;
-    // Freeing millions of keys is no part of a start, and the process ends.
+    // Skip freeing millions of keys: it is not part of startup, and the process exits anyway.
     std::mem::forget(replicas);
     Ok(())
 }
@@ -210,17 +211,17 @@ pub(crate) fn measure(arguments: &OneArguments) -> anyhow::Result<(Phases, Vec<R
     let log = timed(&mut phases.open_log, || open_log(dir))?;
     let store = timed(&mut phases.open_snapshots, || open_snapshots(dir))?;
     let replicas = store.groups().into_iter().map(|group| Replica::new(group, &log, &store)).collect();
-    let loading = each(replicas, arguments.parallel, Replica::loaded);
+    let loading = each(replicas, arguments.parallel, Replica::load_snapshot);
     let replicas = timed(&mut phases.load, || runtime.block_on(loading))?;
-    // A node's groups apply their logs side by side.
-    let catching_up = each(replicas, true, Replica::caught_up);
+    // A node's groups replay their logs concurrently.
+    let catching_up = each(replicas, true, Replica::catch_up);
     let replicas = timed(&mut phases.tail, || runtime.block_on(catching_up))?;
     phases.items = replicas.iter().map(|replica| replica.map().read().stats().items).sum();
-    phases.entries = replicas.iter().map(Replica::behind_snapshot).sum();
+    phases.entries = replicas.iter().map(Replica::replayed_entries).sum();
     Ok((phases, replicas))
 }
 
-/// Runs `work` on every replica as a task: side by side, or one after the other.
+/// Runs `work` on every replica as a task, concurrently or sequentially.
 async fn each<W: Future<Output = anyhow::Result<Replica>> + Send + 'static>(
     replicas: Vec<Replica>,
     parallel: bool,
@@ -242,8 +243,8 @@ async fn each<W: Future<Output = anyhow::Result<Replica>> + Send + 'static>(
 }
 
 fn timed<T>(ms: &mut f64, work: impl FnOnce() -> T) -> T {
-    let began = Instant::now();
+    let start = Instant::now();
     let result = work();
-    *ms = began.elapsed().as_secs_f64() * 1000.0;
+    *ms = start.elapsed().as_secs_f64() * 1000.0;
     result
 }

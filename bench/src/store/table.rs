@@ -1,14 +1,14 @@
-//! Tables of figures: aligned text for people, JSON for scripts.
+//! Result tables, printed as aligned text or as JSON.
 
 use std::io::Write;
 
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 
-/// Decimals of a figure that is no whole number.
+/// The number of decimals for non-integer values.
 const DECIMALS: usize = 2;
 
-/// Rows of figures under named columns; the names are JSON's too.
+/// Rows of results under named columns. The column names are also the JSON keys.
 #[derive(Debug, Clone)]
 pub(crate) struct Table {
     pub(crate) title: String,
@@ -50,7 +50,7 @@ impl Table {
 
     fn to_text(&self) -> String {
         let head = self.columns.iter().map(|name| (*name).to_owned()).collect();
-        let body = self.rows.iter().map(|row| row.iter().map(shown).collect());
+        let body = self.rows.iter().map(|row| row.iter().map(format_cell).collect());
         let lines: Vec<Vec<String>> = std::iter::once(head).chain(body).collect();
         let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
@@ -63,7 +63,7 @@ impl Table {
     }
 }
 
-fn shown(cell: &Value) -> String {
+fn format_cell(cell: &Value) -> String {
     match cell {
         Value::Number(number) if number.is_f64() => format!("{:.DECIMALS$}", number.as_f64().unwrap_or(0.0)),
         Value::String(text) => text.clone(),
@@ -93,7 +93,7 @@ pub(crate) fn print(tables: &[Table], json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints one value as a line of JSON: what a child tells its parent.
+/// Prints one value as a line of JSON, for a parent process to read.
 pub(crate) fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     serde_json::to_writer(&mut out, value)?;

@@ -28,7 +28,7 @@ fn a_snapshot_is_measured_at_each_rate() {
     let [writes, costs] = &snapshot::run(&arguments).unwrap()[..] else { panic!("two tables") };
     assert_eq!((writes.len(), costs.len()), (4, 2));
     let number = |column| writes.cell(0, column).as_f64().unwrap();
-    // What came due during the last step is not written yet.
+    // Writes scheduled during the last step are not written yet.
     let (count, seconds, late) = (number("writes"), number("seconds"), number("max_us") / 1e6);
     let most = 500.0 * (seconds + late) + 2.0;
     assert!(
@@ -68,7 +68,7 @@ fn a_start_loads_every_group_and_its_tail() {
 }
 
 #[test]
-fn a_due_tail_is_as_long_as_a_node_lets_it_get() {
+fn due_tail_matches_the_snapshot_policy() {
     let config = quorate_common::config::Config::default();
     let interval = Duration::from_secs(config.snapshot_interval);
     let policy = Policy::new(config.snapshot_log, interval, 3);
@@ -94,7 +94,7 @@ fn replicas_agree_after_keys_expired() {
 }
 
 fn log_arguments(rate: Option<u64>, lagging: Option<u64>) -> (tempfile::TempDir, log::LogArguments) {
-    let (kept, dir) = in_temp();
+    let (temp_dir, dir) = in_temp();
     let arguments = log::LogArguments {
         groups: 2,
         appenders: 8,
@@ -105,7 +105,7 @@ fn log_arguments(rate: Option<u64>, lagging: Option<u64>) -> (tempfile::TempDir,
         segment_bytes: 256 << 10,
         dir,
     };
-    (kept, arguments)
+    (temp_dir, arguments)
 }
 
 #[test]
@@ -124,5 +124,5 @@ fn appends_keep_to_a_rate() {
     let [summary, _] = &log::run(&arguments).unwrap()[..] else { panic!("two tables") };
     let number = |column| summary.cell(0, column).as_f64().unwrap();
     assert!(number("per_second") <= 210.0, "{} appends each second", number("per_second"));
-    assert!(number("count") >= 80.0, "{} appends of what came due in 400 ms", number("count"));
+    assert!(number("count") >= 80.0, "{} appends of those scheduled in 400 ms", number("count"));
 }

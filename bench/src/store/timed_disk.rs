@@ -1,7 +1,7 @@
-//! The real disk under a log, with a clock on the syncs of the log's writer.
+//! A WAL disk wrapper that times the syncs of the writer thread.
 //!
-//! Only those count that append: syncs of the thread that prepares segments are made by another thread. A rotation is
-//! the writer's first sync of another file.
+//! Syncs of the preallocation thread are not counted. A rotation is the writer's first sync of a different
+//! file.
 
 use std::fmt;
 use std::io;
@@ -19,9 +19,9 @@ use super::latency::{histogram, record};
 /// Name of the log's writer thread.
 const WRITER: &str = "wal";
 
-/// What was seen of the writer.
+/// Measurements of the writer's syncs.
 pub(crate) struct Syncs {
-    /// How long each took.
+    /// The duration of each sync.
     pub(crate) times: Histogram<u64>,
     /// Changes from one segment to the next.
     pub(crate) rotations: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Syncs {
     writer: Option<ThreadId>,
 }
 
-/// A disk that tells how its syncs went.
+/// A disk that records sync durations.
 #[derive(Clone)]
 pub(crate) struct TimedDisk {
     disk: Arc<FsDisk>,
@@ -47,13 +47,13 @@ impl fmt::Debug for TimedDisk {
 }
 
 impl TimedDisk {
-    /// Locks the folder `dir`.
+    /// Locks the directory `dir`.
     pub(crate) fn lock(dir: &Path) -> anyhow::Result<Self> {
         let syncs = Arc::new(Mutex::new(Syncs::none()?));
         Ok(Self { disk: Arc::new(FsDisk::lock(dir)?), syncs, files: Arc::default() })
     }
 
-    /// What was seen since the last call.
+    /// Returns and resets the measurements.
     pub(crate) fn take_syncs(&self) -> anyhow::Result<Syncs> {
         Ok(std::mem::replace(&mut *self.syncs.lock(), Syncs::none()?))
     }
@@ -70,13 +70,13 @@ impl Syncs {
         Ok(Self { times: histogram()?, rotations: 0, rotation_max: Duration::ZERO, last: None, writer: None })
     }
 
-    fn count(&mut self, file: u64, began: Instant, ended: Instant) {
-        record(&mut self.times, ended - began);
-        if let Some((last_file, last_end)) = self.last.replace((file, ended))
+    fn count(&mut self, file: u64, start: Instant, end: Instant) {
+        record(&mut self.times, end - start);
+        if let Some((last_file, last_end)) = self.last.replace((file, end))
             && last_file != file
         {
             self.rotations += 1;
-            self.rotation_max = self.rotation_max.max(ended - last_end);
+            self.rotation_max = self.rotation_max.max(end - last_end);
         }
     }
 }
@@ -105,7 +105,7 @@ impl Disk for TimedDisk {
     }
 }
 
-/// One of its files.
+/// A file of a `TimedDisk`.
 struct TimedFile {
     number: u64,
     file: Arc<dyn DiskFile>,
@@ -132,14 +132,14 @@ impl DiskFile for TimedFile {
         self.file.allocate(size)
     }
     fn sync_data(&self) -> io::Result<()> {
-        let began = Instant::now();
+        let start = Instant::now();
         let result = self.file.sync_data();
         let thread = std::thread::current();
         let mut syncs = self.syncs.lock();
         let is_writer = syncs.writer.map_or(thread.name() == Some(WRITER), |writer| writer == thread.id());
         if is_writer {
             syncs.writer = Some(thread.id());
-            syncs.count(self.number, began, Instant::now());
+            syncs.count(self.number, start, Instant::now());
         }
         result
     }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_writers_syncs_count_and_files_change() {
+    fn counts_only_writer_syncs_and_rotations() {
         let dir = tempfile::tempdir().unwrap();
         let disk = TimedDisk::lock(dir.path()).unwrap();
         let files = [disk.create("a").unwrap(), disk.create("b").unwrap()];

@@ -1,23 +1,24 @@
-//! The checker by itself, on generated histories that are right: it has to look at all of each.
+//! Benchmarks of the history checker. The generated histories are valid, so the checker has to examine each
+//! one completely.
 //!
-//! `cargo bench -p cluster-tests`; some of them: `cargo bench -p cluster-tests -- register`.
+//! Run all with `cargo bench -p cluster-tests`, or a subset with `cargo bench -p cluster-tests -- register`.
 
 use std::fmt;
 
-use quorate_checker::generate::{Mix, Shape, generate};
+use quorate_checker::generate::{Mix, HistoryOptions, generate};
 use quorate_checker::transactions::check as check_transactions;
-use quorate_checker::transactions::generate::{TxnShape, generate as generate_transactions};
+use quorate_checker::transactions::generate::{TxnHistoryOptions, generate as generate_transactions};
 use quorate_checker::unique_set::{SEPARATOR, UniqueSet};
 use quorate_checker::{check, check_linearizable};
 use quorate_checker::history::{Input, Operation, Output};
 use divan::Bencher;
 use divan::counter::ItemsCount;
 
-/// Keys they are spread over, as in the histories that `quorate-check --generate` writes.
+/// The number of keys, as in the histories that `quorate-check --generate` writes.
 const KEYS: u64 = 100;
-/// Share of writes without an answer, where there are any.
+/// The fraction of writes with an unknown outcome, in the cases that have any.
 const UNKNOWN: f64 = 0.05;
-/// Operations, clients, and whether some writes have no answer.
+/// The number of operations, the number of clients, and whether some writes have an unknown outcome.
 const CASES: [Case; 12] = [
     Case(1_000, 8, false),
     Case(1_000, 8, true),
@@ -32,7 +33,7 @@ const CASES: [Case; 12] = [
     Case(100_000, 32, false),
     Case(100_000, 32, true),
 ];
-/// One of each for the other mixes.
+/// The medium-sized cases, used for the other workload mixes.
 const MIDDLE: [Case; 2] = [Case(10_000, 32, false), Case(10_000, 32, true)];
 
 fn main() {
@@ -52,10 +53,10 @@ impl fmt::Display for Case {
 
 fn history(mix: Mix, Case(operations, clients, unknown): Case) -> Vec<Operation> {
     let unknown = if unknown { UNKNOWN } else { 0.0 };
-    generate(&Shape { operations, keys: KEYS, clients, unknown, mix, seed: 1 })
+    generate(&HistoryOptions { operations, keys: KEYS, clients, unknown, mix, seed: 1 })
 }
 
-/// Every check of Quorate's histories but those against real time.
+/// Benchmarks all checks except those against real time.
 fn all_checks(bencher: Bencher<'_, '_>, mix: Mix, case: Case) {
     let history = history(mix, case);
     let verdict = check(&history);
@@ -83,7 +84,7 @@ fn everything(bencher: Bencher<'_, '_>, case: Case) {
     all_checks(bencher, Mix::Everything, case);
 }
 
-/// The search alone, with the model of a set of unique elements.
+/// Benchmarks only the linearizability search, with the model of a set of unique elements.
 #[divan::bench(args = MIDDLE, sample_count = 10)]
 fn set(bencher: Bencher<'_, '_>, case: Case) {
     let history: Vec<Operation> = history(Mix::Append, case).into_iter().map(as_set).collect();
@@ -92,17 +93,17 @@ fn set(bencher: Bencher<'_, '_>, case: Case) {
     bencher.counter(ItemsCount::new(history.len())).bench_local(|| check_linearizable(&UniqueSet, &history));
 }
 
-/// Transactions over lists. Some have no answer, and some failed.
+/// Benchmarks list-append transactions, some of which failed or have an unknown outcome.
 #[divan::bench(args = [1_000, 10_000, 100_000], sample_count = 10)]
 fn transactions(bencher: Bencher<'_, '_>, transactions: usize) {
     let history =
-        generate_transactions(&TxnShape { transactions, lists: 10, clients: 32, lost: UNKNOWN, seed: 1 });
+        generate_transactions(&TxnHistoryOptions { transactions, lists: 10, clients: 32, lost: UNKNOWN, seed: 1 });
     let verdict = check_transactions(&history);
     assert!(verdict.is_ok(), "a generated history is right: {verdict}");
     bencher.counter(ItemsCount::new(history.len())).bench_local(|| check_transactions(&history));
 }
 
-/// An operation on a list as one on the set of its elements.
+/// Converts an operation on a list to one on the set of its elements.
 fn as_set(mut operation: Operation) -> Operation {
     if let Input::Append { value } = &mut operation.input {
         *value = value.replace(';', &SEPARATOR.to_string());

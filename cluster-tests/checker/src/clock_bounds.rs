@@ -1,32 +1,32 @@
-//! How far group time may be from real time: what `quorate` states, as parameters of a judgement.
+//! Checker parameters: how far group time may deviate from real time under Quorate's documented guarantees.
 
-/// How far a deadline may be from real time. `None`: not judged.
+/// How far expiry may deviate from real time. A limit of `None` is not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
-    /// How much too early a key may go, ms, beside the drift of clocks.
+pub struct Tolerances {
+    /// How early a key may expire, in ms, in addition to clock drift.
     pub early_ms: Option<u64>,
-    /// How much too late a read by the leader may still show a key, ms, beside the drift of clocks: as long as
-    /// the group had no leader.
+    /// How long after its deadline a leader read may still return a key, in ms, in addition to clock drift.
+    /// This covers the time the group had no leader.
     pub late_ms: Option<u64>,
-    /// By which part of a time clocks may run fast or slow: one in so many.
-    pub drift_part: u64,
+    /// Maximum clock drift, as a divisor: 5 means that clocks may run fast or slow by one fifth.
+    pub drift_divisor: u64,
 }
 
-impl Bounds {
-    /// Group time alone: for runs in which clocks are stepped, or a group is without leaders for long.
-    pub const NONE: Self = Self { early_ms: None, late_ms: None, drift_part: 5 };
+impl Tolerances {
+    /// Checks group time only. For runs with clock jumps or long periods without a leader.
+    pub const NONE: Self = Self { early_ms: None, late_ms: None, drift_divisor: 5 };
 
-    /// What is stated for steady clocks: leases trust them to run alike within a fifth, a failover moves group
-    /// time by less than 100 ms, and a group is without a leader for 3 s at most.
-    pub const STATED: Self = Self { early_ms: Some(100), late_ms: Some(3000), drift_part: 5 };
+    /// The documented limits for steady clocks: leases assume at most 20% drift, a failover shifts group time
+    /// by less than 100 ms, and a group has no leader for at most 3 s.
+    pub const DOCUMENTED: Self = Self { early_ms: Some(100), late_ms: Some(3000), drift_divisor: 5 };
 
-    /// What drift makes of a time, ms.
+    /// The maximum drift over a duration, in ms.
     pub(crate) fn drift(&self, ms: u64) -> u64 {
-        ms / self.drift_part.max(1)
+        ms / self.drift_divisor.max(1)
     }
 }
 
-impl Default for Bounds {
+impl Default for Tolerances {
     fn default() -> Self {
         Self::NONE
     }

@@ -1,7 +1,7 @@
-//! Public histories with known verdicts: reads their format, so that the checker is shown to agree with others.
+//! Reads public histories with known verdicts, to verify that the checker agrees with other checkers.
 //!
-//! A folder of them holds `verdicts.tsv` (file, model, whether it is linearizable, …) and the files it names.
-//! The model says how the register starts and what a failed compare-and-set means.
+//! A directory of them contains `verdicts.tsv` (file, model, whether it is linearizable, …) and the files it
+//! lists. The model defines the register's initial value and the meaning of a failed compare-and-set.
 
 use std::fs;
 use std::path::Path;
@@ -14,38 +14,38 @@ use crate::register::Register;
 use crate::{Verdict, check_linearizable};
 use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
-/// One history with the verdict others gave it.
+/// A public history's known verdict, and this checker's.
 #[derive(Debug)]
-pub struct Known {
-    /// Its file, relative to its folder.
+pub struct KnownHistory {
+    /// The history file, relative to its directory.
     pub file: String,
     /// Whether it is linearizable.
     pub linearizable: bool,
-    /// What this checker says.
+    /// This checker's verdict.
     pub verdict: Verdict,
 }
 
-impl Known {
-    /// Whether this checker reached the known verdict: one bad key is enough for a bad history.
+impl KnownHistory {
+    /// Whether this checker reached the known verdict. One violation is enough for an invalid history.
     pub fn agrees(&self) -> bool {
         if self.linearizable { self.verdict.is_ok() } else { !self.verdict.violations.is_empty() }
     }
 }
 
-/// Checks every history `verdicts.tsv` in `folder` names.
-pub fn check_all(folder: &Path) -> anyhow::Result<Vec<Known>> {
-    let path = folder.join("verdicts.tsv");
+/// Checks every history listed in the directory's `verdicts.tsv`.
+pub fn check_all(dir: &Path) -> anyhow::Result<Vec<KnownHistory>> {
+    let path = dir.join("verdicts.tsv");
     let table = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    table.lines().skip(1).map(|line| check_line(folder, line)).collect()
+    table.lines().skip(1).map(|line| check_line(dir, line)).collect()
 }
 
-fn check_line(folder: &Path, line: &str) -> anyhow::Result<Known> {
+fn check_line(dir: &Path, line: &str) -> anyhow::Result<KnownHistory> {
     let mut columns = line.split('\t');
     let (Some(file), Some(model), Some(expected)) = (columns.next(), columns.next(), columns.next()) else {
         bail!("verdicts.tsv: too few columns in {line:?}");
     };
-    let history = read(&folder.join(file)).with_context(|| format!("read {file}"))?;
-    Ok(Known {
+    let history = read(&dir.join(file)).with_context(|| format!("read {file}"))?;
+    Ok(KnownHistory {
         file: file.to_owned(),
         linearizable: expected == "true",
         verdict: check_linearizable(&register(model)?, &history),
@@ -57,9 +57,9 @@ fn register(model: &str) -> anyhow::Result<Register> {
     if starts("cas-register(init nil") {
         Ok(Register::default())
     } else if starts("kv get/put/append (init \"\")") {
-        Ok(Register::holding(""))
+        Ok(Register::with_initial(""))
     } else if starts("cas-register(init 0") {
-        Ok(Register::holding("0"))
+        Ok(Register::with_initial("0"))
     } else {
         bail!("unknown model {model:?}")
     }
@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn checker_agrees_with_known_verdicts() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data");
-        let all = check_all(&folder).unwrap();
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data");
+        let all = check_all(&dir).unwrap();
         assert!(all.iter().any(|k| k.linearizable) && all.iter().any(|k| !k.linearizable));
         for known in all {
             assert!(known.agrees(), "{}: expected {}: {}", known.file, known.linearizable, known.verdict);

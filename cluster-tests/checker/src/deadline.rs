@@ -1,7 +1,7 @@
-//! What is known of a key's deadline, and of the group time at which an operation took effect.
+//! Tracks the possible range of a key's deadline, and of the group time at which an operation took effect.
 //!
-//! An operation of unknown outcome tells no time, so a deadline it set is known within bounds only. The bounds
-//! are kept exactly: every answer that depends on the deadline narrows them, or contradicts them.
+//! An operation with an unknown outcome reports no time, so a deadline that it set is only known as a range.
+//! The range is exact: every result that depends on the deadline either narrows or contradicts it.
 
 use std::fmt;
 
@@ -9,17 +9,17 @@ use crate::history::{Expires, Operation, Outcome, Output};
 
 /// The group time at which an operation took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    /// Just then, ms: the answers to writes carry the group time of their log entry.
+pub(crate) enum EffectTime {
+    /// Exactly this time, in ms. Write responses carry the group time of their log entry.
     At(u64),
-    /// Then or before, ms: a read carries the leader's clock, at which what it shows had not expired, and which
-    /// group time cannot have passed.
+    /// This time or earlier, in ms. A read reports the leader's clock: the value had not expired by then, and
+    /// group time cannot be ahead of it.
     UpTo(u64),
-    /// Nobody was told.
+    /// No time was reported.
     Any,
 }
 
-impl When {
+impl EffectTime {
     pub(crate) fn of(op: &Operation) -> Self {
         match (op.outcome, &op.output, op.time_ms) {
             (Outcome::Unknown | Outcome::Fail, ..) | (.., None) => Self::Any,
@@ -28,7 +28,7 @@ impl When {
         }
     }
 
-    /// The latest it can have been, ms.
+    /// The latest possible time, in ms.
     pub(crate) fn latest(self) -> Option<u64> {
         match self {
             Self::At(ms) | Self::UpTo(ms) => Some(ms),
@@ -36,7 +36,8 @@ impl When {
         }
     }
 
-    /// The least group time after it, ms, when it was `now` at the least before; `None`: time would go back.
+    /// The lower bound on group time after the operation, in ms, given the lower bound `now` before it.
+    /// `None` if time would go backwards.
     pub(crate) fn advance(self, now: u64) -> Option<u64> {
         match self {
             Self::At(ms) => (ms >= now).then_some(ms),
@@ -46,41 +47,43 @@ impl When {
     }
 }
 
-/// What is known of a deadline.
+/// The possible range of a key's deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Deadline {
-    /// There is none.
+    /// The key has no deadline.
     Never,
-    /// There is one.
+    /// The key has a deadline within this range.
     Within {
-        /// The earliest it can be, group time in ms.
+        /// The earliest possible deadline, in ms of group time.
         low: u64,
-        /// The latest it can be; `None`: the time of the write it counts from has no upper bound yet.
+        /// The latest possible deadline. `None` while the time of the write that set it has no upper bound.
         high: Option<u64>,
-        /// How long after that write it is, ms, while the write's time is not known.
+        /// The TTL of that write in ms, while the write's time is unknown.
         ttl: Option<u64>,
     },
 }
 
 impl Deadline {
-    /// Of a key written `when`, with group time at least `now` by then, and before `kept` passed.
-    pub(crate) fn set(ttl: Option<u64>, when: When, now: u64, kept: Self) -> Self {
+    /// The deadline of a key written at `when`, with group time at least `now`, and before the `previous`
+    /// deadline passed.
+    pub(crate) fn set(ttl: Option<u64>, when: EffectTime, now: u64, previous: Self) -> Self {
         let Some(ttl) = ttl else { return Self::Never };
         let low = now.saturating_add(ttl);
-        match (when, kept) {
-            (When::At(at), _) => Self::just(at.saturating_add(ttl)),
-            (When::UpTo(_) | When::Any, Self::Within { high: Some(high), .. }) => {
+        match (when, previous) {
+            (EffectTime::At(at), _) => Self::exact(at.saturating_add(ttl)),
+            (EffectTime::UpTo(_) | EffectTime::Any, Self::Within { high: Some(high), .. }) => {
                 Self::Within { low, high: Some((high - 1).saturating_add(ttl)), ttl: Some(ttl) }
             }
-            (When::UpTo(_) | When::Any, _) => Self::Within { low, high: None, ttl: Some(ttl) },
+            (EffectTime::UpTo(_) | EffectTime::Any, _) => Self::Within { low, high: None, ttl: Some(ttl) },
         }
     }
 
-    fn just(at: u64) -> Self {
+    fn exact(at: u64) -> Self {
         Self::Within { low: at, high: Some(at), ttl: None }
     }
 
-    /// Once group time is known to be `latest` at most, a write before it was no later.
+    /// Narrows the range given that group time is at most `latest`, so the earlier write was no later than
+    /// that.
     pub(crate) fn capped(self, latest: Option<u64>) -> Self {
         match (self, latest) {
             (Self::Within { low, high, ttl: Some(ttl) }, Some(latest)) => {
@@ -92,16 +95,16 @@ impl Deadline {
         }
     }
 
-    /// The least that group time can have been when the key was written, ms.
-    pub(crate) fn written(self) -> u64 {
+    /// The earliest possible group time of the write, in ms.
+    pub(crate) fn earliest_write_ms(self) -> u64 {
         match self {
             Self::Within { low, ttl: Some(ttl), .. } => low.saturating_sub(ttl),
             Self::Within { ttl: None, .. } | Self::Never => 0,
         }
     }
 
-    /// What is known once the key was present at `when`; `None`: it cannot have been.
-    pub(crate) fn not_passed(self, when: When, now: u64) -> Option<Self> {
+    /// Narrows the range given that the key existed at `when`. `None` if that is impossible.
+    pub(crate) fn not_passed(self, when: EffectTime, now: u64) -> Option<Self> {
         let least = when.latest().unwrap_or(now).saturating_add(1);
         match self {
             Self::Never => Some(self),
@@ -112,22 +115,23 @@ impl Deadline {
         }
     }
 
-    /// The least group time once it has passed at `when`; `None`: it cannot have.
-    pub(crate) fn passed(self, when: When, now: u64) -> Option<u64> {
+    /// The lower bound on group time if the deadline had passed at `when`. `None` if that is impossible.
+    pub(crate) fn passed(self, when: EffectTime, now: u64) -> Option<u64> {
         let Self::Within { low, .. } = self else { return None };
         when.latest().is_none_or(|latest| low <= latest).then_some(now.max(low))
     }
 
-    /// What is known once an answer told of it at group time `at`; `None`: it contradicts.
-    pub(crate) fn told(self, expires: Expires, at: Option<u64>) -> Option<Self> {
+    /// Narrows the range to the expiry that a response reported at group time `at`. `None` if they contradict
+    /// each other.
+    pub(crate) fn narrow_to_reported(self, expires: Expires, at: Option<u64>) -> Option<Self> {
         match (expires, at, self) {
-            (Expires::Untold, ..) | (Expires::Never, _, Self::Never) => Some(self),
+            (Expires::Unreported, ..) | (Expires::Never, _, Self::Never) => Some(self),
             (Expires::In(_), None, Self::Within { .. }) => Some(self),
             (Expires::Never, ..) | (Expires::In(_), _, Self::Never) => None,
             (Expires::In(left), Some(at), Self::Within { low, high, ttl }) => {
-                let told = at.saturating_add(left);
-                let fits = low <= told && high.is_none_or(|high| told <= high);
-                fits.then_some(Self::Within { low: told, high: Some(told), ttl })
+                let reported = at.saturating_add(left);
+                let fits = low <= reported && high.is_none_or(|high| reported <= high);
+                fits.then_some(Self::Within { low: reported, high: Some(reported), ttl })
             }
         }
     }

@@ -1,17 +1,18 @@
-//! Generated histories, which are right, are accepted, and soon; with one answer falsified most are refused.
+//! Tests that the checker quickly accepts generated valid histories, and rejects them when a result is
+//! falsified.
 
-use crate::generate::{Mix, Shape, generate};
+use crate::generate::{Mix, HistoryOptions, generate};
 use crate::{Kind, check};
 use crate::history::Output;
 
 const MIXES: [Mix; 4] = [Mix::Register, Mix::Counter, Mix::Append, Mix::Everything];
 
-fn shape(mix: Mix, seed: u64) -> Shape {
-    Shape { operations: 400, keys: 3, clients: 6, unknown: 0.05, mix, seed }
+fn shape(mix: Mix, seed: u64) -> HistoryOptions {
+    HistoryOptions { operations: 400, keys: 3, clients: 6, unknown: 0.05, mix, seed }
 }
 
 #[test]
-fn right_histories_are_accepted() {
+fn valid_histories_are_accepted() {
     for seed in 0..40 {
         for mix in MIXES {
             let verdict = check(&generate(&shape(mix, seed)));
@@ -20,13 +21,13 @@ fn right_histories_are_accepted() {
     }
 }
 
-/// Keys on which the search gave up while it took a state that was reached with fewer operations of unknown outcome
-/// for another one.
+/// Regression test: the search hit its step limit on these keys when it treated a state as new although it
+/// had already reached it with fewer operations of unknown outcome.
 #[test]
 fn long_histories_with_many_unknown_outcomes_are_decided() {
     let mix = Mix::Everything;
     let history =
-        generate(&Shape { operations: 100_000, keys: 100, clients: 32, unknown: 0.05, mix, seed: 1 });
+        generate(&HistoryOptions { operations: 100_000, keys: 100, clients: 32, unknown: 0.05, mix, seed: 1 });
     for key in ["key-5", "key-78"] {
         let verdict = check(&history.iter().filter(|op| op.key == key).cloned().collect::<Vec<_>>());
         assert!(verdict.is_ok(), "{key}: {verdict}");
@@ -34,7 +35,7 @@ fn long_histories_with_many_unknown_outcomes_are_decided() {
 }
 
 #[test]
-fn an_answer_repeated_much_later_is_refused() {
+fn stale_read_result_is_rejected() {
     for mix in MIXES {
         let mut history = generate(&shape(mix, 7));
         let hit = |output: &Option<Output>| matches!(output, Some(Output::Read(Some(_))));

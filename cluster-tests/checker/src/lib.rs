@@ -1,8 +1,8 @@
-//! From a history to a verdict. Pure: no clock, no file, no socket.
+//! The consistency checker: pure functions from a history to a verdict, with no clock or I/O.
 //!
-//! Each key is judged alone, as linearizability is local (Herlihy and Wing, 1990), and keys are shared out among
-//! the processors. First the cheap checks of [`order`], which name a fault by its kind; then the search, which
-//! finds what they miss. Local reads promise less and are judged by [`order`] alone.
+//! Linearizability is a local property (Herlihy and Wing, 1990), so keys are checked independently and in
+//! parallel. The cheap checks in [`order`] classify anomalies by kind; the linearizability search finds the
+//! ones they miss. Local (stale) reads have weaker guarantees and are checked only by [`order`].
 
 pub mod edn;
 pub mod history;
@@ -35,45 +35,45 @@ use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use self::clock_bounds::Bounds;
+use self::clock_bounds::Tolerances;
 use self::model::{Interval, Model};
 use self::register::Register;
-use self::search::Answer;
+use self::search::SearchResult;
 pub use self::search::Stuck;
 pub use self::verdict::{Kind, Verdict, Violation};
 use crate::history::{Consistency, Input, Operation, Outcome};
 
-/// Most tries of the search on one key: seconds of work, and far more than a history without a fault needs.
+/// Step limit for the search on one key: seconds of work, and far more than a valid history needs.
 pub const STEPS_MAX: u64 = 5_000_000;
 
-/// Judges a history of Quorate: every check there is that needs no real time. Deadlines are judged by the group
-/// time that answers carry.
+/// Runs every check that does not need real time on a Quorate history. Deadlines are checked against the
+/// group time in the responses.
 pub fn check(history: &[Operation]) -> Verdict {
-    check_within(history, &Bounds::NONE)
+    check_with_tolerances(history, &Tolerances::NONE)
 }
 
-/// Judges a history of Quorate by every check there is, deadlines against real time as well.
-pub fn check_within(history: &[Operation], bounds: &Bounds) -> Verdict {
+/// Runs every check on a Quorate history, including deadlines against real time.
+pub fn check_with_tolerances(history: &[Operation], tolerances: &Tolerances) -> Verdict {
     let mut verdict = check_linearizable(&Register::default(), history);
-    let mut violations = order::check(history, bounds);
+    let mut violations = order::check(history, tolerances);
     violations.append(&mut verdict.violations);
     verdict.violations = violations;
     verdict
 }
 
-/// Judges a history by the search alone, against a model of one key.
+/// Runs only the linearizability search, against a single-key model.
 pub fn check_linearizable<M>(model: &M, history: &[Operation]) -> Verdict
 where
     M: Model<Op = Operation> + Sync,
 {
     let keys: Vec<_> = by_key(history).into_iter().collect();
     let mut verdict = Verdict { operations: history.len(), keys: keys.len(), ..Verdict::default() };
-    for ((key, operations), answer) in keys.iter().zip(on_all_processors(&keys, |(_, key)| judge(model, key)))
+    for ((key, operations), result) in keys.iter().zip(parallel_map(&keys, |(_, key)| search_key(model, key)))
     {
-        match answer {
-            Answer::Linearizable => {}
-            Answer::Undecided => verdict.undecided.push((*key).to_owned()),
-            Answer::Not(stuck) => verdict.violations.push(Violation {
+        match result {
+            SearchResult::Linearizable => {}
+            SearchResult::Undecided => verdict.undecided.push((*key).to_owned()),
+            SearchResult::NotLinearizable(stuck) => verdict.violations.push(Violation {
                 key: (*key).to_owned(),
                 kind: Kind::NotLinearizable,
                 detail: stuck_at(operations, &stuck),
@@ -83,21 +83,21 @@ where
     verdict
 }
 
-/// Searches one key's operations.
-fn judge<M: Model<Op = Operation>>(model: &M, operations: &[&Operation]) -> Answer {
+fn search_key<M: Model<Op = Operation>>(model: &M, operations: &[&Operation]) -> SearchResult {
     let intervals: Vec<_> = operations.iter().copied().filter_map(interval).collect();
     search::search(model, &intervals, STEPS_MAX)
 }
 
-/// Where the search is stuck on the operations of one key, as indices into them; `None` if it is not.
+/// Returns where the search fails on one key's operations, as indices into them, or `None` if it does not
+/// fail.
 pub fn explain<M: Model<Op = Operation>>(model: &M, operations: &[Operation]) -> Option<Stuck> {
-    let (places, intervals): (Vec<usize>, Vec<_>) =
+    let (indices, intervals): (Vec<usize>, Vec<_>) =
         operations.iter().enumerate().filter_map(|(at, op)| Some((at, interval(op)?))).unzip();
     match search::search(model, &intervals, STEPS_MAX) {
-        Answer::Linearizable | Answer::Undecided => None,
-        Answer::Not(Stuck { placed, blocked, state }) => {
-            let placed = placed.into_iter().map(|at| places[at]).collect();
-            Some(Stuck { placed, blocked: places[blocked], state })
+        SearchResult::Linearizable | SearchResult::Undecided => None,
+        SearchResult::NotLinearizable(Stuck { placed, blocked, state }) => {
+            let placed = placed.into_iter().map(|at| indices[at]).collect();
+            Some(Stuck { placed, blocked: indices[blocked], state })
         }
     }
 }
@@ -106,11 +106,12 @@ fn stuck_at(operations: &[&Operation], stuck: &Stuck) -> String {
     let intervals: Vec<_> = operations.iter().copied().filter_map(interval).collect();
     let (placed, all) = (stuck.placed.len(), intervals.len());
     let blocked = describe(intervals[stuck.blocked].op);
-    format!("after {placed} of {all} operations, when the key is {}, nothing explains {blocked}", stuck.state)
+    format!("after linearizing {placed} of {all} operations, with the key in state {}, no order explains \
+         {blocked}", stuck.state)
 }
 
-/// The results of a function of each item, in order; each processor takes the next item when it is done with one.
-fn on_all_processors<T: Sync, R: Send>(items: &[T], function: impl Fn(&T) -> R + Sync) -> Vec<R> {
+/// Maps the items on all CPUs and returns the results in order.
+fn parallel_map<T: Sync, R: Send>(items: &[T], function: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get).min(items.len().max(1));
     let next = AtomicUsize::new(0);
     let work = || {
@@ -141,8 +142,8 @@ fn by_key(history: &[Operation]) -> BTreeMap<&str, Vec<&Operation>> {
     keys
 }
 
-/// When an operation took effect; `None` for what has no effect to place: failed operations, reads without an
-/// answer, local reads.
+/// The interval in which an operation took effect. `None` for operations that need no linearization point:
+/// failed operations, reads without a response, and local reads.
 fn interval(op: &Operation) -> Option<Interval<'_, Operation>> {
     let return_ns = match (op.outcome, &op.input) {
         (Outcome::Fail, _) | (Outcome::Unknown, Input::Get(_)) | (_, Input::Get(Consistency::Local)) => {
@@ -154,7 +155,7 @@ fn interval(op: &Operation) -> Option<Interval<'_, Operation>> {
     Some(Interval { op, call_ns: op.call_ns, return_ns })
 }
 
-/// One operation in one line, for people.
+/// A one-line, human-readable description of an operation.
 pub fn describe(op: &Operation) -> String {
     let Operation { client, node, call_ns, return_ns, input, output, outcome, .. } = op;
     let output = output.as_ref().map_or(String::new(), |o| format!(" {o:?}"));

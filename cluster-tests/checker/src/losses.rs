@@ -1,7 +1,8 @@
-//! Counts the acknowledged writes that `semi-sync` or `async` has lost, and compares them with the bound.
+//! Counts the acknowledged writes lost under `semi-sync` or `async` replication, and checks them against the
+//! loss window.
 //!
-//! One client writes new keys of one slot, one after the other. A fault loses the last ones before it, so lost writes
-//! come in a row. Two rows are told apart by a write that was kept, or by the pause of a failover.
+//! One client writes new keys to one slot, sequentially. A fault loses the most recent writes, so lost writes
+//! form runs. Two runs are separated by a surviving write or by the pause of a failover.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,24 +10,24 @@ use std::time::Duration;
 /// A write that was acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcknowledgedWrite {
-    /// When it was sent, from any fixed moment.
+    /// When the write was sent, relative to any fixed instant.
     pub called: Duration,
-    /// When it was answered.
-    pub answered: Duration,
-    /// Its version, unless it was answered early.
+    /// When the write was acknowledged.
+    pub acknowledged_at: Duration,
+    /// The write's version, unless it was acknowledged asynchronously.
     pub version: Option<u64>,
-    /// Whether it was there in the end.
-    pub is_kept: bool,
+    /// Whether the key existed at the end of the run.
+    pub survived: bool,
 }
 
-/// What was lost.
+/// Statistics on lost writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Losses {
     /// The number of acknowledged writes.
     pub acknowledged: usize,
-    /// How many of them are gone.
+    /// The number of acknowledged writes that were lost.
     pub lost: usize,
-    /// The longest time from the answer to the first write of a row to the call of its last one.
+    /// The longest run of lost writes, from the acknowledgement of its first write to the call of its last.
     pub longest: Duration,
 }
 
@@ -41,40 +42,41 @@ impl fmt::Display for Losses {
     }
 }
 
-/// Counts the losses among `writes`, which are in order. `bound` is the time that a fault may lose, if any.
+/// Counts the losses among `writes`, which must be in order. `window` is the time span of writes that one
+/// fault may lose; `None` allows no loss.
 ///
 /// # Errors
-/// If more was lost, or if a version was not larger than the one before.
-pub fn judge(writes: &[AcknowledgedWrite], bound: Option<Duration>) -> Result<Losses, String> {
+/// If a loss exceeds the window, or if versions do not strictly increase.
+pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> Result<Losses, String> {
     let versions: Vec<u64> = writes.iter().filter_map(|write| write.version).collect();
     if let Some(pair) = versions.windows(2).find(|pair| pair[0] >= pair[1]) {
         return Err(format!("version {} was given after {}", pair[1], pair[0]));
     }
-    let rows = writes
-        .chunk_by(|one, next| one.is_kept == next.is_kept && Some(next.answered - one.answered) <= bound);
+    let runs = writes
+        .chunk_by(|one, next| one.survived == next.survived && Some(next.acknowledged_at - one.acknowledged_at) <= window);
     let mut losses = Losses { acknowledged: writes.len(), ..Losses::default() };
-    for row in rows.filter(|row| !row[0].is_kept) {
-        losses.lost += row.len();
-        losses.longest = losses.longest.max(row[row.len() - 1].called.saturating_sub(row[0].answered));
+    for run in runs.filter(|run| !run[0].survived) {
+        losses.lost += run.len();
+        losses.longest = losses.longest.max(run[run.len() - 1].called.saturating_sub(run[0].acknowledged_at));
     }
-    if losses.lost > 0 && Some(losses.longest) > bound { Err(losses.to_string()) } else { Ok(losses) }
+    if losses.lost > 0 && Some(losses.longest) > window { Err(losses.to_string()) } else { Ok(losses) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Judges a write every 10 ms: `+` is kept, `-` is lost, and a space is none.
-    fn lost(writes: &str, bound_ms: Option<u64>) -> Result<usize, String> {
+    /// Checks one write per 10 ms: `+` survived, `-` was lost, and a space means no write.
+    fn lost(writes: &str, window_ms: Option<u64>) -> Result<usize, String> {
         let writes = (0..).zip(writes.chars()).filter(|(_, fate)| *fate != ' ').map(|(nth, fate)| {
             let called = Duration::from_millis(10 * nth);
-            AcknowledgedWrite { called, answered: called, version: Some(nth), is_kept: fate == '+' }
+            AcknowledgedWrite { called, acknowledged_at: called, version: Some(nth), survived: fate == '+' }
         });
-        judge(&writes.collect::<Vec<_>>(), bound_ms.map(Duration::from_millis)).map(|losses| losses.lost)
+        check_losses(&writes.collect::<Vec<_>>(), window_ms.map(Duration::from_millis)).map(|losses| losses.lost)
     }
 
     #[test]
-    fn each_row_of_lost_writes_stays_within_the_bound() {
+    fn each_run_of_lost_writes_must_fit_the_window() {
         assert_eq!(lost("+++", None), Ok(0));
         assert!(lost("+-+", None).is_err());
         assert_eq!(lost("+---+---   ---", Some(20)), Ok(9));

@@ -1,124 +1,126 @@
-//! A failing history cut down to the few operations that cannot go together.
+//! Minimises a failing history to a few operations that contradict each other.
 //!
-//! By delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002). A history
-//! without one of its writes is another history, in which reads may see what nobody wrote. So what is left out is
-//! not forgotten but weakened: a read is dropped, which forbids nothing that was allowed, and a write may take effect
-//! at any time after its call, or never. If that still fails in the same way, the operation had no part in the
-//! failure; the operations that are left then contradict each other whatever became of the rest.
+//! Uses delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002).
+//! Deleting a write would create false anomalies, because reads would return values that were never written.
+//! Excluded operations are therefore weakened instead: a read is dropped, which only removes constraints, and
+//! a write may take effect at any time after its call, or never. If the history still fails in the same way,
+//! the operation is irrelevant to the failure. The remaining operations contradict each other regardless of
+//! the rest.
 
-use crate::clock_bounds::Bounds;
+use crate::clock_bounds::Tolerances;
 use crate::model::{Interval, Model};
-use crate::search::Answer;
+use crate::search::SearchResult;
 use crate::{Kind, Violation, interval, order, search};
 use crate::history::{Input, Operation, Outcome};
 
-/// Most tries of the search on one candidate. One that needs more counts as one that does not fail.
+/// Step limit for the search on one candidate. A candidate that needs more counts as passing.
 const STEPS_MAX: u64 = 20_000;
-/// Most candidates that are tried.
+/// Maximum number of candidates to try.
 const CANDIDATES_MAX: usize = 1000;
 
-/// The operations of the violation's key that fail in the same way, as few as were found.
-pub fn minimal<M>(model: &M, history: &[Operation], violation: &Violation, bounds: &Bounds) -> Vec<Operation>
+/// Returns the smallest subset found of the key's operations that still shows the same kind of violation.
+pub fn minimal<M>(model: &M, history: &[Operation], violation: &Violation, tolerances: &Tolerances) -> Vec<Operation>
 where
     M: Model<Op = Operation>,
 {
     let operations: Vec<&Operation> = history.iter().filter(|op| op.key == violation.key).collect();
-    let fails = |kept: &[usize]| match violation.kind {
-        Kind::NotLinearizable => search_fails(model, &operations, kept),
+    let fails = |retained: &[usize]| match violation.kind {
+        Kind::NotLinearizable => search_fails(model, &operations, retained),
         kind => {
-            let weakened = weaken(&operations, kept);
-            order::check(&weakened, bounds).iter().any(|violation| violation.kind == kind)
+            let weakened = weaken(&operations, retained);
+            order::check(&weakened, tolerances).iter().any(|violation| violation.kind == kind)
         }
     };
     let all: Vec<usize> = (0..operations.len()).collect();
-    let kept = reduce(cut_tail(all, &operations, &fails), fails);
-    kept.into_iter().map(|at| operations[at].clone()).collect()
+    let retained = reduce(cut_tail(all, &operations, &fails), fails);
+    retained.into_iter().map(|at| operations[at].clone()).collect()
 }
 
-/// Every operation, and whether it is among those kept.
+/// Pairs every operation with whether it is retained.
 fn marked<'a, 'b>(
     operations: &'b [&'a Operation],
-    kept: &'b [usize],
+    retained: &'b [usize],
 ) -> impl Iterator<Item = (&'a Operation, bool)> + 'b {
-    let mut kept = kept.iter().copied().peekable();
-    operations.iter().enumerate().map(move |(at, op)| (*op, kept.next_if_eq(&at).is_some()))
+    let mut retained = retained.iter().copied().peekable();
+    operations.iter().enumerate().map(move |(at, op)| (*op, retained.next_if_eq(&at).is_some()))
 }
 
-/// The history with all writes but those kept of unknown outcome, for the checks that keep silent about such.
-fn weaken(operations: &[&Operation], kept: &[usize]) -> Vec<Operation> {
-    let weakened = |(op, kept): (&Operation, bool)| match (kept, &op.input) {
+/// Drops the excluded reads and marks the excluded writes as unknown, which the cheap checks tolerate.
+fn weaken(operations: &[&Operation], retained: &[usize]) -> Vec<Operation> {
+    let weakened = |(op, retained): (&Operation, bool)| match (retained, &op.input) {
         (true, _) => Some(op.clone()),
         (false, Input::Get(_)) => None,
         (false, _) if op.outcome == Outcome::Fail => Some(op.clone()),
         (false, _) => Some(Operation { outcome: Outcome::Unknown, output: None, ..op.clone() }),
     };
-    marked(operations, kept).filter_map(weakened).collect()
+    marked(operations, retained).filter_map(weakened).collect()
 }
 
-/// The same for the search: a write left out may happen late or never, but if it does, then as it was answered.
-fn search_fails<M: Model<Op = Operation>>(model: &M, operations: &[&Operation], kept: &[usize]) -> bool {
-    let weakened = |(op, kept)| {
+/// Whether the search still fails when an excluded write may take effect late or never, but only with its
+/// recorded result.
+fn search_fails<M: Model<Op = Operation>>(model: &M, operations: &[&Operation], retained: &[usize]) -> bool {
+    let weakened = |(op, retained)| {
         let known = interval(op)?;
-        match (kept, &op.input) {
+        match (retained, &op.input) {
             (true, _) => Some(known),
             (false, Input::Get(_)) => None,
             (false, _) => Some(Interval { return_ns: None, ..known }),
         }
     };
-    let intervals: Vec<_> = marked(operations, kept).filter_map(weakened).collect();
-    matches!(search::search(model, &intervals, STEPS_MAX), Answer::Not(_))
+    let intervals: Vec<_> = marked(operations, retained).filter_map(weakened).collect();
+    matches!(search::search(model, &intervals, STEPS_MAX), SearchResult::NotLinearizable(_))
 }
 
-/// Leaves out what was called last, half by half: most failures show long before the end.
+/// Drops the latest operations by bisection, since most failures appear long before the end.
 fn cut_tail(
-    mut kept: Vec<usize>,
+    mut retained: Vec<usize>,
     operations: &[&Operation],
     fails: &impl Fn(&[usize]) -> bool,
 ) -> Vec<usize> {
-    kept.sort_by_key(|at| operations[*at].call_ns);
-    let sorted = |mut part: Vec<usize>| {
-        part.sort_unstable();
-        part
+    retained.sort_by_key(|at| operations[*at].call_ns);
+    let sorted = |mut indices: Vec<usize>| {
+        indices.sort_unstable();
+        indices
     };
-    let (mut good, mut bad) = (0, kept.len());
+    let (mut good, mut bad) = (0, retained.len());
     while good + 1 < bad {
         let middle = usize::midpoint(good, bad);
-        if fails(&sorted(kept[..middle].to_vec())) { bad = middle } else { good = middle }
+        if fails(&sorted(retained[..middle].to_vec())) { bad = middle } else { good = middle }
     }
-    kept.truncate(bad);
-    sorted(kept)
+    retained.truncate(bad);
+    sorted(retained)
 }
 
-/// Zeller's `ddmin`: leaves parts out, ever smaller ones, until no single operation can be left out.
-fn reduce(mut kept: Vec<usize>, fails: impl Fn(&[usize]) -> bool) -> Vec<usize> {
-    let mut parts = 2;
+/// Zeller's `ddmin`: removes ever smaller chunks until no single operation can be removed.
+fn reduce(mut retained: Vec<usize>, fails: impl Fn(&[usize]) -> bool) -> Vec<usize> {
+    let mut chunks = 2;
     let mut candidates = 0;
-    while kept.len() > 1 && candidates < CANDIDATES_MAX {
-        let part = kept.len().div_ceil(parts);
+    while retained.len() > 1 && candidates < CANDIDATES_MAX {
+        let chunk_len = retained.len().div_ceil(chunks);
         let without = |from: usize| {
-            let to = kept.len().min(from + part);
-            [&kept[..from], &kept[to..]].concat()
+            let to = retained.len().min(from + chunk_len);
+            [&retained[..from], &retained[to..]].concat()
         };
-        let smaller = (0..kept.len()).step_by(part).map(without).find(|candidate| {
+        let smaller = (0..retained.len()).step_by(chunk_len).map(without).find(|candidate| {
             candidates += 1;
             fails(candidate)
         });
         match smaller {
             Some(smaller) => {
-                kept = smaller;
-                parts = (parts - 1).max(2);
+                retained = smaller;
+                chunks = (chunks - 1).max(2);
             }
-            None if part == 1 => break,
-            None => parts = (parts * 2).min(kept.len()),
+            None if chunk_len == 1 => break,
+            None => chunks = (chunks * 2).min(retained.len()),
         }
     }
-    kept
+    retained
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::{Mix, Shape, generate};
+    use crate::generate::{Mix, HistoryOptions, generate};
     use crate::register::Register;
     use crate::sample::{incr, read, set};
     use crate::{check, check_linearizable};
@@ -126,11 +128,11 @@ mod tests {
     fn reduced(history: &[Operation], kind: Kind) -> Vec<Operation> {
         let verdict = check(history);
         let violation = verdict.violations.iter().find(|violation| violation.kind == kind);
-        minimal(&Register::default(), history, violation.expect("it fails"), &Bounds::NONE)
+        minimal(&Register::default(), history, violation.expect("the history has a violation of this kind"), &Tolerances::NONE)
     }
 
     #[test]
-    fn stale_read_needs_what_it_missed() {
+    fn stale_read_keeps_the_missed_write() {
         let history = [
             set(0, 1, "a", 1),
             read(2, 3, Some(("a", 1))),
@@ -146,23 +148,23 @@ mod tests {
         assert!(!check_linearizable(&Register::default(), &left).is_ok());
     }
 
-    /// Without its first increment the second one's answer would be wrong for want of it.
+    /// If the first increment were deleted rather than weakened, the second one's result would look wrong.
     #[test]
-    fn write_that_was_needed_stays() {
+    fn excluded_write_still_explains_later_results() {
         let history = [incr(0, 1, 1, Some((1, 1))), incr(2, 3, 1, Some((2, 2))), incr(4, 5, 1, Some((2, 3)))];
         let left = reduced(&history, Kind::NotLinearizable);
         assert!(left.contains(&history[2]) && left.len() == 2, "{left:?}");
     }
 
     #[test]
-    fn long_history_becomes_short() {
+    fn long_history_shrinks_to_a_few_operations() {
         let kinds = [
             (Mix::Register, Kind::NotLinearizable),
             (Mix::Append, Kind::NotLinearizable),
             (Mix::Everything, Kind::StaleRead),
         ];
         for (mix, kind) in kinds {
-            let shape = Shape { operations: 120, keys: 1, clients: 5, unknown: 0.03, mix, seed: 5 };
+            let shape = HistoryOptions { operations: 120, keys: 1, clients: 5, unknown: 0.03, mix, seed: 5 };
             let mut history = generate(&shape);
             let reads = |op: &&Operation| matches!(op.output, Some(crate::history::Output::Read(Some(_))));
             let early = history.iter().find(reads).and_then(|op| op.output.clone());

@@ -1,30 +1,30 @@
-//! What a checker must know of the thing it checks: the sequential specification, as a trait.
+//! The sequential specification that a history is checked against.
 
 use std::fmt::Display;
 use std::hash::Hash;
 
-/// A sequential specification: what one operation at a time does to a state.
+/// A sequential specification: how each operation changes the state.
 pub trait Model: Clone {
-    /// An operation with its answer, or without one when its outcome is unknown.
+    /// An operation with its result, or without one if its outcome is unknown.
     type Op;
     /// The state between operations.
     type State: Clone + Eq + Hash + Display;
 
-    /// The model for a history of just these operations; it may merge states that they cannot tell apart.
+    /// Specialises the model for these operations. It may merge states that they cannot distinguish.
     fn narrowed(&self, operations: &[&Self::Op]) -> Self;
 
     /// The state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// The states after `op` took effect in `state`: two at most, as a key may or may not have expired by then;
-    /// none: it cannot have taken effect there with this answer.
+    /// The possible states after `op` takes effect in `state`. There are at most two, since the key may or
+    /// may not have expired. None means that `op` cannot produce its result in this state.
     ///
     /// An operation of unknown outcome is stepped only on the assumption that it did take effect: the search
     /// itself covers "never".
     fn step(&self, state: &Self::State, op: &Self::Op) -> [Option<Self::State>; 2];
 
-    /// Whether two operations that may never happen do the same, so that it cannot matter which came first.
-    fn alike(&self, one: &Self::Op, other: &Self::Op) -> bool;
+    /// Whether two operations with unknown outcome have the same effect, so that their order is irrelevant.
+    fn equivalent(&self, one: &Self::Op, other: &Self::Op) -> bool;
 }
 
 /// An operation and the time within which it took effect.
@@ -32,8 +32,8 @@ pub trait Model: Clone {
 pub struct Interval<'a, Op> {
     /// The operation.
     pub op: &'a Op,
-    /// Not before this, ns.
+    /// The earliest time it can take effect, in ns.
     pub call_ns: u64,
-    /// Not after this, ns; `None`: at any later time, or never.
+    /// The latest time it can take effect, in ns. `None` means at any later time, or never.
     pub return_ns: Option<u64>,
 }

@@ -1,8 +1,8 @@
-//! The values that answers about one key show, so that the search need not tell apart what nobody saw.
+//! The values observed for one key, which let the search merge states that no client could distinguish.
 //!
-//! A value that is no beginning of any value shown can neither be shown itself nor become one that is, by
-//! appending. Whatever such values there are, they answer alike until the key is written anew. Without this,
-//! appends of unknown outcome could be tried in every order before a read refuses them all.
+//! A value that is not a prefix of any observed value was never observed, and appends cannot change that. All
+//! such values are equivalent until the key is overwritten. Without merging them, the search could try every
+//! order of the appends with unknown outcome before a read rules them all out.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -10,26 +10,26 @@ use std::sync::Arc;
 
 use crate::history::{Expect, Input, Operation, Outcome, Output};
 
-/// The values shown.
+/// The set of observed values.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed {
     values: Arc<BTreeSet<String>>,
-    /// Whether numbers are added to: then any number may become any other.
-    adds: bool,
+    /// Whether the history has increments, in which case any number may become any other.
+    has_increments: bool,
 }
 
 impl Observed {
     pub(crate) fn in_operations(operations: &[&Operation]) -> Self {
         let happened = || operations.iter().filter(|op| op.outcome != Outcome::Fail);
-        let values = happened().flat_map(|op| shown(op)).cloned().collect();
-        Self { values: Arc::new(values), adds: happened().any(|op| matches!(op.input, Input::Incr { .. })) }
+        let values = happened().flat_map(|op| observed_values(op)).cloned().collect();
+        Self { values: Arc::new(values), has_increments: happened().any(|op| matches!(op.input, Input::Incr { .. })) }
     }
 
-    /// Whether an answer may still depend on just which value this is.
+    /// Whether any result can depend on this exact value.
     pub(crate) fn matters(&self, value: &str) -> bool {
         let from = (Bound::Included(value), Bound::Unbounded);
-        let begins = || self.values.range::<str, _>(from).next().is_some_and(|v| v.starts_with(value));
-        self.adds && may_be_number(value) || begins()
+        let is_prefix = || self.values.range::<str, _>(from).next().is_some_and(|v| v.starts_with(value));
+        self.has_increments && may_be_number(value) || is_prefix()
     }
 }
 
@@ -39,8 +39,8 @@ fn may_be_number(value: &str) -> bool {
     digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn shown(op: &Operation) -> impl Iterator<Item = &String> {
-    let told = match &op.output {
+fn observed_values(op: &Operation) -> impl Iterator<Item = &String> {
+    let returned = match &op.output {
         Some(Output::Read(Some(seen))) => Some(&seen.value),
         Some(Output::Written { value, .. }) => value.as_ref(),
         _ => None,
@@ -49,7 +49,7 @@ fn shown(op: &Operation) -> impl Iterator<Item = &String> {
         Input::Cas { expect: Expect::Value(value), .. } => Some(value),
         _ => None,
     };
-    [told, expected].into_iter().flatten()
+    [returned, expected].into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -69,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn beginnings_of_what_was_shown_matter() {
+    fn prefixes_of_observed_values_matter() {
         let seen = observed(&["b", "abc"], Input::Delete);
         let matter = ["", "a", "ab", "abc", "b", "c", "abcd", "aa", "1"].map(|value| seen.matters(value));
         assert_eq!(matter, [true, true, true, true, true, false, false, false, false]);
     }
 
     #[test]
-    fn numbers_matter_where_they_are_added_to() {
+    fn numbers_matter_if_the_history_has_increments() {
         let seen = observed(&["7"], Input::Incr { by: 1 });
         let matter = ["7", "-", "12", "-3", "", "1x"].map(|value| seen.matters(value));
         assert_eq!(matter, [true, true, true, true, true, false]);

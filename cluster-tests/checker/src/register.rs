@@ -1,20 +1,20 @@
 //! The sequential specification of one key of the TTL map: a register with a version and a deadline.
 //!
-//! An operation first finds the key present or expired (`State::met`), as its time and the deadline allow; what
-//! it does then is certain. What an operation of unknown outcome leaves behind is known in part: its version is
-//! learned from the first answer that tells it, its deadline is kept within bounds. Versions that were told only
-//! grow, over deletes as well, and so does group time. A store without versions or times (a public history) is
-//! checked by values alone.
+//! An operation first finds the key present or expired, as its time and the deadline allow; from there its
+//! effect is deterministic. The effect of an operation with unknown outcome is only partly known: its version
+//! is learned from the first result that reports it, and its deadline is tracked as a range. Reported
+//! versions only increase, even across deletes, and so does group time. A history without versions or times
+//! (a public history) is checked by values only.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::deadline::{Deadline, When};
+use crate::deadline::{Deadline, EffectTime};
 use crate::model::Model;
 use crate::observed::Observed;
 use crate::history::{Expect, Expires, Input, Operation, Outcome, Output, Seen};
 
-/// The register, by the value it starts with.
+/// The register model, parameterised by its initial value.
 #[derive(Debug, Clone, Default)]
 pub struct Register {
     initial: Option<String>,
@@ -23,23 +23,23 @@ pub struct Register {
 
 impl Register {
     /// A register that holds `value` before the first operation.
-    pub fn holding(value: &str) -> Self {
+    pub fn with_initial(value: &str) -> Self {
         Self { initial: Some(value.to_owned()), observed: None }
     }
 
-    fn keep(&self, value: String) -> Value {
+    fn abstract_value(&self, value: String) -> Value {
         let matters = self.observed.as_ref().is_none_or(|observed| observed.matters(&value));
         if matters { Value::Known(value.into()) } else { Value::Unseen }
     }
 }
 
-/// The key between two operations.
+/// The state of the key between operations.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct State {
     entry: Option<Entry>,
-    /// The largest version told so far.
+    /// The largest version reported so far.
     floor: u64,
-    /// The least that group time can be, ms.
+    /// The lower bound on group time, in ms.
     now: u64,
 }
 
@@ -53,7 +53,7 @@ struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Value {
     Known(Arc<str>),
-    /// One that no answer shows, nor any that could be made of it by appending. It is no number.
+    /// A non-numeric value that is never observed, not even as a prefix.
     Unseen,
 }
 
@@ -62,7 +62,7 @@ impl Value {
         matches!(self, Self::Known(value) if **value == *text)
     }
 
-    /// The number this is, written as Quorate and Redis write numbers.
+    /// Parses the value as an integer in the canonical form of Quorate and Redis.
     fn number(&self) -> Option<i64> {
         let Self::Known(text) = self else { return None };
         text.parse::<i64>().ok().filter(|number| *number.to_string() == **text)
@@ -84,21 +84,22 @@ impl Model for Register {
     }
 
     fn step(&self, state: &State, op: &Operation) -> [Option<State>; 2] {
-        let [present, absent] = state.met(When::of(op));
-        if present.is_some() && !tells_presence(op) {
-            // Whether the key had expired makes no difference then, but for what is known of group time.
+        let [present, absent] = state.possible_states(EffectTime::of(op));
+        if present.is_some() && !depends_on_presence(op) {
+            // Whether the key had expired then only affects the lower bound on group time, so one state is
+            // enough.
             return [present.and_then(|state| state.after(self, op)), None];
         }
         [present, absent].map(|state| state?.after(self, op))
     }
 
-    fn alike(&self, one: &Operation, other: &Operation) -> bool {
+    fn equivalent(&self, one: &Operation, other: &Operation) -> bool {
         (&one.input, &one.output, one.time_ms) == (&other.input, &other.output, other.time_ms)
     }
 }
 
-/// Whether what the operation does or answers depends on the key's presence.
-fn tells_presence(op: &Operation) -> bool {
+/// Whether the operation's effect or result depends on the key's presence.
+fn depends_on_presence(op: &Operation) -> bool {
     match (&op.input, &op.output) {
         (Input::Set { .. }, Some(Output::Written { created, .. })) => created.is_some(),
         (Input::Set { .. } | Input::Delete, None) => false,
@@ -107,15 +108,15 @@ fn tells_presence(op: &Operation) -> bool {
 }
 
 impl State {
-    /// The key as an operation meets it `when`: present, and absent, as far as either can be.
-    fn met(&self, when: When) -> [Option<Self>; 2] {
+    /// The states an operation can find at `when`: key present and key absent, each if possible.
+    fn possible_states(&self, when: EffectTime) -> [Option<Self>; 2] {
         let Some(now) = when.advance(self.now) else { return [None, None] };
         let Some(entry) = &self.entry else { return [None, Some(Self { now, ..self.clone() })] };
         let deadline = entry.deadline.capped(when.latest());
         let alive = deadline.not_passed(when, now).map(|deadline| Self {
             entry: Some(Entry { deadline, ..entry.clone() }),
             floor: self.floor,
-            now: now.max(deadline.written()),
+            now: now.max(deadline.earliest_write_ms()),
         });
         let gone = deadline.passed(when, now).map(|now| Self { entry: None, floor: self.floor, now });
         [alive, gone]
@@ -125,9 +126,9 @@ impl State {
     fn after(mut self, register: &Register, op: &Operation) -> Option<Self> {
         let output = op.output.as_ref().filter(|_| op.outcome == Outcome::Ok);
         match (&op.input, output) {
-            (Input::Get(_), Some(Output::Read(seen))) => self.shows(seen.as_ref(), op),
+            (Input::Get(_), Some(Output::Read(seen))) => self.check_read(seen.as_ref(), op),
             (Input::Get(_), _) => None,
-            (Input::Cas { expect, .. }, Some(Output::Mismatch { current })) => self.refuses(expect, *current),
+            (Input::Cas { expect, .. }, Some(Output::Mismatch { current })) => self.check_mismatch(expect, *current),
             (Input::Touch { .. } | Input::Persist | Input::Incr { .. }, Some(Output::Missing)) => {
                 self.entry.is_none().then_some(self)
             }
@@ -143,43 +144,44 @@ impl State {
         }
     }
 
-    /// A read of what is there.
-    fn shows(mut self, seen: Option<&Seen>, op: &Operation) -> Option<Self> {
+    /// Checks a read result against the state.
+    fn check_read(mut self, seen: Option<&Seen>, op: &Operation) -> Option<Self> {
         let Some(seen) = seen else { return self.entry.is_none().then_some(self) };
         let entry = self.entry.as_mut()?;
-        entry.deadline = entry.deadline.told(op.expires, op.time_ms)?;
-        self.now = self.now.max(entry.deadline.written());
+        entry.deadline = entry.deadline.narrow_to_reported(op.expires, op.time_ms)?;
+        self.now = self.now.max(entry.deadline.earliest_write_ms());
         let same_value = entry.value.is(&seen.value);
         let same_version = seen.version.is_none_or(|version| self.has_version(version));
         (same_value && same_version).then_some(self)
     }
 
-    /// A condition that did not hold.
-    fn refuses(mut self, expect: &Expect, current: Option<u64>) -> Option<Self> {
+    /// Checks a failed compare-and-set against the state.
+    fn check_mismatch(mut self, expect: &Expect, current: Option<u64>) -> Option<Self> {
         let entry = self.entry.as_ref();
         let holds = match expect {
             Expect::Absent => entry.is_none(),
             Expect::Present => entry.is_some(),
             Expect::Value(value) => entry.is_some_and(|e| e.value.is(value)),
             Expect::Version(version) => entry.is_some_and(|e| e.version == Some(*version)),
-            // Other keys may deny it. Whether it was granted rightly is judged by versions alone.
+            // Removals of other keys can make this condition fail. Its successes are verified by the version
+            // checks.
             Expect::AbsentSince(_) => false,
         };
-        let told =
+        let version_matches =
             current.is_none_or(|version| *expect != Expect::Version(version) && self.has_version(version));
-        (!holds && told).then_some(self)
+        (!holds && version_matches).then_some(self)
     }
 
-    /// Value and deadline a write leaves; `None`: it changes nothing here.
+    /// The value and deadline after a write, or `None` if it has no effect in this state.
     fn new_entry(&mut self, register: &Register, op: &Operation) -> Option<(Value, Deadline)> {
         let old = self.entry.as_ref();
-        let kept = old.map_or(Deadline::Never, |entry| entry.deadline);
-        // What had to be there was written to before its time was up.
-        let before = if tells_presence(op) { kept } else { Deadline::Never };
-        let fresh = Deadline::set(op.input.ttl_ms(), When::of(op), self.now, before);
+        let old_deadline = old.map_or(Deadline::Never, |entry| entry.deadline);
+        // If the write depends on the key's presence, it happened before the old deadline.
+        let before = if depends_on_presence(op) { old_deadline } else { Deadline::Never };
+        let fresh = Deadline::set(op.input.ttl_ms(), EffectTime::of(op), self.now, before);
         Some(match &op.input {
             Input::Get(_) | Input::Delete => return None,
-            Input::Set { value, .. } => (register.keep(value.clone()), fresh),
+            Input::Set { value, .. } => (register.abstract_value(value.clone()), fresh),
             Input::Cas { expect, value, .. } => {
                 let holds = match expect {
                     Expect::Absent | Expect::AbsentSince(_) => old.is_none(),
@@ -187,16 +189,16 @@ impl State {
                     Expect::Value(value) => old.is_some_and(|e| e.value.is(value)),
                     Expect::Version(version) => self.has_version(*version),
                 };
-                holds.then(|| (register.keep(value.clone()), fresh))?
+                holds.then(|| (register.abstract_value(value.clone()), fresh))?
             }
             Input::Incr { by } => {
                 let number = old.map_or(Some(0), |entry| entry.value.number())?;
-                (register.keep(number.checked_add(*by)?.to_string()), kept)
+                (register.abstract_value(number.checked_add(*by)?.to_string()), old_deadline)
             }
             Input::Append { value } => match old.map(|entry| &entry.value) {
-                None => (register.keep(value.clone()), kept),
-                Some(Value::Known(old)) => (register.keep(format!("{old}{value}")), kept),
-                Some(Value::Unseen) => (Value::Unseen, kept),
+                None => (register.abstract_value(value.clone()), old_deadline),
+                Some(Value::Known(old)) => (register.abstract_value(format!("{old}{value}")), old_deadline),
+                Some(Value::Unseen) => (Value::Unseen, old_deadline),
             },
             Input::Touch { .. } | Input::Persist => (old?.value.clone(), fresh),
         })
@@ -209,20 +211,20 @@ impl State {
         op: &Operation,
         output: Option<&Output>,
     ) -> Option<Self> {
-        let (version, created, told) = match output {
+        let (version, created, returned) = match output {
             None => (None, None, None),
             Some(Output::Written { version, created, value }) => (*version, *created, value.as_deref()),
             Some(_) => return None,
         };
         let fits = created.is_none_or(|created| created == self.entry.is_none())
-            && told.is_none_or(|told| value.is(told))
+            && returned.is_none_or(|returned| value.is(returned))
             && version.is_none_or(|version| version > self.floor);
         if !fits {
             return None;
         }
-        let expires = if output.is_some() { op.expires } else { Expires::Untold };
-        let deadline = deadline.told(expires, op.time_ms)?;
-        self.now = self.now.max(deadline.written());
+        let expires = if output.is_some() { op.expires } else { Expires::Unreported };
+        let deadline = deadline.narrow_to_reported(expires, op.time_ms)?;
+        self.now = self.now.max(deadline.earliest_write_ms());
         self.floor = version.unwrap_or(self.floor);
         self.entry = Some(Entry { value, version, deadline });
         Some(self)
@@ -244,7 +246,7 @@ impl State {
         Some(self)
     }
 
-    /// Whether the key is present with this version; learns it if it was not told before.
+    /// Whether the key is present with this version. Adopts the version if none was reported before.
     fn has_version(&mut self, version: u64) -> bool {
         let floor = self.floor;
         let Some(entry) = self.entry.as_mut() else { return false };
@@ -259,7 +261,7 @@ impl fmt::Display for State {
         let Some(Entry { value, version, deadline }) = &self.entry else { return write!(f, "absent") };
         match value {
             Value::Known(text) => write!(f, "{text:?}")?,
-            Value::Unseen => write!(f, "a value that nobody saw")?,
+            Value::Unseen => write!(f, "an unobserved value")?,
         }
         if let Some(version) = version {
             write!(f, " of version {version}")?;

@@ -1,4 +1,4 @@
-//! Small operations to write histories by hand with, for tests. All are on key `k`.
+//! Helpers for writing test histories by hand. All operations use key `k`.
 
 use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
@@ -54,7 +54,7 @@ pub(crate) fn cas(call: u64, end: u64, expect: u64, value: &str, output: Output)
     op(call, end, input, Some(output), Outcome::Ok)
 }
 
-/// A write that needs the key to be absent since a version, and gets another one.
+/// A successful write conditional on the key being absent since version `since`.
 pub(crate) fn create_since(call: u64, end: u64, since: u64, value: &str, version: u64) -> Operation {
     let input = Input::Cas { expect: Expect::AbsentSince(since), value: value.into(), ttl_ms: None };
     op(call, end, input, Some(written(version)), Outcome::Ok)
@@ -64,14 +64,14 @@ pub(crate) fn written(version: u64) -> Output {
     Output::Written { version: Some(version), created: None, value: None }
 }
 
-pub(crate) fn incr(call: u64, end: u64, by: i64, answer: Option<(i64, u64)>) -> Operation {
+pub(crate) fn incr(call: u64, end: u64, by: i64, result: Option<(i64, u64)>) -> Operation {
     let output = |(value, version): (i64, u64)| Output::Written {
         version: Some(version),
         created: None,
         value: Some(value.to_string()),
     };
-    let outcome = if answer.is_some() { Outcome::Ok } else { Outcome::Unknown };
-    op(call, end, Input::Incr { by }, answer.map(output), outcome)
+    let outcome = if result.is_some() { Outcome::Ok } else { Outcome::Unknown };
+    op(call, end, Input::Incr { by }, result.map(output), outcome)
 }
 
 pub(crate) fn at_time(mut op: Operation, time_ms: u64) -> Operation {

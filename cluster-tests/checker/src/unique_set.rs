@@ -1,5 +1,5 @@
-//! The sequential specification of a set of unique elements, as other test suites keep one: elements are appended,
-//! and a read shows all of them in the order of their texts ([`SEPARATOR`] behind each).
+//! The sequential specification of a set of unique elements, as used by other test suites. Elements are
+//! appended, and a read returns all of them in lexicographic order, each followed by [`SEPARATOR`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use crate::model::Model;
 use crate::history::{Input, Operation, Outcome, Output};
 
-/// What stands behind each element of a list or set that is kept as one value.
+/// Terminates each element of a list or set that is stored as a single value.
 pub const SEPARATOR: char = '\u{1f}';
 
-/// The set, which begins empty.
+/// The set model, initially empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UniqueSet;
 
-/// Its elements as a read shows them.
+/// The set's elements, encoded as a read returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Elements(Arc<str>);
 
@@ -44,7 +44,7 @@ impl Model for UniqueSet {
         [after, None]
     }
 
-    fn alike(&self, one: &Operation, other: &Operation) -> bool {
+    fn equivalent(&self, one: &Operation, other: &Operation) -> bool {
         (&one.input, &one.output, one.time_ms) == (&other.input, &other.output, other.time_ms)
     }
 }

@@ -1,74 +1,74 @@
-//! What a judgement says: which faults were found, on which keys.
+//! The checker's verdict: which violations were found, and on which keys.
 
 use std::fmt;
 
 use crate::STEPS_MAX;
 
-/// What is wrong.
+/// The kind of a consistency violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A read returned what had been replaced before the read began.
     StaleRead,
-    /// An acknowledged write is gone, and nothing can have taken it.
+    /// An acknowledged write is missing, and no delete or expiry explains it.
     LostWrite,
-    /// A read returned a value that nobody wrote.
+    /// A read returned a value that was never written.
     Phantom,
-    /// A write that was said never to happen was seen.
+    /// A write that was reported as not applied was observed.
     FailedWriteVisible,
     /// A value was seen again after its delete had been acknowledged.
     Resurrected,
     /// A key's version did not grow with a write.
     VersionOrder,
-    /// One version stood for two values.
+    /// The same version was used for two values or two writes.
     VersionReused,
     /// One write took effect twice.
     AppliedTwice,
-    /// A counter is outside of what can have been added to it.
-    CounterOff,
+    /// A counter is outside the range that its increments allow.
+    CounterOutOfRange,
     /// Two reads of a list that is only appended to disagree about its order.
     ListOrder,
-    /// A lock or lease was granted while it was held.
-    HeldTwice,
+    /// A lock or lease was granted while an earlier grant was still valid.
+    GrantedTwice,
     /// Local reads of one node went backwards.
     LocalBackwards,
-    /// A local read was older than it said.
+    /// A local read was older than its reported age.
     LocalStale,
     /// Group time went back.
     TimeBackwards,
-    /// A key was gone before its time.
+    /// A key expired before its deadline.
     ExpiredEarly,
-    /// A key was there after its time.
+    /// A key was still present after its deadline.
     ExpiredLate,
-    /// No order of the operations explains the answers.
+    /// No order of the operations explains the results.
     NotLinearizable,
 }
 
-/// One fault found.
+/// One consistency violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// What is wrong.
+    /// The kind of violation.
     pub kind: Kind,
-    /// The operations that show it, for people.
+    /// A human-readable description of the operations involved.
     pub detail: String,
 }
 
-/// The judgement on a history.
+/// The result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Operations judged.
+    /// Number of operations checked.
     pub operations: usize,
-    /// Keys judged.
+    /// Number of keys checked.
     pub keys: usize,
-    /// Every fault found.
+    /// All violations found.
     pub violations: Vec<Violation>,
-    /// Keys on which the search reached its bound.
+    /// Keys on which the search reached its step limit.
     pub undecided: Vec<String>,
 }
 
 impl Verdict {
-    /// Whether the history is shown to be right: no fault, nothing undecided.
+    /// Whether the history is proven valid: no violations and no undecided keys.
     pub fn is_ok(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
     }

@@ -1,16 +1,18 @@
-//! Hostile input for the Redis protocol: what must hold whatever a client sends, and two engines that try to break it.
+//! Fuzzing of the Redis protocol: properties that must hold for any client input, and two engines that test
+//! them.
 //!
-//! | What must hold | Where |
+//! | Property | Target |
 //! |---|---|
-//! | The parser never panics, means the same however its input is cut, and hands out no more than came in | `pipeline` |
-//! | Commands are planned, carried out and answered without a panic, each by exactly one well-formed answer; what they ask a group to apply can always be applied; no value grows past its limit | `connection`, with `server` as the node and `answers` as the client |
+//! | The parser never panics, gives the same result however its input is split, and never outputs more bytes than it received | `pipeline` |
+//! | Commands are planned and executed without a panic and get exactly one well-formed reply; their writes can always be applied; no value exceeds its size limit | `connection` |
 //!
-//! The everyday engine is `mutate`: seeds and commands, changed at random, everything derived from one number. It is a
-//! test, short by default; the long form is `QUORATE_FUZZ_INPUTS=10000000 cargo test --release -p resp-fuzz`. A failed
-//! input is printed with its number; `QUORATE_FUZZ_FIRST` begins there.
+//! The default engine, `mutate`, randomly mutates a seed corpus and generated commands. Each input is derived
+//! from its number. It runs as a short test; for a long run use `QUORATE_FUZZ_INPUTS=10000000 cargo test
+//! --release -p resp-fuzz`. A failing input is printed with its number, and `QUORATE_FUZZ_FIRST` starts from
+//! that number.
 //!
-//! The other engine is libFuzzer, led by coverage. It needs a C++ compiler, but neither `cargo fuzz` nor a nightly
-//! toolchain:
+//! The other engine is the coverage-guided libFuzzer. It needs a C++ compiler, but neither `cargo fuzz` nor a
+//! nightly toolchain:
 //!
 //! ```sh
 //! RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \

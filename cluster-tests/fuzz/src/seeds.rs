@@ -1,6 +1,7 @@
-//! What inputs are made of: pipelines that clients really sent, and arguments that commands may stumble over.
+//! The seed corpus: recorded client pipelines, protocol fragments and edge-case arguments.
 
-/// Bytes of `redis-cli`, `redis-benchmark` and redis-py as they came over a socket, and some that no library sends.
+/// Traffic captured from `redis-cli`, `redis-benchmark` and redis-py, plus input that no client library
+/// sends.
 pub const PIPELINES: &[&[u8]] = &[
     include_bytes!("../seeds/redis-cli.resp"),
     include_bytes!("../seeds/redis-benchmark.resp"),
@@ -9,7 +10,7 @@ pub const PIPELINES: &[&[u8]] = &[
     include_bytes!("../seeds/half.resp"),
 ];
 
-/// Pieces of the protocol: what is announced, ended, quoted, and just past a limit.
+/// Protocol fragments: length prefixes, terminators, quotes, and values just beyond a limit.
 pub const PIECES: &[&[u8]] = &[
     b"\r\n",
     b"\r",
@@ -53,7 +54,7 @@ pub const PIECES: &[&[u8]] = &[
     b"000000000000000000000000000000000000000000000000000000000000",
 ];
 
-/// Arguments of commands.
+/// Edge-case command arguments.
 pub const ARGUMENTS: &[&[u8]] = &[
     b"a",
     b"a",

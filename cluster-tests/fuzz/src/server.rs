@@ -1,128 +1,128 @@
-//! One group's map behind the planners: what a node does with a plan, without the node.
+//! A mock server that executes command plans directly against one group's map.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_redis::commands::keyspace::{drawn, matching, scanned};
-use quorate_redis::plan::{Applied, Context, Found, Keyspace, Plan, TakePlan};
+use quorate_redis::commands::keyspace::{random_key_reply, matching, scan_reply};
+use quorate_redis::plan::{Applied, Context, ReadResult, KeyspaceOp, Plan, PopPlan};
 use quorate_node::types::Few;
 use quorate_redis::protocol::Value;
-use quorate_state::command::{Command, Packer, Replies};
+use quorate_state::command::{Command, BatchBuilder, Replies};
 use quorate_base::key::Key;
 use quorate_base::limits::FLOAT_TEXT_BYTES_MAX;
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 
-/// Longest value here, in bytes: small, so that inputs reach it, and more than a sum of decimals has, which no limit of
-/// values holds.
+/// Maximum value size, in bytes. Small enough for inputs to reach it, but larger than the result of a float
+/// increment, which is exempt from the value size limit.
 pub const VALUE_BYTES_MAX: usize = FLOAT_TEXT_BYTES_MAX + 1;
-/// Wall clock when an input begins, ms since 1970.
+/// Initial wall clock, in Unix milliseconds.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// Group time when an input begins, ms: far from the wall clock, so that one taken for the other shows.
+/// Initial group time, in milliseconds. Far from the wall clock, so that mixing up the two is detected.
 const TIME_MS: u64 = 5_000_000;
-/// What both clocks move by from command to command, ms.
+/// Milliseconds by which both clocks advance per command.
 const STEP_MS: u64 = 7;
 
-/// A map, its clocks, and the keys that were named.
+/// A map, its clocks, and all keys written so far.
 pub struct Server {
     map: TtlMap,
     context: Context,
     time_ms: u64,
-    named: BTreeSet<Key>,
+    written_keys: BTreeSet<Key>,
 }
 
 impl Server {
-    /// Without a key.
+    /// Creates an empty server.
     pub fn new() -> Self {
         let context = Context {
             namespace: 0,
             databases: 1,
             value_bytes_max: VALUE_BYTES_MAX,
             wall_ms: WALL_MS,
-            chance: 7,
+            seed: 7,
         };
-        Self { map: TtlMap::owning_all(), context, time_ms: TIME_MS, named: BTreeSet::new() }
+        Self { map: TtlMap::owning_all(), context, time_ms: TIME_MS, written_keys: BTreeSet::new() }
     }
 
-    /// The answer to a command.
+    /// Executes a command and returns its reply.
     ///
     /// # Panics
-    /// What it asks for cannot be applied, or it left a value past the limit.
+    /// If its writes cannot be applied, or leave a value that exceeds the size limit.
     pub fn call(&mut self, frame: &[Bytes]) -> Value {
         self.time_ms += STEP_MS;
         self.context.wall_ms += STEP_MS;
         let Some(command) = quorate_redis::commands::find(&frame[0]) else {
             return Value::err("unknown command");
         };
-        if !command.spec.takes(frame.len()) {
+        if !command.spec.accepts_arity(frame.len()) {
             return Value::err("wrong number of arguments");
         }
         match command.plan(&self.context, &frame[1..]) {
             Ok(plan) => {
-                let writes = matches!(plan, Plan::Write { .. } | Plan::Keyspace(Keyspace::Flush));
-                assert!(!writes || command.spec.writes(), "{frame:?} only reads, and yet it writes");
-                self.carry_out(plan)
+                let writes = matches!(plan, Plan::Write { .. } | Plan::Keyspace(KeyspaceOp::Flush));
+                assert!(!writes || command.spec.writes(), "{frame:?} is flagged read-only but writes");
+                self.execute(plan)
             }
             Err(error) => {
-                assert!(matches!(error, Value::Error(_)), "{frame:?} is refused by {error:?}");
+                assert!(matches!(error, Value::Error(_)), "{frame:?} was rejected with the non-error reply {error:?}");
                 error
             }
         }
     }
 
-    fn carry_out(&mut self, plan: Plan) -> Value {
+    fn execute(&mut self, plan: Plan) -> Value {
         let context = self.context;
         match plan {
-            Plan::Now(answer) => answer,
-            Plan::Read { keys, part, shape } => {
-                assert!(!keys.is_empty(), "a read of nothing");
+            Plan::Immediate(reply) => reply,
+            Plan::Read { keys, part, builder: shape } => {
+                assert!(!keys.is_empty(), "read plan without keys");
                 let time_ms = self.apply(&[]).time_ms;
-                let found = keys.iter().map(|key| Found { entry: self.entry(key, &part), time_ms }).collect();
-                shape.answer(&context, found)
+                let found = keys.iter().map(|key| ReadResult { entry: self.entry(key, &part), time_ms }).collect();
+                shape.build(&context, found)
             }
-            Plan::Write { commands, shape } => {
-                assert!(!commands.is_empty(), "a write of nothing");
+            Plan::Write { commands, builder: shape } => {
+                assert!(!commands.is_empty(), "write plan without commands");
                 let Replies { time_ms, replies } = self.apply(&commands);
                 let keys: BTreeSet<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
-                keys.iter().for_each(|key| self.assert_short(key));
-                self.named.extend(keys);
-                shape.answer(&context, replies.into_iter().map(|reply| Applied { reply, time_ms }).collect())
+                keys.iter().for_each(|key| self.assert_within_size_limit(key));
+                self.written_keys.extend(keys);
+                shape.build(&context, replies.into_iter().map(|reply| Applied { reply, time_ms }).collect())
             }
-            Plan::Take(takes, nothing) => {
-                let mut answers = takes.into_iter().map(|TakePlan { command, shape }| {
-                    self.carry_out(Plan::Write { commands: Few::from([command]), shape })
+            Plan::Pop(takes, nothing) => {
+                let mut replies = takes.into_iter().map(|PopPlan { command, builder: shape }| {
+                    self.execute(Plan::Write { commands: Few::from([command]), builder: shape })
                 });
-                answers.find(|answer| !answer.is_null()).unwrap_or(nothing)
+                replies.find(|reply| !reply.is_null()).unwrap_or(nothing)
             }
             Plan::Steps(steps) => {
                 let mut call = |name: &'static str, arguments: Vec<Bytes>| {
                     let name = Bytes::from_static(name.as_bytes());
                     match self.call([name].into_iter().chain(arguments).collect::<Vec<_>>().as_slice()) {
                         failed @ Value::Error(_) => Err(failed),
-                        answer => Ok(answer),
+                        reply => Ok(reply),
                     }
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }
-            Plan::Keyspace(keyspace) => self.about_all(keyspace),
+            Plan::Keyspace(keyspace) => self.execute_keyspace(keyspace),
         }
     }
 
-    fn about_all(&mut self, keyspace: Keyspace) -> Value {
-        let keys = self.named.iter().filter(|key| self.entry(key, &ValuePart::Whole).is_some()).cloned();
+    fn execute_keyspace(&mut self, keyspace: KeyspaceOp) -> Value {
+        let keys = self.written_keys.iter().filter(|key| self.entry(key, &ValuePart::Full).is_some()).cloned();
         match keyspace {
-            Keyspace::Scan(plan) => scanned(plan.pattern.as_ref(), keys, plan.cursor),
-            Keyspace::Keys(pattern) => Value::Array(matching(Some(&pattern), keys).collect()),
-            Keyspace::Size => Value::count(keys.count()),
-            Keyspace::Random => drawn(keys.into_iter().next().as_ref()),
-            Keyspace::Flush | Keyspace::FlushAll => {
+            KeyspaceOp::Scan(plan) => scan_reply(plan.pattern.as_ref(), keys, plan.cursor),
+            KeyspaceOp::Keys(pattern) => Value::Array(matching(Some(&pattern), keys).collect()),
+            KeyspaceOp::Size => Value::count(keys.count()),
+            KeyspaceOp::Random => random_key_reply(keys.into_iter().next().as_ref()),
+            KeyspaceOp::Flush | KeyspaceOp::FlushAll => {
                 self.map = TtlMap::owning_all();
                 Value::OK
             }
         }
     }
 
-    fn assert_short(&self, key: &Key) {
-        let len = self.entry(key, &ValuePart::Whole).map_or(0, |entry| entry.value.len());
+    fn assert_within_size_limit(&self, key: &Key) {
+        let len = self.entry(key, &ValuePart::Full).map_or(0, |entry| entry.value.len());
         assert!(len <= VALUE_BYTES_MAX, "{key:?} has {len} bytes");
     }
 
@@ -134,9 +134,10 @@ impl Server {
         }
     }
 
-    /// Applies commands as one entry of a log, by way of its bytes. A group whose entry cannot be applied is lost.
+    /// Encodes commands as one log entry and applies it. An entry that cannot be applied would halt a real
+    /// group.
     fn apply(&mut self, commands: &[Command]) -> Replies {
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         commands.iter().for_each(|command| packer.push(command));
         let replies = self.map.apply(&packer.finish(self.time_ms, self.context.wall_ms));
         replies.unwrap_or_else(|error| panic!("{commands:?} cannot be applied: {error}"))

@@ -1,4 +1,4 @@
-//! What the cluster says of itself, and changes of its members, by the HTTP API.
+//! Cluster status queries and membership changes through the HTTP API.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use quorate_common::api_types::{ClusterView, GroupView};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::http::{Answer, Http, request};
+use crate::http::{HttpResponse, HttpClient, request};
 use crate::wait;
 
-/// How long a call about the cluster may take, waiting for an operation included.
+/// Timeout of an admin request, including any wait for the operation to finish.
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long a change of members is waited for.
+/// How long to wait for a membership change.
 const CHANGE_WAIT: &str = "30s";
 /// How long replicas may take to reach the same state once writing has stopped.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a group may take to find a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One call to one node.
-pub async fn call(node: SocketAddr, method: Method, path: &str, body: Value) -> anyhow::Result<Answer> {
-    let sent = Http::default().send(node, request(method.clone(), path, &body), CALL_TIMEOUT).await;
+/// Sends one HTTP request to one node.
+pub async fn call(node: SocketAddr, method: Method, path: &str, body: Value) -> anyhow::Result<HttpResponse> {
+    let sent = HttpClient::default().send(node, request(method.clone(), path, &body), CALL_TIMEOUT).await;
     sent.with_context(|| format!("{method} {node}{path}"))
 }
 
@@ -43,13 +43,13 @@ pub async fn replica(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> 
     call(node, Method::GET, &path, Value::Null).await?.parse()
 }
 
-/// A node's own replica of a group as it stands, without its digest: answered also without a leader.
+/// A node's own replica of a group, without its digest. Works even if the group has no leader.
 pub async fn vote(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> {
     let path = format!("/v1/cluster/groups/{group}?local=true");
     call(node, Method::GET, &path, Value::Null).await?.parse()
 }
 
-/// The leader of a group, once a running node names one that runs.
+/// Waits until a running node reports a running leader for the group, and returns the leader's id.
 pub async fn leader(cluster: &Cluster, group: u64) -> anyhow::Result<u64> {
     let nodes = cluster.endpoints();
     wait::until(&format!("group {group} has a leader"), ELECTION_TIMEOUT, async || {
@@ -75,8 +75,8 @@ pub async fn data_groups(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
 pub async fn group_of(cluster: &Cluster, key: &str) -> anyhow::Result<u64> {
     let (_, node) = *cluster.endpoints().first().context("no node runs")?;
     let path = format!("/v1/kv/default/{key}");
-    let answer = call(node, Method::PUT, &path, json!({"value": "where"})).await?;
-    answer.number("x-quorate-group").context("no X-Quorate-Group")
+    let response = call(node, Method::PUT, &path, json!({"value": "where"})).await?;
+    response.number("x-quorate-group").context("no X-Quorate-Group")
 }
 
 /// Waits until the replicas of a group on these nodes hold the same state: same applied index, same digest.
@@ -97,7 +97,7 @@ pub async fn converged(cluster: &Cluster, group: u64, ids: &[u64]) -> anyhow::Re
     result.with_context(|| format!("nodes {ids:?} have {last}"))
 }
 
-/// The same of every data group.
+/// Waits until the replicas of every data group on these nodes have converged.
 pub async fn all_converged(cluster: &Cluster, ids: &[u64]) -> anyhow::Result<()> {
     for group in data_groups(cluster).await? {
         converged(cluster, group, ids).await?;
@@ -105,53 +105,53 @@ pub async fn all_converged(cluster: &Cluster, ids: &[u64]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Moves a group's leadership and waits until it has moved.
+/// Transfers a group's leadership and waits for the transfer to complete.
 pub async fn transfer_leader(node: SocketAddr, group: u64, to: u64) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/groups/{group}/leader");
-    done(call(node, Method::PUT, &path, json!({"node": to})).await?)
+    ensure_completed(call(node, Method::PUT, &path, json!({"node": to})).await?)
 }
 
-/// Takes a snapshot of a node's replica now; the last index in it.
+/// Takes a snapshot of a node's replica and returns the last log index it includes.
 pub async fn snapshot(node: SocketAddr, group: u64) -> anyhow::Result<Option<u64>> {
     let path = format!("/v1/cluster/groups/{group}/snapshot");
-    let answer = call(node, Method::POST, &path, Value::Null).await?;
-    ensure!(answer.status.is_success(), "snapshot: {}", String::from_utf8_lossy(&answer.body));
-    Ok(answer.json()["last_index"].as_u64())
+    let response = call(node, Method::POST, &path, Value::Null).await?;
+    ensure!(response.status.is_success(), "snapshot: {}", String::from_utf8_lossy(&response.body));
+    Ok(response.json()["last_index"].as_u64())
 }
 
-/// Adds a voter through `node` and waits until it is one.
+/// Adds a voter through `node` and waits for the change to complete.
 pub async fn add_voter(node: SocketAddr, group: u64, voter: u64) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/groups/{group}/voters?wait={CHANGE_WAIT}");
-    done(call(node, Method::POST, &path, json!({"node": voter})).await?)
+    ensure_completed(call(node, Method::POST, &path, json!({"node": voter})).await?)
 }
 
-/// Removes a voter through `node` and waits until it is none.
+/// Removes a voter through `node` and waits for the change to complete.
 pub async fn remove_voter(node: SocketAddr, group: u64, voter: u64) -> anyhow::Result<()> {
-    done(try_remove_voter(node, group, voter).await?)
+    ensure_completed(try_remove_voter(node, group, voter).await?)
 }
 
-/// Asks for the removal of a voter; the answer, whatever it is.
-pub async fn try_remove_voter(node: SocketAddr, group: u64, voter: u64) -> anyhow::Result<Answer> {
+/// Requests the removal of a voter and returns the response, whatever its status.
+pub async fn try_remove_voter(node: SocketAddr, group: u64, voter: u64) -> anyhow::Result<HttpResponse> {
     let path = format!("/v1/cluster/groups/{group}/voters/{voter}?wait={CHANGE_WAIT}");
     call(node, Method::DELETE, &path, Value::Null).await
 }
 
-/// Moves the slots from the first to the last one to a group, and waits until they are there.
+/// Migrates the slots `first..=last` to a group and waits for the migration to complete.
 pub async fn move_slots(node: SocketAddr, (first, last): (u16, u16), to: u64) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/slots?wait={CHANGE_WAIT}");
-    done(call(node, Method::POST, &path, json!({"first": first, "last": last, "to": to})).await?)
+    ensure_completed(call(node, Method::POST, &path, json!({"first": first, "last": last, "to": to})).await?)
 }
 
-/// Takes a node out of the cluster and waits until it is out.
+/// Removes a node from the cluster and waits for the removal to complete.
 pub async fn remove_member(node: SocketAddr, member: u64) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/members/{member}?wait={CHANGE_WAIT}");
-    done(call(node, Method::DELETE, &path, Value::Null).await?)
+    ensure_completed(call(node, Method::DELETE, &path, Value::Null).await?)
 }
 
-/// The change has been made: 200, where 202 would mean that it still runs.
-fn done(answer: Answer) -> anyhow::Result<()> {
-    if answer.status.as_u16() != 200 {
-        bail!("{}: {}", answer.status, String::from_utf8_lossy(&answer.body));
+/// Requires status 200. A 202 would mean that the operation is still running.
+fn ensure_completed(response: HttpResponse) -> anyhow::Result<()> {
+    if response.status.as_u16() != 200 {
+        bail!("{}: {}", response.status, String::from_utf8_lossy(&response.body));
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Where the `quorate` program is: beside the test program. Built first, once, so that tests never run an old one.
+//! Locates the `quorate` binary next to the test executable. It is built once first, so tests never run a
+//! stale binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,14 +7,14 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-/// The `quorate` program of the profile these tests are built in. `QUORATE_BIN` names another.
+/// The `quorate` binary for the build profile of these tests. `QUORATE_BIN` overrides it.
 pub fn quorate() -> anyhow::Result<PathBuf> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let found = BINARY.get_or_init(|| locate().map_err(|error| format!("{error:#}")));
     found.clone().map_err(|error| anyhow!(error))
 }
 
-/// What that program says its version is.
+/// The version that the binary reports.
 pub fn version() -> anyhow::Result<String> {
     let output = Command::new(quorate()?).arg("version").output().context("run quorate version")?;
     ensure!(output.status.success(), "quorate version: {}", output.status);
@@ -24,28 +25,28 @@ fn locate() -> anyhow::Result<PathBuf> {
     if let Some(named) = std::env::var_os("QUORATE_BIN") {
         return Ok(named.into());
     }
-    let test = std::env::current_exe().context("find the test program")?;
-    let folder = profile_folder(&test).context("the test program is not in a target folder")?;
-    build(folder)?;
-    let binary = folder.join(format!("quorate{}", std::env::consts::EXE_SUFFIX));
-    ensure!(binary.is_file(), "cargo build left no {}", binary.display());
+    let test = std::env::current_exe().context("find the test executable")?;
+    let dir = profile_dir(&test).context("the test executable is not in a target directory")?;
+    build(dir)?;
+    let binary = dir.join(format!("quorate{}", std::env::consts::EXE_SUFFIX));
+    ensure!(binary.is_file(), "cargo build did not produce {}", binary.display());
     Ok(binary)
 }
 
-/// `target/debug` of `target/debug/deps/cluster-0123`.
-fn profile_folder(test: &Path) -> Option<&Path> {
-    let folder = test.parent()?;
-    if folder.file_name()? == "deps" { folder.parent() } else { Some(folder) }
+/// Returns `target/debug` for `target/debug/deps/cluster-0123`.
+fn profile_dir(test: &Path) -> Option<&Path> {
+    let dir = test.parent()?;
+    if dir.file_name()? == "deps" { dir.parent() } else { Some(dir) }
 }
 
-/// Cargo does nothing when the program is up to date. The whole workspace is named so that features are those
-/// of `cargo test --workspace`, and nothing is compiled twice.
-fn build(folder: &Path) -> anyhow::Result<()> {
-    let profile = match folder.file_name().and_then(|name| name.to_str()) {
+/// Builds the binary; a no-op if it is up to date. `--workspace` selects the same features as `cargo test
+/// --workspace`, so nothing is compiled twice.
+fn build(dir: &Path) -> anyhow::Result<()> {
+    let profile = match dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
         Some(other) => other,
     };
-    let target = folder.parent().context("the profile's folder has no parent")?;
+    let target = dir.parent().context("the profile directory has no parent")?;
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--quiet", "--workspace", "--bin", "quorate", "--profile", profile])
         .arg("--target-dir")

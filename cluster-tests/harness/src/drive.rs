@@ -1,4 +1,4 @@
-//! Workloads against a cluster to which nothing is done: what they cost, and whether every answer was right.
+//! Runs workloads against a fault-free cluster, to measure their performance and check their results.
 
 use std::fmt;
 use std::io::Write;
@@ -14,36 +14,37 @@ use crate::workload::{Mix, Protocol, Workload};
 use crate::binary;
 use quorate_checker::history;
 
-/// What the run may take beyond its time: forming the cluster, reading all keys again, judging.
-const BESIDES: Duration = Duration::from_secs(300);
+/// Extra time allowed for bootstrap, the final reads and checking.
+const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// One run.
+/// The parameters of a fault-free run.
 #[derive(Debug, Clone)]
-pub struct Drive {
-    /// What clients do.
+pub struct WorkloadRun {
+    /// The workload mix.
     pub mix: Mix,
-    /// What they speak.
+    /// The client protocol.
     pub protocol: Protocol,
-    /// For how long.
+    /// Duration of the run, in seconds.
     pub seconds: u64,
     /// Number of clients.
     pub clients: u64,
-    /// Operations, or batches of them, a second; `None`: as many as are answered.
+    /// Operations (or batches) per second; `None` means as fast as responses arrive.
     pub rate: Option<f64>,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     pub nodes: u64,
-    /// Data groups.
+    /// Number of data groups.
     pub groups: u32,
-    /// Keys that registers share.
+    /// Number of keys shared by the register workloads.
     pub keys: u64,
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
-    /// Where history and report go; beside the nodes' logs, which are kept on failure only, when not given.
+    /// Directory for the history and report. By default they go next to the nodes' logs, which are kept only
+    /// on failure.
     pub out: Option<PathBuf>,
 }
 
-/// The command that makes the same choices again.
-impl fmt::Display for Drive {
+/// Formats the command that reproduces this run.
+impl fmt::Display for WorkloadRun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { mix, protocol, seconds, clients, rate, nodes, groups, keys, seed, .. } = self;
         write!(
@@ -55,38 +56,39 @@ impl fmt::Display for Drive {
     }
 }
 
-impl Drive {
-    /// Runs, judges, and prints a table with a row for each workload. An error if any answer was wrong.
+impl WorkloadRun {
+    /// Runs the workloads, checks the history, and prints a table with one row per workload. Returns an error
+    /// on any violation.
     pub async fn run(&self, to: &mut impl Write) -> anyhow::Result<()> {
-        let cannot: Vec<String> =
-            self.mix.kinds().filter(|kind| !self.protocol.can(*kind)).map(|kind| kind.to_string()).collect();
-        ensure!(cannot.is_empty(), "{} cannot be done over {}", cannot.join(", "), self.protocol);
-        let limit = Duration::from_secs(self.seconds) + BESIDES;
-        let options = Options { groups: Some(self.groups), limit: Some(limit), ..Options::default() };
-        with_cluster(self.nodes, options, async |cluster| self.on(cluster, to).await)
+        let unsupported: Vec<String> =
+            self.mix.kinds().filter(|kind| !self.protocol.supports(*kind)).map(|kind| kind.to_string()).collect();
+        ensure!(unsupported.is_empty(), "workloads {} are not supported over {}", unsupported.join(", "), self.protocol);
+        let limit = Duration::from_secs(self.seconds) + OVERHEAD_TIMEOUT;
+        let options = Options { groups: Some(self.groups), timeout: Some(limit), ..Options::default() };
+        with_cluster(self.nodes, options, async |cluster| self.run_on(cluster, to).await)
             .await
-            .with_context(|| format!("to try again: {self}"))
+            .with_context(|| format!("to reproduce: {self}"))
     }
 
-    async fn on(&self, cluster: &mut Cluster, to: &mut impl Write) -> anyhow::Result<()> {
-        let nodes = cluster.speaking(self.protocol);
+    async fn run_on(&self, cluster: &mut Cluster, to: &mut impl Write) -> anyhow::Result<()> {
+        let nodes = cluster.endpoints_for(self.protocol);
         let running = self.workload().start(nodes.clone());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
         let history = running.finish(&nodes, 0).await?;
-        let folder = self.out.clone().unwrap_or_else(|| cluster.folder().to_owned());
-        std::fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-        history::write(&folder.join(HISTORY), &history)?;
-        let run = self.facts()?;
-        run.write(&folder)?;
-        let judging = tokio::task::spawn_blocking(move || {
+        let dir = self.out.clone().unwrap_or_else(|| cluster.dir().to_owned());
+        std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+        history::write(&dir.join(HISTORY), &history)?;
+        let run = self.run_info()?;
+        run.write(&dir)?;
+        let checking = tokio::task::spawn_blocking(move || {
             let verdict = run.check(&history);
             let report = Report::of(run, &history, &verdict, &[]);
             (Summary::of(&history, &verdict), verdict, report)
         });
-        let (summary, verdict, report) = judging.await?;
-        report.write(&folder)?;
+        let (summary, verdict, report) = checking.await?;
+        report.write(&dir)?;
         write!(to, "{summary}")?;
-        ensure!(verdict.is_ok(), "{verdict}{}", folder.display());
+        ensure!(verdict.is_ok(), "{verdict}{}", dir.display());
         Ok(())
     }
 
@@ -102,7 +104,7 @@ impl Drive {
         }
     }
 
-    fn facts(&self) -> anyhow::Result<Run> {
+    fn run_info(&self) -> anyhow::Result<Run> {
         let facts = [
             ("workload", self.mix.to_string()),
             ("protocol", self.protocol.to_string()),
@@ -121,8 +123,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_names_every_choice() {
-        let drive = Drive {
+    fn reproduce_command_includes_every_option() {
+        let drive = WorkloadRun {
             mix: "ttl=2,lease".parse().unwrap(),
             protocol: Protocol::RespCluster,
             seconds: 30,
@@ -135,7 +137,7 @@ mod tests {
             out: None,
         };
         let command = drive.to_string();
-        let wanted = "run --workload ttl=2,lease --seconds 30 --clients 8 --nodes 3 --groups 2 --keys 24 --seed 7 --protocol resp-cluster --rate 250.5";
-        assert!(command.ends_with(wanted), "{command}");
+        let expected = "run --workload ttl=2,lease --seconds 30 --clients 8 --nodes 3 --groups 2 --keys 24 --seed 7 --protocol resp-cluster --rate 250.5";
+        assert!(command.ends_with(expected), "{command}");
     }
 }

@@ -1,6 +1,6 @@
-//! HTTP/1.1 requests over kept connections, exact about what may have reached the server.
+//! An HTTP/1.1 client with persistent connections that tracks whether a request may have reached the server.
 //!
-//! No request is ever sent twice. A request is [`Lost::NotSent`] only if no byte of it can have left.
+//! Requests are never resent. A request is [`SendError::NotSent`] only if none of its bytes can have been sent.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -17,19 +17,19 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
-    /// Its status.
+pub struct HttpResponse {
+    /// The status code.
     pub status: StatusCode,
-    /// Its headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// Its whole body.
+    /// The complete body.
     pub body: Bytes,
 }
 
-impl Answer {
-    /// The body as JSON; `null` when it is none.
+impl HttpResponse {
+    /// The body as JSON, or `null` if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
@@ -40,12 +40,12 @@ impl Answer {
         Ok(serde_json::from_slice(&self.body)?)
     }
 
-    /// A header that holds a number, in quotes or not.
+    /// Parses a numeric header, with or without quotes.
     pub fn number(&self, header: &str) -> Option<u64> {
         self.headers.get(header)?.to_str().ok()?.trim_matches('"').parse().ok()
     }
 
-    /// The last part of the problem's type, such as `no-leader`; empty when the answer is no problem.
+    /// The last segment of the problem type, such as `no-leader`. Empty if the response is not an error.
     pub fn problem(&self) -> String {
         let body = self.json();
         body["type"].as_str().and_then(|kind| kind.rsplit('/').next()).unwrap_or_default().to_owned()
@@ -57,49 +57,49 @@ impl Answer {
     }
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum Lost {
+pub enum SendError {
     /// Nothing was sent: there was no connection.
     #[error("not sent: {0}")]
     NotSent(String),
     /// The request, or part of it, may have arrived.
-    #[error("sent, no answer: {0}")]
-    NoAnswer(String),
+    #[error("sent, no response: {0}")]
+    NoResponse(String),
 }
 
-/// Connections to nodes, one each.
+/// An HTTP client with one connection per node.
 #[derive(Debug, Default)]
-pub struct Http {
+pub struct HttpClient {
     connections: HashMap<SocketAddr, SendRequest<Full<Bytes>>>,
     opened: HashMap<SocketAddr, u64>,
 }
 
-impl Http {
-    /// Sends a request and reads the whole answer within `limit`. A connection that failed is given up.
+impl HttpClient {
+    /// Sends a request and reads the complete response within `limit`. The connection is dropped if it fails.
     pub async fn send(
         &mut self,
         to: SocketAddr,
         mut request: Request<Full<Bytes>>,
         limit: Duration,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<HttpResponse, SendError> {
         let deadline = Instant::now() + limit;
         let mut connection = self.connection(to, deadline).await?;
-        let host = to.to_string().parse().map_err(|_| Lost::NotSent(format!("no host name: {to}")))?;
+        let host = to.to_string().parse().map_err(|_| SendError::NotSent(format!("no host name: {to}")))?;
         request.headers_mut().insert(hyper::header::HOST, host);
         let exchange = async {
-            let answer = connection.send_request(request).await?;
-            let (head, body) = answer.into_parts();
+            let response = connection.send_request(request).await?;
+            let (head, body) = response.into_parts();
             let body = body.collect().await?.to_bytes();
-            Ok::<_, hyper::Error>(Answer { status: head.status, headers: head.headers, body })
+            Ok::<_, hyper::Error>(HttpResponse { status: head.status, headers: head.headers, body })
         };
-        let answer = match timeout_at(deadline, exchange).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(Lost::NoAnswer(error.to_string())),
-            Err(_) => return Err(Lost::NoAnswer(format!("timeout after {limit:?}"))),
+        let response = match timeout_at(deadline, exchange).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return Err(SendError::NoResponse(error.to_string())),
+            Err(_) => return Err(SendError::NoResponse(format!("timeout after {limit:?}"))),
         };
         self.connections.insert(to, connection);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Connections opened to a node so far.
@@ -107,12 +107,13 @@ impl Http {
         self.opened.get(&to).copied().unwrap_or(0)
     }
 
-    /// The open connection to a node, or a new one; taken out, to be put back after a good answer.
+    /// Takes the open connection to a node, or opens a new one. The caller puts it back after a complete
+    /// response.
     async fn connection(
         &mut self,
         to: SocketAddr,
         deadline: Instant,
-    ) -> Result<SendRequest<Full<Bytes>>, Lost> {
+    ) -> Result<SendRequest<Full<Bytes>>, SendError> {
         if let Some(mut open) = self.connections.remove(&to)
             && let Ok(Ok(())) = timeout_at(deadline, open.ready()).await
         {
@@ -125,9 +126,9 @@ impl Http {
         };
         let connected = timeout_at(deadline, connect).await;
         let (sender, connection) =
-            connected.unwrap_or_else(|_| Err("timeout".into())).map_err(Lost::NotSent)?;
+            connected.unwrap_or_else(|_| Err("timeout".into())).map_err(SendError::NotSent)?;
         *self.opened.entry(to).or_default() += 1;
-        // Its errors reach the sender.
+        // Connection errors are reported through the sender.
         tokio::spawn(connection);
         Ok(sender)
     }

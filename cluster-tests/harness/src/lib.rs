@@ -1,20 +1,21 @@
-//! Jepsen-style checks of Quorate: drive real nodes, hurt them, record what clients saw, judge it.
+//! Jepsen-style tests for Quorate: run real nodes, inject faults, record what clients observe, and check it.
 //!
-//! - [`history`]: what clients asked and were told, as JSON lines;
-//! - [`edn`]: the same as Jepsen and Knossos write it;
-//! - [`checker`]: pure functions from a history to a [`quorate_checker::Verdict`];
-//! - [`timeline`]: a failing history as a drawing;
-//! - [`disk`]: a disk that loses, tears, fails and fills, under real processes;
-//! - [`cluster`]: real `quorate` processes on this machine, and the faults done to them;
-//! - [`netns`]: a network namespace for every node, and wires between them that fail in every way;
-//! - [`memory`]: whether nodes keep to their memory;
-//! - [`nemesis`]: rounds in which all of this goes wrong at once, drawn from a seed;
-//! - [`http`], [`client`]: an HTTP client that maps every answer to `ok`, `fail` or `unknown`, exactly;
-//! - [`admin`]: what the cluster says of itself, and changes of its members;
-//! - [`workload`]: concurrent clients that write a history until told to stop; [`drive`] does no more than that;
-//! - [`report`]: faults over time, and what a run did, for people.
+//! - [`history`]: client operations and their results, as JSON lines;
+//! - [`edn`]: histories in the EDN format of Jepsen and Knossos;
+//! - [`checker`]: pure functions from a history to a [`checker::Verdict`];
+//! - [`timeline`]: an HTML visualisation of a failing history;
+//! - [`disk`]: disk fault injection for real processes (lost and torn writes, I/O errors, disk full);
+//! - [`cluster`]: local `quorate` processes and the faults injected into them;
+//! - [`netns`]: a network namespace per node, for network fault injection;
+//! - [`memory`]: checks that nodes stay within their memory limits;
+//! - [`nemesis`]: seeded rounds that combine all these faults;
+//! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
+//! - [`admin`]: cluster status queries and membership changes;
+//! - [`workload`]: concurrent clients that record a history until stopped; [`drive`] runs them without
+//!   faults;
+//! - [`report`]: human-readable fault timelines and run summaries.
 //!
-//! The checker relies on none of the rest, so that a simulation can use it as well.
+//! The checker does not depend on the harness, so the simulator can use it too.
 
 pub mod admin;
 pub mod binary;

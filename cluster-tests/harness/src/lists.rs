@@ -1,5 +1,5 @@
-//! Clients of the Redis protocol whose operations are transactions over lists in all groups: scripts, `MULTI`, `MGET`
-//! and single commands, mixed. [`quorate_checker::transactions`] judges what they saw.
+//! A Redis protocol workload of list transactions across all groups, mixing scripts, `MULTI`, `MGET` and
+//! single commands. [`crate::checker::transactions`] checks the history.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use quorate_checker::transactions;
 use quorate_checker::transactions::{MicroOp, Transaction};
-use crate::client::{ListOperation, Resp, Together};
+use crate::client::{ListOperation, RespClient, TxnMethod};
 use quorate_checker::history::Outcome;
 use quorate_checker::edn;
 use crate::wait;
@@ -26,16 +26,16 @@ use crate::wait;
 pub const HISTORY: &str = "lists.edn";
 /// Lists in use at once. Their slots are in all groups.
 const LISTS: u64 = 6;
-/// How long a list is in use: reads show all of it.
-const USED_FOR: Duration = Duration::from_secs(5);
+/// How long a list stays in use. Limited because reads return whole lists.
+const LIST_LIFETIME: Duration = Duration::from_secs(5);
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
 /// Longest pause between two transactions of a client.
 const PAUSE_MS_MAX: u64 = 40;
-/// The elements of two clients are so far apart, so no element is appended twice.
+/// The size of each client's range of elements, which keeps elements unique.
 const ELEMENTS_STEP: u64 = 1_000_000;
 
-/// Clients at work until told to stop, or dropped.
+/// Running list clients. They stop on request or when dropped.
 #[derive(Debug)]
 pub struct ListClients {
     stop: watch::Sender<bool>,
@@ -44,7 +44,7 @@ pub struct ListClients {
 }
 
 impl ListClients {
-    /// Starts clients that speak to the plain ports of these nodes.
+    /// Starts clients that connect to the standalone ports of these nodes.
     pub fn start(nodes: &[(u64, SocketAddr)], clients: u64, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (succeeded, epoch) = (Arc::<AtomicU64>::default(), Instant::now());
@@ -53,7 +53,7 @@ impl ListClients {
             let client = ListClient {
                 id,
                 random: StdRng::seed_from_u64(seed.wrapping_add(id)),
-                resp: Resp::default(),
+                resp: RespClient::default(),
                 nodes: nodes.iter().map(|(_, address)| *address).collect(),
                 epoch,
                 appended: 0,
@@ -65,19 +65,19 @@ impl ListClients {
     }
 
     /// Waits until `count` more transactions have succeeded, each within `pause_max` of the one before.
-    pub async fn succeed(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+    pub async fn await_successes(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
         wait::grows("another transaction succeeds", &self.succeeded, count, pause_max).await
     }
 
-    /// Stops the clients, writes what they saw into a folder, and judges it.
-    pub async fn judge(mut self, folder: &Path) -> anyhow::Result<Vec<Transaction>> {
+    /// Stops the clients, writes their history to a directory, and checks it.
+    pub async fn stop_and_check(mut self, dir: &Path) -> anyhow::Result<Vec<Transaction>> {
         self.stop.send_replace(true);
         let mut history = Vec::new();
         while let Some(seen) = self.tasks.join_next().await {
             history.extend(seen?);
         }
         history.sort_by_key(|transaction| transaction.call_ns);
-        let file = folder.join(HISTORY);
+        let file = dir.join(HISTORY);
         std::fs::write(&file, edn::transactions_to_text(&history))?;
         let verdict = transactions::check(&history);
         ensure!(verdict.is_ok(), "history {}: {verdict}", file.display());
@@ -88,7 +88,7 @@ impl ListClients {
 struct ListClient {
     id: u64,
     random: StdRng,
-    resp: Resp,
+    resp: RespClient,
     nodes: Vec<SocketAddr>,
     epoch: Instant,
     appended: u64,
@@ -109,11 +109,11 @@ impl ListClient {
 
     async fn transact(&mut self) -> Transaction {
         let node = self.nodes.choose(&mut self.random).copied().expect("there are nodes");
-        let (operations, how) = self.choose();
+        let (operations, method) = self.choose();
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
-        let (outcome, lists) = self.resp.transact(node, &operations, how).await;
+        let (outcome, lists) = self.resp.transact(node, &operations, method).await;
         let return_ns = self.epoch.elapsed().as_nanos() as u64;
-        // Without an answer nobody knows what was read.
+        // Without a reply, the read results are unknown.
         let seen = |((key, element), list): (ListOperation, Option<&Vec<u64>>)| match element {
             Some(element) => Some(MicroOp::Append { key, element }),
             None => Some(MicroOp::Read { key, list: list?.clone() }),
@@ -124,21 +124,21 @@ impl ListClient {
     }
 
     /// Chooses lists, whether to read each or to append to it, and by which commands.
-    fn choose(&mut self) -> (Vec<ListOperation>, Together) {
-        let generation = self.epoch.elapsed().as_secs() / USED_FOR.as_secs();
+    fn choose(&mut self) -> (Vec<ListOperation>, TxnMethod) {
+        let generation = self.epoch.elapsed().as_secs() / LIST_LIFETIME.as_secs();
         let mut lists: Vec<String> = (0..LISTS).map(|list| format!("list-{list}-{generation}")).collect();
         lists.shuffle(&mut self.random);
         lists.truncate(self.random.random_range(1..=LISTS_MAX));
-        let how = [Together::Script, Together::Multi, Together::Single, Together::Read];
-        let how = how.choose(&mut self.random).copied().unwrap_or(Together::Script);
-        if how == Together::Single {
+        let method = [TxnMethod::Script, TxnMethod::Multi, TxnMethod::Single, TxnMethod::Read];
+        let method = method.choose(&mut self.random).copied().unwrap_or(TxnMethod::Script);
+        if method == TxnMethod::Single {
             lists.truncate(1);
         }
         let mut operation = |list| {
-            let appends = how != Together::Read && self.random.random();
+            let appends = method != TxnMethod::Read && self.random.random();
             self.appended += u64::from(appends);
             (list, appends.then_some(self.id * ELEMENTS_STEP + self.appended))
         };
-        (lists.into_iter().map(&mut operation).collect(), how)
+        (lists.into_iter().map(&mut operation).collect(), method)
     }
 }

@@ -1,5 +1,5 @@
-//! Ports for nodes: below the range the kernel gives to outgoing connections, so that nobody takes a killed
-//! node's port before it is started again.
+//! Allocates node ports below the kernel's ephemeral range, so that no outgoing connection takes a killed
+//! node's port before it restarts.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -9,22 +9,22 @@ use anyhow::{Context, anyhow};
 const FIRST: u16 = 12_000;
 const COUNT: u16 = 18_000;
 
-/// A port of 127.0.0.1 that nobody listens on and that this process gave to no one before.
+/// An unused port on 127.0.0.1 that this process has not allocated before.
 pub fn free() -> anyhow::Result<SocketAddr> {
-    run(1)
+    free_range(1)
 }
 
-/// The first of `count` such ports in a row.
-pub fn run(count: u16) -> anyhow::Result<SocketAddr> {
+/// The first of `count` consecutive free ports.
+pub fn free_range(count: u16) -> anyhow::Result<SocketAddr> {
     (0..COUNT)
         .map(|_| next(count))
         .find(|&first| (first..first + count).all(is_free))
         .map(|first| SocketAddr::from((Ipv4Addr::LOCALHOST, first)))
-        .ok_or_else(|| anyhow!("no {count} free ports in a row from {FIRST}"))
+        .ok_or_else(|| anyhow!("no {count} consecutive free ports from {FIRST}"))
         .context("find free ports")
 }
 
-/// Each process starts at another place, so that two test programs seldom meet.
+/// Each process starts at a different offset, so that two test binaries rarely collide.
 fn next(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 100) as u16 * (COUNT / 100);
@@ -40,12 +40,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_differ_and_taken_ones_are_passed_over() {
+    fn ports_are_distinct_and_used_ones_are_skipped() {
         let (one, two) = (free().unwrap(), free().unwrap());
         assert_ne!(one, two);
-        let row = run(3).unwrap().port();
+        let row = free_range(3).unwrap().port();
         assert!((row..row + 3).all(is_free));
-        let _held = TcpListener::bind(one).unwrap();
+        let _listener = TcpListener::bind(one).unwrap();
         assert!(!is_free(one.port()));
     }
 }

@@ -1,4 +1,4 @@
-//! One `quorate` process: started, signalled, waited for, and never left behind.
+//! Manages one `quorate` child process: start, signals, waiting, and cleanup on drop.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -11,33 +11,33 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait;
 
-/// What stands in a log before the command of each process that writes to it.
+/// The log prefix of the line that records each process's command.
 pub(crate) const LAUNCHED: &str = "--- ";
 
 /// Lines of a log shown when a test fails.
 const TAIL_LINES: usize = 40;
 
-/// What is started, and how.
+/// The command line and environment of a process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Launch {
-    /// Commands that end by running the program as the same process, such as one that enters a namespace.
-    pub through: Vec<String>,
-    /// The program.
+    /// Wrapper commands that finally `exec` the binary, such as one that enters a namespace.
+    pub wrapper: Vec<String>,
+    /// The binary to run.
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<String>,
-    /// Variables set for it.
+    /// Its environment variables.
     pub environment: Vec<(String, String)>,
-    /// Files that a killed one leaves behind: its process id is added to each.
-    pub litter: Vec<&'static str>,
+    /// Path prefixes of files that a killed process leaves behind. The process id is appended to each.
+    pub leftovers: Vec<&'static str>,
 }
 
 impl Launch {
     fn command(&self) -> Command {
         let program = self.program.display().to_string();
-        let words: Vec<&String> = self.through.iter().chain([&program]).chain(&self.arguments).collect();
-        let mut command = Command::new(words[0]);
-        command.args(&words[1..]).envs(self.environment.iter().cloned());
+        let argv: Vec<&String> = self.wrapper.iter().chain([&program]).chain(&self.arguments).collect();
+        let mut command = Command::new(argv[0]);
+        command.args(&argv[1..]).envs(self.environment.iter().cloned());
         command
     }
 }
@@ -46,25 +46,26 @@ impl Launch {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    litter: Vec<PathBuf>,
+    leftovers: Vec<PathBuf>,
 }
 
 impl Process {
-    /// Starts a program with both outputs appended to `log`; its temporary files go beside that.
+    /// Starts a process with stdout and stderr appended to `log`. Its temporary files go in the same
+    /// directory.
     pub fn start(launch: &Launch, log: &Path) -> anyhow::Result<Self> {
         let mut out: File = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = launch.command();
         writeln!(out, "{LAUNCHED}{command:?}")?;
         let child = command
             .env("NO_COLOR", "1")
-            .envs(log.parent().map(|folder| ("TMPDIR", folder)))
+            .envs(log.parent().map(|dir| ("TMPDIR", dir)))
             .stdin(Stdio::null())
             .stderr(out.try_clone()?)
             .stdout(out)
             .spawn()
             .with_context(|| format!("start {}", launch.program.display()))?;
-        let litter = launch.litter.iter().map(|prefix| format!("{prefix}{}", child.id()).into()).collect();
-        Ok(Self { child, litter })
+        let leftovers = launch.leftovers.iter().map(|prefix| format!("{prefix}{}", child.id()).into()).collect();
+        Ok(Self { child, leftovers })
     }
 
     /// SIGKILL, and waits until the process is gone.
@@ -85,24 +86,24 @@ impl Process {
     }
 
     /// SIGTERM; does not wait.
-    pub fn ask_to_end(&self) -> anyhow::Result<()> {
+    pub fn send_sigterm(&self) -> anyhow::Result<()> {
         self.signal(Signal::TERM)
     }
 
-    /// SIGTERM, and waits for the process to end by itself.
+    /// Sends SIGTERM and waits for the process to exit.
     pub async fn terminate(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        self.ask_to_end()?;
+        self.send_sigterm()?;
         self.exited(within).await
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit.
     pub async fn exited(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        wait::until("the process ends", within, async || self.try_exited().transpose()).await?
+        wait::until("the process exits", within, async || self.try_exited().transpose()).await?
     }
 
-    /// How the process ended, if it has.
+    /// The exit status, if the process has exited.
     pub fn try_exited(&mut self) -> anyhow::Result<Option<ExitStatus>> {
-        self.child.try_wait().context("look after the process")
+        self.child.try_wait().context("poll the process")
     }
 
     /// Its process id.
@@ -118,17 +119,17 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Fails only when the process has ended already, which is what is wanted.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        for file in &self.litter {
-            // One that ended by itself has taken it away.
+        for file in &self.leftovers {
+            // A process that exited normally has already removed the file.
             let _ = std::fs::remove_file(file);
         }
     }
 }
 
-/// Runs a program to its end: exit code, stdout, stderr.
+/// Runs a binary to completion and returns its exit code, stdout and stderr.
 pub async fn run(program: PathBuf, arguments: &[&str]) -> anyhow::Result<(i32, String, String)> {
     let mut command = Command::new(program);
     command.args(arguments).env("NO_COLOR", "1").env_remove("QUORATE_ENDPOINT").stdin(Stdio::null());

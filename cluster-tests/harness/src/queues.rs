@@ -1,5 +1,5 @@
-//! Producers and consumers of one queue, as workers use it, and what must be true of the numbers that went through it: nobody gets
-//! one twice, and none that was acknowledged is lost. Producers add their numbers to a set as well, which must have them at last.
+//! A work queue workload. No number may be popped twice, and no acknowledged push may be lost. Producers also
+//! add their numbers to a set, which must contain them at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,55 +12,56 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::client::Resp;
+use crate::client::RespClient;
 use quorate_checker::history::Outcome;
 use crate::wait;
 
 const QUEUE: &str = "queue";
-/// In the slot of the queue.
+/// Hashes to the same slot as the queue.
 const SET: &str = "{queue}set";
-/// The numbers of two producers are so far apart, so none is pushed twice.
+/// The size of each producer's range of numbers, which keeps numbers unique.
 const NUMBERS_STEP: u64 = 1_000_000;
-/// The pause of a client that was refused.
+/// How long a client pauses after an error.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What clients know of the numbers that went through a queue.
+/// The history of a queue workload.
 #[derive(Debug, Default)]
 pub struct QueueHistory {
-    /// What became of each push.
+    /// The outcome of each push.
     pub pushed: BTreeMap<u64, Outcome>,
     /// The numbers that consumers got, in any order.
-    pub taken: Vec<u64>,
-    /// How often a consumer cannot know whether it has taken a number.
-    pub unsure: usize,
-    /// What became of adding each number to the set.
+    pub popped: Vec<u64>,
+    /// The number of pops with unknown outcome.
+    pub unknown_pops: usize,
+    /// The outcome of adding each number to the set.
     pub added: BTreeMap<u64, Outcome>,
-    /// The numbers that the set had at last.
+    /// The set's final members.
     pub members: BTreeSet<u64>,
 }
 
 impl QueueHistory {
-    /// Judges the history of a queue that is empty at last.
+    /// Checks the history of a queue that has been drained.
     ///
     /// # Errors
-    /// If a number came twice or out of nowhere, or if more are lost than consumers can have taken without knowing.
+    /// If a number was popped twice or without being pushed, or if more are missing than the unknown pops
+    /// explain.
     pub fn check(&self) -> anyhow::Result<()> {
-        let mut taken = BTreeSet::new();
-        for number in &self.taken {
-            ensure!(taken.insert(number), "{number} was taken twice");
+        let mut popped = BTreeSet::new();
+        for number in &self.popped {
+            ensure!(popped.insert(number), "{number} was popped twice");
             match self.pushed.get(number) {
                 Some(Outcome::Ok | Outcome::Unknown) => {}
-                pushed => bail!("{number} was taken, and its push: {pushed:?}"),
+                pushed => bail!("{number} was popped, but the outcome of its push is {pushed:?}"),
             }
         }
         let acknowledged = self.pushed.iter().filter(|(_, outcome)| **outcome == Outcome::Ok);
         let lost: Vec<_> =
-            acknowledged.map(|(number, _)| number).filter(|number| !taken.contains(number)).collect();
+            acknowledged.map(|(number, _)| number).filter(|number| !popped.contains(number)).collect();
         ensure!(
-            lost.len() <= self.unsure,
-            "{} are lost and {} takes are open: {lost:?}",
+            lost.len() <= self.unknown_pops,
+            "{} numbers are missing, but only {} pops are unknown: {lost:?}",
             lost.len(),
-            self.unsure
+            self.unknown_pops
         );
         self.check_set()
     }
@@ -68,71 +69,71 @@ impl QueueHistory {
     fn check_set(&self) -> anyhow::Result<()> {
         for (number, outcome) in &self.added {
             let is_member = self.members.contains(number);
-            ensure!(is_member || *outcome != Outcome::Ok, "{number} was added, and the set has lost it");
-            ensure!(!is_member || *outcome != Outcome::Fail, "{number} was not added, and the set has it");
+            ensure!(is_member || *outcome != Outcome::Ok, "{number} was added but is missing from the set");
+            ensure!(!is_member || *outcome != Outcome::Fail, "{number} is in the set although adding it failed");
         }
-        let strange = self.members.iter().find(|number| !self.added.contains_key(number));
-        ensure!(strange.is_none(), "nobody added {strange:?}");
+        let phantom = self.members.iter().find(|number| !self.added.contains_key(number));
+        ensure!(phantom.is_none(), "{phantom:?} is in the set but was never added");
         Ok(())
     }
 
     fn join(&mut self, other: Self) {
         self.pushed.extend(other.pushed);
-        self.taken.extend(other.taken);
-        self.unsure += other.unsure;
+        self.popped.extend(other.popped);
+        self.unknown_pops += other.unknown_pops;
         self.added.extend(other.added);
     }
 }
 
-/// Clients at work until told to stop, or dropped.
+/// Running producers and consumers. They stop on request or when dropped.
 #[derive(Debug)]
 pub struct QueueClients {
     stop: watch::Sender<bool>,
     tasks: JoinSet<QueueHistory>,
-    taken: Arc<AtomicU64>,
+    popped: Arc<AtomicU64>,
 }
 
 impl QueueClients {
-    /// Starts as many producers as consumers, which speak to the plain ports of these nodes.
+    /// Starts `pairs` producers and consumers, which connect to the standalone ports of these nodes.
     pub fn start(nodes: &[(u64, SocketAddr)], pairs: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let (mut tasks, taken) = (JoinSet::new(), Arc::<AtomicU64>::default());
+        let (mut tasks, popped) = (JoinSet::new(), Arc::<AtomicU64>::default());
         let nodes: Vec<SocketAddr> = nodes.iter().map(|(_, address)| *address).collect();
         for id in 0..pairs {
             tasks.spawn(produce(nodes.clone(), id, stopped.clone()));
-            tasks.spawn(consume(nodes.clone(), id as usize, stopped.clone(), taken.clone()));
+            tasks.spawn(consume(nodes.clone(), id as usize, stopped.clone(), popped.clone()));
         }
-        Self { stop, tasks, taken }
+        Self { stop, tasks, popped }
     }
 
-    /// Waits until `count` more numbers were taken, each within `pause_max` of the one before.
-    pub async fn take(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
-        wait::grows("another number is taken", &self.taken, count, pause_max).await
+    /// Waits until `count` more numbers were popped, each within `pause_max` of the previous one.
+    pub async fn await_pops(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+        wait::grows("another number is popped", &self.popped, count, pause_max).await
     }
 
-    /// Stops the clients, empties the queue, and judges what they saw.
-    pub async fn judge(mut self, node: SocketAddr) -> anyhow::Result<QueueHistory> {
+    /// Stops the clients, drains the queue, and checks the history.
+    pub async fn stop_and_check(mut self, node: SocketAddr) -> anyhow::Result<QueueHistory> {
         self.stop.send_replace(true);
         let mut history = QueueHistory::default();
         while let Some(seen) = self.tasks.join_next().await {
             history.join(seen?);
         }
-        let mut resp = Resp::default();
+        let mut resp = RespClient::default();
         while let Some(number) =
-            resp.take(node, QUEUE).await.map_err(|lost| anyhow::anyhow!("no answer: {lost:?}"))?
+            resp.pop(node, QUEUE).await.map_err(|lost| anyhow::anyhow!("no reply: {lost:?}"))?
         {
-            history.taken.push(number);
+            history.popped.push(number);
         }
         let members = resp.members(node, SET).await;
         history.members =
-            members.map_err(|lost| anyhow::anyhow!("no answer: {lost:?}"))?.into_iter().collect();
+            members.map_err(|lost| anyhow::anyhow!("no reply: {lost:?}"))?.into_iter().collect();
         history.check()?;
         Ok(history)
     }
 }
 
 async fn produce(nodes: Vec<SocketAddr>, id: u64, stopped: watch::Receiver<bool>) -> QueueHistory {
-    let (mut resp, mut history) = (Resp::default(), QueueHistory::default());
+    let (mut resp, mut history) = (RespClient::default(), QueueHistory::default());
     for (number, node) in (id * NUMBERS_STEP..).zip(nodes.iter().cycle()) {
         if *stopped.borrow() {
             break;
@@ -149,20 +150,20 @@ async fn consume(
     nodes: Vec<SocketAddr>,
     first: usize,
     stopped: watch::Receiver<bool>,
-    taken: Arc<AtomicU64>,
+    popped: Arc<AtomicU64>,
 ) -> QueueHistory {
-    let (mut resp, mut history) = (Resp::default(), QueueHistory::default());
+    let (mut resp, mut history) = (RespClient::default(), QueueHistory::default());
     for node in nodes.iter().cycle().skip(first % nodes.len()) {
         if *stopped.borrow() {
             break;
         }
-        match resp.take(*node, QUEUE).await {
+        match resp.pop(*node, QUEUE).await {
             Ok(number) => {
-                taken.fetch_add(number.iter().len() as u64, Ordering::Relaxed);
-                history.taken.extend(number);
+                popped.fetch_add(number.iter().len() as u64, Ordering::Relaxed);
+                history.popped.extend(number);
             }
             Err(outcome) => {
-                history.unsure += usize::from(outcome == Outcome::Unknown);
+                history.unknown_pops += usize::from(outcome == Outcome::Unknown);
                 sleep(PAUSE).await;
             }
         }
@@ -175,22 +176,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_come_twice_or_never_or_from_nowhere_are_found() {
+    fn duplicate_lost_and_phantom_numbers_are_detected() {
         let pushed = BTreeMap::from([(1, Outcome::Ok), (2, Outcome::Unknown), (3, Outcome::Fail)]);
-        let check = |taken: &[u64], unsure| {
-            QueueHistory { pushed: pushed.clone(), taken: taken.to_vec(), unsure, ..QueueHistory::default() }
+        let check = |popped: &[u64], unknown_pops| {
+            QueueHistory { pushed: pushed.clone(), popped: popped.to_vec(), unknown_pops, ..QueueHistory::default() }
                 .check()
                 .map_err(|error| error.to_string())
         };
         assert_eq!((check(&[1], 0), check(&[2, 1], 0), check(&[], 1)), (Ok(()), Ok(()), Ok(())));
-        assert_eq!(check(&[1, 1], 1), Err("1 was taken twice".into()));
-        assert_eq!(check(&[2], 0), Err("1 are lost and 0 takes are open: [1]".into()));
+        assert_eq!(check(&[1, 1], 1), Err("1 was popped twice".into()));
+        assert_eq!(check(&[2], 0), Err("1 numbers are missing, but only 0 pops are unknown: [1]".into()));
         assert!(check(&[1, 3], 0).is_err(), "the push was refused");
-        assert!(check(&[1, 4], 0).is_err(), "nobody pushed it");
+        assert!(check(&[1, 4], 0).is_err(), "it was never pushed");
     }
 
     #[test]
-    fn a_set_has_what_was_added_and_nothing_else() {
+    fn set_must_contain_exactly_the_added_numbers() {
         let added = BTreeMap::from([(1, Outcome::Ok), (2, Outcome::Unknown), (3, Outcome::Fail)]);
         let check = |members: &[u64]| {
             let members = members.iter().copied().collect();

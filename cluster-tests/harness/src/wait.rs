@@ -1,4 +1,4 @@
-//! Waiting for a condition, with a deadline: tests never sleep for a guess.
+//! Polls for conditions with a deadline, so that tests never sleep for a guessed time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{Instant, sleep};
 
-/// Between two looks at a condition.
+/// The interval between polls.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Looks until `condition` gives a value; an error that names `what` once `within` has passed.
+/// Polls until `condition` returns a value. Fails with a message that includes `what` once `within` has
+/// passed.
 pub async fn until<T>(
     what: &str,
     within: Duration,
@@ -27,8 +28,8 @@ pub async fn until<T>(
     }
 }
 
-/// Waits until `counter` has grown by `count`; an error that names `what` once it has stood still for `pause_max`. How fast it
-/// grows depends on what else the machine does, so only the whole test's limit bounds that.
+/// Waits until `counter` has increased by `count`. Fails with a message that includes `what` if it stalls for
+/// `pause_max`. Its rate depends on the machine's load, so only the test's timeout limits the total time.
 pub async fn grows(what: &str, counter: &AtomicU64, count: u64, pause_max: Duration) -> anyhow::Result<()> {
     let first = counter.load(Ordering::Relaxed);
     let mut last = first;
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_counter_may_grow_slowly_but_not_stand_still() {
+    async fn counter_may_grow_slowly_but_not_stall() {
         let (counter, second) = (AtomicU64::new(7), Duration::from_secs(1));
         let add = async |times| {
             for _ in 0..times {

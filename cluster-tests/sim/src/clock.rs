@@ -1,8 +1,9 @@
-//! The clocks of one simulated machine, and its randomness.
+//! The clocks and random number generator of one simulated machine.
 //!
-//! Three clocks, as Linux has them: the monotonic one, which is that of the node's paused tokio runtime; the boot clock,
-//! which also counts suspends; the wall clock, which somebody can set. All three run at the machine's own rate. A process that is started again finds
-//! the boot clock further on; a machine that lost power finds it near zero.
+//! There are three clocks, as on Linux: the monotonic clock, which is that of the node's paused tokio
+//! runtime; the boot clock, which also counts suspends; and the wall clock, which can jump. All three run at
+//! the machine's own rate. The boot clock continues across a process restart and resets to near zero after a
+//! power loss.
 
 use std::cell::{Cell, RefCell};
 
@@ -18,22 +19,22 @@ pub const MS: u64 = 1_000_000;
 pub const SECOND: u64 = 1000 * MS;
 /// The wall clock when a simulation begins, ms since 1970: some day in 2026.
 const WALL_START_MS: u64 = 1_790_000_000_000;
-/// Parts in a whole, of drift.
+/// The denominator of drift rates.
 const MILLION: u128 = 1_000_000;
 
 /// The clocks of one machine.
 #[derive(Debug)]
 pub struct Clock {
-    /// What the boot clock showed, without suspends, when the present process started, ns.
+    /// The boot clock, excluding suspends, when the current process started, in ns.
     base_ns: Cell<u64>,
     /// When the present process started, on its runtime's clock.
     started: Cell<Option<Instant>>,
-    /// How long the present process may have run by now, ns of this machine's clock.
+    /// How long the current process has been allowed to run, in ns on this machine's clock.
     ran_ns: Cell<u64>,
     suspended_ns: Cell<u64>,
     /// Wall clock minus boot clock, ms.
     wall_offset_ms: Cell<i64>,
-    /// Rate: how many parts in a million this machine's clocks are fast.
+    /// How fast this machine's clocks run, in parts per million above true time.
     fast_ppm: Cell<i64>,
     random: RefCell<StdRng>,
 }
@@ -53,20 +54,20 @@ impl Clock {
         }
     }
 
-    /// Begins a process whose runtime's clock shows `now`.
+    /// Records a process start. `now` is the time on its runtime's clock.
     pub fn start(&self, now: Instant) {
         self.started.set(Some(now));
         self.ran_ns.set(0);
     }
 
-    /// Ends the process: what its clock showed is kept.
+    /// Records a process exit, preserving the elapsed time.
     pub fn stop(&self) {
         self.base_ns.set(self.monotonic_ns());
         self.ran_ns.set(0);
         self.started.set(None);
     }
 
-    /// The machine lost its power: the boot clock begins again, the wall clock goes on.
+    /// Simulates a power loss: the boot clock resets and the wall clock continues.
     pub fn power_loss(&self) {
         let (wall, boot) = (self.wall(), 2 * SECOND);
         self.base_ns.set(boot);
@@ -74,8 +75,9 @@ impl Clock {
         self.wall_offset_ms.set(wall - (boot / MS).cast_signed());
     }
 
-    /// `true_ns` of true time pass; until when, on the runtime's clock, a process that runs may go on.
-    pub fn pass(&self, true_ns: u64) -> Option<Instant> {
+    /// Advances true time by `true_ns`. If a process is running, returns the instant on its runtime's clock
+    /// up to which it may run.
+    pub fn advance(&self, true_ns: u64) -> Option<Instant> {
         let rate = MILLION.saturating_add_signed(i128::from(self.fast_ppm.get()));
         let local_ns = (u128::from(true_ns) * rate / MILLION) as u64;
         let Some(started) = self.started.get() else {
@@ -86,7 +88,7 @@ impl Clock {
         Some(started + std::time::Duration::from_nanos(self.ran_ns.get()))
     }
 
-    /// The machine sleeps for `true_ns` of true time: the monotonic clock stands still.
+    /// Suspends the machine for `true_ns` of true time, during which the monotonic clock stops.
     pub fn suspend(&self, true_ns: u64) {
         self.suspended_ns.set(self.suspended_ns.get() + true_ns);
     }
@@ -96,7 +98,7 @@ impl Clock {
         self.wall_offset_ms.set(self.wall_offset_ms.get() + ms);
     }
 
-    /// Changes the rate: the clocks gain `ppm` millionths from now on.
+    /// Makes the clocks run fast by `ppm` parts per million from now on.
     pub fn drift(&self, ppm: i64) {
         self.fast_ppm.set(ppm);
     }
@@ -105,7 +107,8 @@ impl Clock {
         (self.boot_ns() / MS).cast_signed() + self.wall_offset_ms.get()
     }
 
-    /// Inside the process the runtime's clock, which moves from timer to timer; outside, as far as that may be.
+    /// Inside the process, reads the runtime's clock, which jumps from timer to timer. Outside, returns the
+    /// time up to which the process may run.
     fn monotonic_ns(&self) -> u64 {
         let ran = match self.started.get() {
             Some(started) if Handle::try_current().is_ok() => started.elapsed().as_nanos() as u64,
@@ -143,11 +146,11 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_clock_gains_and_a_suspend_is_seen_by_the_boot_clock_alone() {
+    fn drift_suspend_and_jump_affect_the_right_clocks() {
         let clock = clock();
         let (boot, wall) = (clock.boot_ns(), clock.wall_ms());
         clock.drift(10_000);
-        clock.pass(100 * SECOND);
+        clock.advance(100 * SECOND);
         assert_eq!((clock.boot_ns() - boot, clock.wall_ms() - wall), (101 * SECOND, 101_000));
         clock.suspend(SECOND);
         assert_eq!((clock.boot_ns() - boot, clock.suspended_ms()), (102 * SECOND, 1000));
@@ -156,22 +159,22 @@ mod tests {
     }
 
     #[test]
-    fn a_power_loss_sets_the_boot_clock_back_and_not_the_wall_clock() {
+    fn power_loss_resets_only_the_boot_clock() {
         let clock = clock();
-        clock.pass(1000 * SECOND);
+        clock.advance(1000 * SECOND);
         let wall = clock.wall_ms();
         clock.power_loss();
         assert_eq!((clock.boot_ns(), clock.wall_ms()), (2 * SECOND, wall));
     }
 
     #[test]
-    fn inside_a_process_the_runtime_tells_the_time() {
+    fn clock_follows_the_runtime_inside_a_process() {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let clock = clock();
         let boot = clock.boot_ns();
         runtime.block_on(async { clock.start(Instant::now()) });
-        let until = clock.pass(10 * MS).expect("a process runs");
+        let until = clock.advance(10 * MS).expect("a process runs");
         let halfway = runtime.block_on(async {
             tokio::time::sleep(std::time::Duration::from_millis(4)).await;
             let halfway = clock.boot_ns();

@@ -1,7 +1,8 @@
-//! The whole simulated world: machines, cables, clients; and how a tick of true time passes over them.
+//! The simulated cluster (machines, network and clients) and its tick loop.
 //!
-//! In each tick first what is due arrives, then machines run one after the other, in an order drawn anew, until the tick's
-//! end. So two machines never run at once, and everything one does in a tick the others see in the next at the earliest.
+//! Each tick first delivers what is due, then runs the machines one at a time, in random order, until the end
+//! of the tick. Machines never run concurrently, and one machine's actions reach the others in the next tick
+//! at the earliest.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,71 +13,71 @@ use rand::seq::SliceRandom;
 
 use crate::client::{Client, Request};
 use crate::clock::{Clock, MS};
-use crate::eviction_workload::Crowd;
+use crate::eviction_workload::EvictionWorkload;
 use crate::eviction_check::LastWrites;
-use crate::invariants::{Id, Replica};
+use crate::invariants::{LogId, Replica};
 use crate::machine::Machine;
-use crate::net::{Wire, address};
-use crate::read_through::OriginWork;
+use crate::net::{SimNetwork, address};
+use crate::read_through::OriginWorkload;
 use crate::plan::Plan;
-use crate::replication::RiskyWriter;
+use crate::replication::LossWorkload;
 use crate::seed::Seed;
 use crate::trace::Trace;
 use crate::transactions::TxnClients;
 use quorate_checker::history::Operation;
 
-/// How much true time passes at once, ns.
+/// The length of a tick, in ns of true time.
 pub(crate) const TICK_NS: u64 = MS;
 
-/// Everything.
+/// The complete state of a simulated cluster.
 pub(crate) struct Cluster {
     pub(crate) plan: Plan,
     pub(crate) now_ns: u64,
-    pub(crate) wire: Wire,
+    pub(crate) network: SimNetwork,
     pub(crate) machines: BTreeMap<u64, Machine>,
     pub(crate) trace: Trace,
     pub(crate) history: Vec<Operation>,
-    /// Clients of transactions, and what they saw.
+    /// The transaction clients and their history.
     pub(crate) transactions: TxnClients,
     /// Nodes that clients cannot reach.
     pub(crate) unreachable: Vec<u64>,
-    /// Processes that ended by themselves since somebody last looked, and why.
-    pub(crate) ended: Vec<(u64, String)>,
-    /// Whether clients ask for more.
-    pub(crate) clients_go_on: bool,
-    folder: String,
+    /// Processes that exited on their own and have not been handled yet, with the reasons.
+    pub(crate) exited: Vec<(u64, String)>,
+    /// Whether clients issue new requests.
+    pub(crate) clients_active: bool,
+    dir: String,
     clients: Vec<Client>,
-    crowd: Crowd,
-    pub(crate) origin: OriginWork,
-    pub(crate) risky: RiskyWriter,
+    eviction_workload: EvictionWorkload,
+    pub(crate) origin: OriginWorkload,
+    pub(crate) loss_workload: LossWorkload,
     requests: Vec<Request>,
     random: StdRng,
     seed: Seed,
-    /// Time of the last call or return, so that no two are of the same time and what came first is earlier.
+    /// The last call or return timestamp. Timestamps strictly increase, so they reflect the order of events.
     stamp_ns: u64,
 }
 
 impl Cluster {
-    /// Machines that are off. Their identities are kept below `folder`.
-    pub(crate) fn new(seed: Seed, plan: Plan, folder: &Path, trace: Trace) -> Self {
-        let wire = Wire::new(seed.stream("net"), trace.clone());
-        wire.heal(plan.link);
+    /// Creates a cluster whose machines are off. Their identity files are stored under `dir`.
+    pub(crate) fn new(seed: Seed, plan: Plan, dir: &Path, trace: Trace) -> Self {
+        let network = SimNetwork::new(seed.stream("net"), trace.clone());
+        network.heal(plan.link);
         let clients = (0..plan.clients).map(|id| Client::new(id, seed, &plan)).collect();
         let mut cluster = Self {
             now_ns: 0,
-            wire,
+            network,
             machines: BTreeMap::new(),
             trace,
             history: Vec::new(),
             transactions: TxnClients::new(seed, &plan),
             unreachable: Vec::new(),
-            ended: Vec::new(),
-            clients_go_on: true,
-            folder: folder.display().to_string(),
+            exited: Vec::new(),
+            clients_active: true,
+            dir: dir.display().to_string(),
             clients,
-            crowd: Crowd::new(seed, &plan),
-            origin: OriginWork::new(seed, &plan),
-            risky: RiskyWriter::new(seed, &plan),
+            eviction_workload: EvictionWorkload::new(seed, &plan),
+            origin: OriginWorkload::new(seed, &plan),
+            loss_workload: LossWorkload::new(seed, &plan),
             requests: Vec::new(),
             random: seed.stream("schedule"),
             seed,
@@ -84,28 +85,29 @@ impl Cluster {
             plan,
         };
         for number in 1..=cluster.plan.nodes {
-            cluster.add(number, folder, cluster.plan.nodes as usize);
+            cluster.add(number, dir, cluster.plan.nodes as usize);
         }
         cluster
     }
 
-    /// Adds a machine that is off; its node founds a cluster with others when `expect` says how many, or joins one.
-    pub(crate) fn add(&mut self, number: u64, folder: &Path, expect: usize) {
-        let config = self.config(number, folder, expect);
+    /// Adds a machine that is off. Its node bootstraps a cluster of `expect` nodes, or joins one if `expect`
+    /// is 0.
+    pub(crate) fn add(&mut self, number: u64, dir: &Path, expect: usize) {
+        let config = self.config(number, dir, expect);
         let seed = self.seed.split("machine", number);
         let clock = Clock::new(seed.stream("world"));
         let mut machine =
-            Machine::new(config, clock, seed.stream("machine"), self.wire.clone(), self.trace.clone());
+            Machine::new(config, clock, seed.stream("machine"), self.network.clone(), self.trace.clone());
         machine.sync_ns = self.plan.sync_ns;
         self.machines.insert(number, machine);
     }
 
-    fn config(&self, number: u64, folder: &Path, expect: usize) -> Config {
+    fn config(&self, number: u64, dir: &Path, expect: usize) -> Config {
         let [heartbeat, election_min, election_max] = self.plan.timing_ms;
         let ip = [10, 0, 0, number as u8];
         Config {
             id: number,
-            data_dir: folder.join(format!("node-{number}")),
+            data_dir: dir.join(format!("node-{number}")),
             http: (ip, 7070).into(),
             peer: (ip, 7170).into(),
             seeds: (1..=self.plan.nodes).map(address).collect(),
@@ -119,43 +121,43 @@ impl Cluster {
             heartbeat,
             election_min,
             election_max,
-            rest_after: self.plan.rest_after_ms,
+            quiesce_after: self.plan.quiesce_after_ms,
             ..Config::default()
         }
     }
 
-    /// One tick passes.
+    /// Advances the simulation by one tick.
     pub(crate) fn tick(&mut self) {
         self.now_ns += TICK_NS;
         self.trace.at(self.now_ns);
-        self.wire.advance(self.now_ns);
-        self.hear();
-        self.call();
+        self.network.advance(self.now_ns);
+        self.collect_responses();
+        self.issue_requests();
         self.deliver();
         self.transact();
-        self.fill();
+        self.run_side_workloads();
         let mut order: Vec<u64> = self.machines.keys().copied().collect();
         order.shuffle(&mut self.random);
         for number in order {
             let Some(machine) = self.machines.get_mut(&number) else { continue };
             let Some(why) = machine.tick(self.now_ns, TICK_NS) else { continue };
-            // The folder's name differs from run to run.
-            let why = why.replace(&*self.folder, "");
+            // The directory's name differs between runs, so keep it out of the trace.
+            let why = why.replace(&*self.dir, "");
             self.trace.event(format!("node {number} has ended: {why}"));
             machine.crash(false);
-            self.ended.push((number, why));
+            self.exited.push((number, why));
         }
     }
 
-    /// Clients get their answers.
-    fn hear(&mut self) {
+    /// Collects the clients' responses into the history.
+    fn collect_responses(&mut self) {
         for client in &mut self.clients {
-            let ended = client.hear(self.now_ns);
-            if ended.is_empty() {
+            let completed = client.poll_response(self.now_ns);
+            if completed.is_empty() {
                 continue;
             }
             self.stamp_ns = self.now_ns.max(self.stamp_ns + 1);
-            for mut operation in ended {
+            for mut operation in completed {
                 operation.return_ns = self.stamp_ns;
                 self.trace.event(quorate_checker::describe(&operation));
                 self.history.push(operation);
@@ -163,9 +165,9 @@ impl Cluster {
         }
     }
 
-    /// Clients ask for more.
-    fn call(&mut self) {
-        if !self.clients_go_on {
+    /// Lets the clients issue new requests.
+    fn issue_requests(&mut self) {
+        if !self.clients_active {
             return;
         }
         let nodes: Vec<(u64, u64)> = self.machines.values().map(|m| (m.number, m.starts)).collect();
@@ -178,28 +180,29 @@ impl Cluster {
         }
     }
 
-    /// The crowd, and those who stand before a database, write and read at any node that clients reach.
-    fn fill(&mut self) {
-        if self.clients_go_on {
+    /// Runs the eviction, relaxed-durability and read-through workloads against the reachable nodes.
+    fn run_side_workloads(&mut self) {
+        if self.clients_active {
             let reached =
                 |machine: &&Machine| machine.node().is_some() && !self.unreachable.contains(&machine.number);
             let reached: Vec<_> = self.machines.values().filter(reached).collect();
-            self.crowd.turn(self.now_ns, &reached);
-            self.risky.turn(self.now_ns, &reached);
-            self.origin.turn(self.now_ns, &reached);
+            self.eviction_workload.tick(self.now_ns, &reached);
+            self.loss_workload.tick(self.now_ns, &reached);
+            self.origin.tick(self.now_ns, &reached);
         }
     }
 
-    /// What the crowd wrote last.
+    /// The eviction workload's last write to each key.
     pub(crate) fn last_writes(&self) -> LastWrites {
-        self.crowd.last_writes.clone()
+        self.eviction_workload.last_writes.clone()
     }
 
-    /// What clients asked arrives; a machine that is off refuses it, one that is stopped gets it later.
+    /// Delivers the client requests that are due. A machine that is off rejects them, and a paused one
+    /// handles them later.
     fn deliver(&mut self) {
         let (due, later) = std::mem::take(&mut self.requests).into_iter().partition(|request: &Request| {
-            let held = self.unreachable.contains(&request.node);
-            request.at_ns <= self.now_ns && !held
+            let is_blocked = self.unreachable.contains(&request.node);
+            request.at_ns <= self.now_ns && !is_blocked
         });
         self.requests = later;
         let due: Vec<Request> = due;
@@ -210,9 +213,9 @@ impl Cluster {
         }
     }
 
-    /// Whether no client waits for an answer.
+    /// Whether no client is waiting for a response.
     pub(crate) fn quiet(&self) -> bool {
-        !self.clients.iter().any(Client::waits) && self.transactions.quiet()
+        !self.clients.iter().any(Client::is_waiting) && self.transactions.quiet()
     }
 
     /// Numbers of machines for which `which` holds.
@@ -226,55 +229,55 @@ impl Cluster {
         self.stamp_ns
     }
 
-    /// Who leads a group, as it says itself; the one of the newest vote if several say so.
+    /// The node that considers itself the group's leader. If several do, the one with the newest vote.
     pub(crate) fn leader_of(&self, group: u32) -> Option<u64> {
         let probes = self.machines.values().filter_map(|machine| machine.probe(group));
         probes.filter(|replica| replica.leads).max_by_key(|replica| replica.vote).map(|replica| replica.node)
     }
 
-    /// Whether every machine that has a process has a node.
+    /// Whether the node of every running process has finished starting.
     pub(crate) fn all_started(&mut self) -> bool {
         self.machines.values().all(|machine| !machine.is_up() || machine.node().is_some())
     }
 
-    /// Whether every node that runs can serve, as it says itself.
+    /// Whether every running node reports that it is ready.
     pub(crate) fn all_ready(&mut self) -> bool {
         self.machines
             .values()
             .filter(|machine| machine.is_up())
-            .all(|machine| machine.unready() == Some(Vec::new()))
+            .all(|machine| machine.failing_checks() == Some(Vec::new()))
     }
 
-    /// Whether all replicas of each group have applied the same entries and hold the same.
+    /// Whether all replicas of each group have applied the same entries and have the same state.
     pub(crate) fn converged(&mut self) -> bool {
         (0..=self.plan.groups).all(|group| {
             let Some(leader) = self.leader_of(group).and_then(|node| self.machines.get(&node)) else {
                 return false;
             };
-            let Some(wanted) = leader.probe(group) else { return false };
+            let Some(expected) = leader.probe(group) else { return false };
             let same = |machine: &Machine| {
                 let replica = machine.probe(group);
-                replica.is_none_or(|replica| replica.applied == wanted.last)
+                replica.is_none_or(|replica| replica.applied == expected.last)
                     && machine.digest(group).is_none_or(|digest| Some(digest) == leader.digest(group))
             };
-            wanted.applied == wanted.last && self.machines.values().all(same)
+            expected.applied == expected.last && self.machines.values().all(same)
         })
     }
 
-    /// How everything stands, for people.
+    /// A human-readable summary of every node and replica.
     pub(crate) fn describe(&self) -> String {
         let one = |machine: &Machine| {
             let group = |group| {
                 machine.probe(group).map(|replica| {
                     let Replica { vote, leads, last, applied, .. } = replica;
-                    let index = |id: Option<Id>| id.map_or(0, |id| id.index);
+                    let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
                     let leads = if leads { " leads" } else { "" };
                     let ((vote, _), last, applied) = (vote, index(last), index(applied));
                     format!("g{group}{leads} term {}.{} last {last} applied {applied}", vote.term, vote.node)
                 })
             };
             let groups: Vec<String> = (0..=self.plan.groups).filter_map(group).collect();
-            let state = [vec![machine.state().to_owned()], machine.unready().unwrap_or_default()].concat();
+            let state = [vec![machine.state().to_owned()], machine.failing_checks().unwrap_or_default()].concat();
             format!("node {} ({}): {}", machine.number, state.join("; "), groups.join(", "))
         };
         self.machines.values().map(one).collect::<Vec<_>>().join("; ")

@@ -1,11 +1,11 @@
-//! The randomness of the standard library, from the seed while a simulation runs on this thread.
+//! Makes the standard library's randomness deterministic on a simulation thread.
 //!
-//! The order of a `HashMap` and tokio's choice among the branches of a `select!` come from keys that the standard
-//! library draws once for each thread with `getrandom`. It finds that function by name when the program is linked, so a function
-//! of that name here takes its place (as mad-turmoil does). A simulation runs on a thread of its own, which has drawn
-//! no keys yet. On every other thread this is the system call.
+//! `HashMap` iteration order and tokio's choice among `select!` branches depend on keys that the standard
+//! library gets from `getrandom` once per thread. That symbol is resolved at link time, so this module
+//! overrides it (as mad-turmoil does). Each simulation runs on a fresh thread that has no keys yet. On all
+//! other threads the override makes the real system call.
 //!
-//! Hence `unsafe`: a function of C's calling convention is given a pointer and a length.
+//! The override needs `unsafe` because it is a C function that takes a pointer and a length.
 
 use std::cell::RefCell;
 use std::ffi::{c_uint, c_void};
@@ -19,12 +19,12 @@ thread_local! {
     static SEEDED: RefCell<Option<StdRng>> = const { RefCell::new(None) };
 }
 
-/// While this lives, this thread's randomness comes from a seed.
+/// A guard that makes this thread's randomness come from a seed until it is dropped.
 #[derive(Debug)]
 pub struct Seeded(());
 
 impl Seeded {
-    /// Begins. To be called once, first thing on a fresh thread.
+    /// Seeds this thread's randomness. Call it once, before anything else on a fresh thread.
     pub fn begin(seed: Seed) -> Self {
         SEEDED.set(Some(seed.stream("entropy")));
         Self(())
@@ -37,7 +37,7 @@ impl Drop for Seeded {
     }
 }
 
-/// Fills from the seed; `false`: no simulation runs on this thread.
+/// Fills `bytes` from the seed. Returns `false` if no simulation is running on this thread.
 fn fill(bytes: &mut [u8]) -> bool {
     let seeded = |random: &RefCell<Option<StdRng>>| match random.borrow_mut().as_mut() {
         Some(random) => {
@@ -46,22 +46,23 @@ fn fill(bytes: &mut [u8]) -> bool {
         }
         None => false,
     };
-    // While a thread ends its values are gone already.
+    // Thread-locals may already be destroyed while the thread exits.
     SEEDED.try_with(seeded).unwrap_or(false)
 }
 
-/// Takes the place of the C library's function of this name: fills `buffer` with `length` random bytes and returns
-/// how many those are, or -1.
+/// Overrides libc's `getrandom`: fills `buffer` with up to `length` random bytes and returns their number, or
+/// -1.
 ///
 /// # Safety
-/// `buffer` points to `length` bytes that nobody else uses meanwhile.
+/// `buffer` must be valid for writes of `length` bytes and not be accessed concurrently.
 #[allow(unsafe_code, reason = "the standard library finds its source of randomness by its C name only")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
     if buffer.is_null() {
         return if length == 0 { 0 } else { -1 };
     }
-    // SAFETY: the caller vouches for pointer and length; zeroed first, so that no byte is read uninitialised.
+    // SAFETY: the caller guarantees the pointer and length. The bytes are zeroed first, so none is read
+    // uninitialised.
     let bytes = unsafe {
         buffer.cast::<u8>().write_bytes(0, length);
         std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length)
@@ -91,9 +92,9 @@ mod tests {
     }
 
     #[test]
-    fn hash_maps_are_in_the_order_of_the_seed_and_only_then() {
+    fn hash_map_order_is_deterministic_only_when_seeded() {
         assert_eq!(order(Some(1)), order(Some(1)));
         assert_ne!(order(Some(1)), order(Some(2)));
-        assert_ne!(order(None), order(None), "without a simulation it is the system's");
+        assert_ne!(order(None), order(None), "without a seed, the system's randomness is used");
     }
 }

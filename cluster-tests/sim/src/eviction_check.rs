@@ -1,8 +1,8 @@
-//! Judges what became of the crowd's keys (`crowd.rs`): a write that was acknowledged is there, or an entry of the log
-//! evicted just that write.
+//! Checks the eviction workload's keys: every acknowledged write is present, unless a log entry evicted
+//! exactly that version.
 //!
-//! Keys with a deadline are left out, since nobody knows whether they expired or were lost. So are keys about whose last
-//! write nobody can be sure, because an answer was lost.
+//! Keys with a deadline are skipped, since expiry and loss look the same. So are keys with a write of unknown
+//! outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,8 +32,8 @@ const READ_MAX: Duration = Duration::from_secs(5);
 struct LastWrite {
     version: u64,
     expires: bool,
-    /// Writes without an answer. A process that dies gives none.
-    unanswered: u64,
+    /// The number of writes without a definite result, such as those to a process that crashed.
+    unresolved: u64,
 }
 
 /// The last write to each key. Clones share it.
@@ -45,22 +45,22 @@ impl LastWrites {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that keys are about to be written.
+    /// Records that these keys are about to be written.
     pub(crate) fn begin(&self, keys: &[Key]) {
         let mut all = self.lock();
-        keys.iter().for_each(|key| all.entry(key.clone()).or_default().unanswered += 1);
+        keys.iter().for_each(|key| all.entry(key.clone()).or_default().unresolved += 1);
     }
 
-    /// Notes the answer about each of the keys.
-    pub(crate) fn end(&self, keys: &[Key], answers: &[Result<WriteOk, Error>]) {
+    /// Records the result of the write to each key.
+    pub(crate) fn end(&self, keys: &[Key], results: &[Result<WriteOk, Error>]) {
         let mut all = self.lock();
-        for (key, answer) in keys.iter().zip(answers) {
+        for (key, result) in keys.iter().zip(results) {
             let last = all.entry(key.clone()).or_default();
-            if answer.as_ref().is_err_and(|error| error.outcome != Some(Outcome::NotApplied)) {
+            if result.as_ref().is_err_and(|error| error.outcome != Some(Outcome::NotApplied)) {
                 continue;
             }
-            last.unanswered -= 1;
-            if let Ok(WriteOk { reply: Reply::Written(written), .. }) = answer
+            last.unresolved -= 1;
+            if let Ok(WriteOk { reply: Reply::Written(written), .. }) = result
                 && written.version > last.version
             {
                 (last.version, last.expires) = (written.version, written.deadline.is_some());
@@ -68,48 +68,48 @@ impl LastWrites {
         }
     }
 
-    /// Returns the keys that must be there unless they were evicted, each with its version.
-    fn lasting(&self) -> Vec<(Key, u64)> {
-        let lasts = |last: &LastWrite| last.unanswered == 0 && last.version > 0 && !last.expires;
+    /// Returns the keys that must be present unless they were evicted, with their versions.
+    fn expected_keys(&self) -> Vec<(Key, u64)> {
+        let is_expected = |last: &LastWrite| last.unresolved == 0 && last.version > 0 && !last.expires;
         self.lock()
             .iter()
-            .filter(|(_, last)| lasts(last))
+            .filter(|(_, last)| is_expected(last))
             .map(|(key, last)| (key.clone(), last.version))
             .collect()
     }
 }
 
-/// Everything that an entry of a log evicted, or would have.
+/// The key versions named by eviction entries in any log, whether or not the entries took effect.
 #[derive(Debug, Default)]
 pub(crate) struct Evictions(BTreeSet<(Position, u64)>);
 
 impl Evictions {
-    pub(crate) fn note(&mut self, victims: impl IntoIterator<Item = Victim>) {
+    pub(crate) fn record(&mut self, victims: impl IntoIterator<Item = Victim>) {
         self.0.extend(victims.into_iter().map(|Victim { position, version }| (position, version)));
     }
 }
 
-/// Reads the keys whose last write is known, and looks for a reason if one is not there.
+/// Reads the keys whose last write is known, and checks that any missing one was evicted.
 pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
-    let lasting = run.cluster.last_writes().lasting();
+    let expected = run.cluster.last_writes().expected_keys();
     let Some(number) = run.cluster.numbers(|machine| machine.node().is_some()).first().copied() else {
         return Ok(());
     };
     let until_ns = run.cluster.now_ns + READ_WITHIN_NS;
-    let mut left: Vec<(Key, u64)> = lasting;
+    let mut left: Vec<(Key, u64)> = expected;
     while !left.is_empty() {
         let found = read(run, number, left.iter().map(|(key, _)| key.clone()).collect())?;
         let mut unread = Vec::new();
         for ((key, version), found) in left.into_iter().zip(found) {
             match found {
-                Ok(found) => judge(run, &key, version, found.entry.map(|entry| entry.version))?,
+                Ok(found) => check_key(run, &key, version, found.entry.map(|entry| entry.version))?,
                 Err(_) => unread.push((key, version)),
             }
         }
         left = unread;
         if !left.is_empty() && run.cluster.now_ns >= until_ns {
             let detail =
-                format!("{} keys of the crowd were not read; {}", left.len(), run.cluster.describe());
+                format!("{} keys of the eviction workload could not be read; {}", left.len(), run.cluster.describe());
             return Err(Violation::new("liveness", detail));
         }
         run.tick()?;
@@ -117,7 +117,7 @@ pub(crate) fn check(run: &mut Run) -> Result<(), Violation> {
     Ok(())
 }
 
-fn judge(run: &Run, key: &Key, version: u64, found: Option<u64>) -> Result<(), Violation> {
+fn check_key(run: &Run, key: &Key, version: u64, found: Option<u64>) -> Result<(), Violation> {
     if found == Some(version) || found.is_none() && run.evictions().0.contains(&(Position::of(key), version))
     {
         return Ok(());
@@ -132,20 +132,20 @@ pub(crate) fn read(
     number: u64,
     keys: Vec<Key>,
 ) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
-    let (tell, mut told) = oneshot::channel();
+    let (sender, mut receiver) = oneshot::channel();
     let (consistency, max_staleness) = (Consistency::Linearizable, None);
-    let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Head };
+    let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Metadata };
     let reads: Vec<Read> = keys.into_iter().map(read).collect();
     let count = reads.len();
     if let Some(machine) = run.cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
-            // Who asked waits.
-            let _ = tell.send(node.read_many(reads, Instant::now() + READ_MAX).await);
+            // The receiver is still waiting.
+            let _ = sender.send(node.read_many(reads, Instant::now() + READ_MAX).await);
         });
     }
     let mut found = None;
-    run.until("the crowd's keys are read", 2 * READ_WITHIN_NS, |_| {
-        match told.try_recv() {
+    run.until("the eviction workload's keys are read", 2 * READ_WITHIN_NS, |_| {
+        match receiver.try_recv() {
             Ok(all) => found = Some(all),
             Err(oneshot::error::TryRecvError::Closed) => found = Some(Vec::new()),
             Err(oneshot::error::TryRecvError::Empty) => {}
@@ -153,7 +153,7 @@ pub(crate) fn read(
         found.is_some()
     })?;
     let mut found = found.unwrap_or_default();
-    let lost = || Err(Error::of_read(quorate_common::error::ErrorKind::Timeout, "no answer"));
+    let lost = || Err(Error::of_read(quorate_common::error::ErrorKind::Timeout, "no response"));
     found.resize_with(count, lost);
     Ok(found)
 }

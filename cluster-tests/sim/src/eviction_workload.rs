@@ -1,13 +1,13 @@
-//! Writes and reads many keys of a namespace that may hold only a few, so that keys are evicted all the time, and changes
-//! how many it may hold.
+//! The eviction workload: reads and writes many keys in a namespace with a small, changing quota, so that
+//! keys are evicted constantly.
 //!
-//! Evictions are right if replicas are equal at equal log ids (`invariants/same_state.rs`), if each key is there that was
-//! written and not evicted (`evicted.rs`), and if nothing is taken from other clients, whose histories are judged.
+//! Eviction is correct if replicas are identical at equal log ids, every written key is present unless it was
+//! evicted, and the other clients' histories show no lost keys.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::namespace::{Eviction, NamespaceSettings};
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_common::config::consistency::Consistency;
 use quorate_node::{Node, Read};
 use quorate_state::command::{Command, Condition, Content, Expiry, Set};
@@ -28,17 +28,17 @@ use crate::seed::Seed;
 const NAMESPACE: NamespaceId = 7;
 /// The number of different keys.
 const KEYS: u64 = 300;
-/// Most keys in one request.
-const TOGETHER_MAX: usize = 8;
-/// How long an answer is waited for.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum number of keys per request.
+const BATCH_KEYS_MAX: usize = 8;
+/// The request timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Mean time between two changes of the settings, ns.
 const CHANGE_NS: u64 = 1500 * MS;
 
-/// The state of the crowd.
-pub(crate) struct Crowd {
+/// The state of the eviction workload.
+pub(crate) struct EvictionWorkload {
     random: StdRng,
-    /// Most keys that its namespace ever may hold, or 0 if there is no crowd.
+    /// The largest key quota that the namespace can get, or 0 if the workload is disabled.
     keys_max: u64,
     pause_ns: u64,
     next_ns: u64,
@@ -46,12 +46,12 @@ pub(crate) struct Crowd {
     pub(crate) last_writes: LastWrites,
 }
 
-impl Crowd {
+impl EvictionWorkload {
     pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
         let (random, pause_ns) = (seed.stream("crowd of writers"), plan.pause_ns);
         Self {
             random,
-            keys_max: plan.crowd_keys_max,
+            keys_max: plan.eviction_keys_max,
             pause_ns,
             next_ns: 0,
             next_change_ns: 0,
@@ -59,13 +59,13 @@ impl Crowd {
         }
     }
 
-    /// Sends what is due to one of these machines.
-    pub(crate) fn turn(&mut self, now_ns: u64, machines: &[&Machine]) {
+    /// Sends any due requests to one of these machines.
+    pub(crate) fn tick(&mut self, now_ns: u64, machines: &[&Machine]) {
         let Some(machine) = machines.choose(&mut self.random).filter(|_| self.keys_max > 0) else { return };
         if now_ns >= self.next_change_ns {
             self.next_change_ns = now_ns + self.random.random_range(0..=2 * CHANGE_NS);
             let settings = NamespaceSettings {
-                eviction: Eviction::ALL.choose(&mut self.random).copied(),
+                eviction: EvictionPolicy::ALL.choose(&mut self.random).copied(),
                 max_keys: Some(self.random.random_range(1..=self.keys_max)),
                 default_ttl_ms: self.ttl_ms(),
                 max_ttl_ms: self.ttl_ms(),
@@ -78,7 +78,7 @@ impl Crowd {
         }
         if now_ns >= self.next_ns {
             self.next_ns = now_ns + self.random.random_range(0..=self.pause_ns);
-            let count = self.random.random_range(1..=TOGETHER_MAX);
+            let count = self.random.random_range(1..=BATCH_KEYS_MAX);
             let keys: Vec<Key> = (0..count).map(|_| self.key()).collect();
             match self.random.random_bool(0.5) {
                 true => machine.spawn(|node| async move { read(&node, keys).await }),
@@ -90,12 +90,12 @@ impl Crowd {
         }
     }
 
-    /// Half of the time there is none.
+    /// A random TTL, or none half of the time.
     fn ttl_ms(&mut self) -> Option<u64> {
         self.random.random_bool(0.5).then(|| self.random.random_range(1..=4000))
     }
 
-    /// Some keys are asked for more often than others.
+    /// A random key, with a skewed distribution.
     fn key(&mut self) -> Key {
         let number = self.random.random_range(0..KEYS).min(self.random.random_range(0..KEYS));
         Key::new(NAMESPACE, format!("crowd-{number}").as_bytes()).expect("keys of a simulation are short")
@@ -104,18 +104,18 @@ impl Crowd {
 
 async fn change(node: &Node, settings: &NamespaceSettings) {
     let change = node.change_namespace("7", |own| *own = settings.clone());
-    // Nobody judges the answer.
-    let _ = tokio::time::timeout(PATIENCE, change).await;
+    // The result is irrelevant.
+    let _ = tokio::time::timeout(REQUEST_TIMEOUT, change).await;
 }
 
 async fn read(node: &Node, keys: Vec<Key>) {
     let read =
-        |key| Read { key, consistency: Consistency::Lease, max_staleness: None, part: ValuePart::Whole };
-    node.read_many(keys.into_iter().map(read).collect(), Instant::now() + PATIENCE).await;
+        |key| Read { key, consistency: Consistency::Lease, max_staleness: None, part: ValuePart::Full };
+    node.read_many(keys.into_iter().map(read).collect(), Instant::now() + REQUEST_TIMEOUT).await;
 }
 
 async fn write(node: &Node, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: LastWrites) {
-    let expiry = ttl_ms.map_or(Expiry::Default, Expiry::AboutMs);
+    let expiry = ttl_ms.map_or(Expiry::Default, Expiry::JitteredMs);
     let condition =
         if ttl_ms.is_some_and(|ttl_ms| ttl_ms % 2 == 0) { Condition::Absent } else { Condition::None };
     let (value, content) = (Bytes::from_static(&[b'c'; 100]), Content::Octets);
@@ -124,6 +124,6 @@ async fn write(node: &Node, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: La
         Command::Set(Set { key, value, content, expiry, condition })
     };
     last_writes.begin(&keys);
-    let written = node.write_many(&keys.iter().map(set).collect::<Vec<_>>(), Instant::now() + PATIENCE).await;
+    let written = node.write_many(&keys.iter().map(set).collect::<Vec<_>>(), Instant::now() + REQUEST_TIMEOUT).await;
     last_writes.end(&keys, &written);
 }

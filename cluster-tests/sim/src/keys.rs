@@ -1,7 +1,7 @@
-//! What clients of a simulation ask for: a small mix over few keys, so that operations meet.
+//! Generates the simulated clients' operations: a small mix over few keys, for high contention.
 //!
-//! Each key is of one kind, and a kind's operations are those whose results can be told apart: registers, counters,
-//! lists, and registers with a time to live, whose lives end while clients look.
+//! Each key has one kind, with operations whose results are distinguishable: registers, counters, lists, and
+//! registers with TTLs short enough to expire during the run.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -9,34 +9,34 @@ use rand::rngs::StdRng;
 use crate::plan::Plan;
 use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
 
-/// Between two processes of one client, so that no two clients share one.
+/// The step between a client's logical process ids, so that no two clients share one.
 pub(crate) const PROCESSES_STEP: u64 = 1000;
 /// Most operations in one batch.
 const BATCH_MAX: usize = 4;
-/// Keys probed for each group: with that many it is all but certain that none is left out.
+/// Probe keys per group, enough to make it almost certain that every group gets one.
 const PROBES_PER_GROUP: u32 = 4;
-/// What a key's name begins with, by its kind.
+/// The key prefix of each kind.
 const KINDS: [&str; 4] = ["register", "counter", "list", "lease"];
 
-/// What one client chose and saw so far.
-pub(crate) struct Chosen {
+/// The operation generator of one client.
+pub(crate) struct OperationGenerator {
     client: u64,
     keys: u64,
     ttl_ms: u64,
     lease_reads_only: bool,
     written: u64,
-    /// A key, and what holds of it until somebody changes it.
+    /// The last key observed, with a condition that holds until the key changes.
     last_seen: Option<(String, Expect)>,
 }
 
-impl Chosen {
+impl OperationGenerator {
     pub(crate) fn new(client: u64, plan: &Plan) -> Self {
         let lease_reads_only = client < plan.lease_readers;
         Self { client, keys: plan.keys, ttl_ms: plan.ttl_ms, lease_reads_only, written: 0, last_seen: None }
     }
 
-    /// Learns from an answer.
-    pub(crate) fn saw(&mut self, done: &Operation) {
+    /// Records a result for use in later conditions.
+    pub(crate) fn observe(&mut self, done: &Operation) {
         let holds = match &done.output {
             Some(Output::Deleted { version, .. }) => version.map(Expect::AbsentSince),
             output => output.as_ref().and_then(Output::version).map(Expect::Version),
@@ -58,19 +58,19 @@ impl Chosen {
             5..8 => Consistency::Lease,
             _ => Consistency::Local,
         };
-        let mut asked: Vec<(String, Input)> = Vec::new();
+        let mut operations: Vec<(String, Input)> = Vec::new();
         for _ in 0..count {
             let key = self.key(random);
-            if asked.iter().any(|(other, _)| *other == key) {
+            if operations.iter().any(|(other, _)| *other == key) {
                 continue;
             }
             let input = if reads { Input::Get(consistency) } else { self.write(&key, random) };
-            asked.push((key, input));
+            operations.push((key, input));
         }
-        asked
+        operations
     }
 
-    /// Often the key seen last, so that compare-and-sets have a chance.
+    /// A random key, biased towards the last one observed so that some compare-and-sets succeed.
     fn key(&self, random: &mut StdRng) -> String {
         match &self.last_seen {
             Some((key, _)) if random.random_bool(0.3) => key.clone(),
@@ -119,7 +119,7 @@ pub(crate) fn all(plan: &Plan) -> Vec<String> {
     KINDS.iter().flat_map(|kind| (0..plan.keys).map(move |number| format!("{kind}-{number}"))).collect()
 }
 
-/// Keys of their own for probes, so many that with any slot table each group has some.
+/// Dedicated probe keys, enough that every group owns some under any slot table.
 pub(crate) fn for_each_group(groups: u32) -> Vec<String> {
     (0..groups * PROBES_PER_GROUP).map(|number| format!("probe-{number}")).collect()
 }

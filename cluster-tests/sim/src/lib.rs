@@ -1,19 +1,22 @@
-//! Whole clusters in one thread, from one seed: deterministic simulation, as FoundationDB and TigerBeetle do it.
+//! Deterministic simulation of whole clusters in one thread from one seed, as in FoundationDB and
+//! TigerBeetle.
 //!
-//! **Real**: the node, with its groups, openraft, routing, founding, membership, snapshots and expiry; the transport, with
-//! its frames, links and queues; the log, the maps and the snapshot store, with their formats and their recovery.
+//! **Real**: the node, with its groups, openraft, routing, bootstrap, membership, snapshots and expiry; the
+//! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their formats
+//! and recovery.
 //!
-//! **Simulated**: the network below the transport (bytes of connections, see [`net`]), disks (in memory; they lose,
-//! tear, fail and fill), the log's writer thread (a step of the schedule; how long a sync takes is drawn), the three
-//! clocks of each machine ([`clock`]), every random number ([`seed`], [`entropy`]), blocking work (done in place),
-//! processes (a tokio runtime each) and clients ([`plan`] says what happens).
+//! **Simulated**: the byte streams below the transport ([`net`]); disks (in memory, with lost and torn
+//! writes, I/O errors and disk full); the log's writer thread (a scheduler step with sampled sync latency);
+//! each machine's three clocks ([`clock`]); all random numbers ([`seed`], [`entropy`]); blocking work (run
+//! inline); processes (one tokio runtime each); and clients. [`plan`] decides what happens.
 //!
-//! **Not in it**: HTTP and the command line (clients call the node's API), sled (its twin is a map in memory), several threads
-//! in one process and their races, the time that computing takes, the node's identity file (a real one, always durable), and
-//! whatever the kernel does.
+//! **Not covered**: HTTP and the command line (clients call the node's API); sled (replaced by an in-memory
+//! map); races between threads; CPU time; the node's identity file (a real file, always durable); and the
+//! kernel.
 //!
-//! A simulation is a function of its seed: nothing in it looks at the machine. The same seed gives the same
-//! [`Outcome::trace_hash`] in every process of one program, if it is the first simulation there ([`run_apart`]).
+//! A simulation is a pure function of its seed and does not depend on the host. The same seed gives the same
+//! [`Outcome::trace_hash`] in every process of the same binary, provided that it is the first simulation in
+//! that process ([`run_in_subprocess`]).
 
 #[cfg(feature = "mutants")]
 pub mod mutants;
@@ -50,7 +53,7 @@ mod observer;
 
 use std::path::PathBuf;
 
-pub use subprocess::{history_of, run_apart, transactions_of};
+pub use subprocess::{history_path, run_in_subprocess, transactions_path};
 pub use outcome::{Options, Outcome, Violation};
 
 use self::entropy::Seeded;
@@ -58,14 +61,14 @@ use self::run::Run;
 use self::seed::Seed;
 use self::trace::Trace;
 
-/// Stack of a simulation's thread, bytes: futures of a debug build are large.
+/// The stack size of a simulation thread, in bytes. Futures are large in debug builds.
 const STACK_BYTES: usize = 16 << 20;
 
-/// Runs the simulation of one seed here, on a thread of its own. Its trace is that of [`run_apart`] when it is the first
-/// in this process.
+/// Simulates one seed on a new thread of this process. If it is the first simulation in the process, its
+/// trace equals that of [`run_in_subprocess`].
 ///
 /// # Panics
-/// The machine has no thread or no temporary folder to give.
+/// If a thread or temporary directory cannot be created.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let options = options.clone();
     #[cfg(feature = "mutants")]
@@ -76,22 +79,22 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         simulate(seed, &options)
     };
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_BYTES);
-    let thread = thread.spawn(simulate).expect("the machine has a thread to give");
+    let thread = thread.spawn(simulate).expect("spawn the simulation thread");
     thread.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));
-        Outcome::without(seed, Violation::new("panic", text.unwrap_or_default()))
+        Outcome::from_violation(seed, Violation::new("panic", text.unwrap_or_default()))
     })
 }
 
 fn simulate(number: u64, options: &Options) -> Outcome {
-    let folder = tempfile::tempdir_in(folder()).expect("the machine has a temporary folder");
+    let dir = tempfile::tempdir_in(temp_root()).expect("create a temporary directory");
     let seed = Seed(number);
     let _seeded = Seeded::begin(seed);
-    let _watched = panics::Watched::begin();
+    let _watched = panics::PanicCollector::begin();
     let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
-    let mut run = Run::new(seed, options, folder.path(), trace.clone());
-    let violation = run.run_to_the_end().err();
+    let mut run = Run::new(seed, options, dir.path(), trace.clone());
+    let violation = run.run_all_phases().err();
     let simulated_s = run.cluster.now_ns as f64 / clock::SECOND as f64;
     let history = std::mem::take(&mut run.cluster.history);
     let transactions = std::mem::take(&mut run.cluster.transactions.history);
@@ -99,8 +102,8 @@ fn simulate(number: u64, options: &Options) -> Outcome {
     Outcome { seed: number, violation, trace_hash, simulated_s, history, transactions }
 }
 
-/// Where identities are kept: in memory where that can be, since each change is synced.
-fn folder() -> PathBuf {
+/// The parent directory for identity files. In memory if possible, since every change is synced.
+fn temp_root() -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     if memory.is_dir() { memory } else { std::env::temp_dir() }
 }

@@ -1,4 +1,4 @@
-//! Looks at every replica after every tick and shows those that changed to the invariants.
+//! Inspects every replica after every tick, and checks the changed ones against the invariants.
 
 use std::collections::BTreeMap;
 
@@ -6,63 +6,63 @@ use quorate_base::key::Key;
 
 use crate::cluster::Cluster;
 use crate::eviction_check::Evictions;
-use crate::invariants::{Id, Invariants, Replica};
+use crate::invariants::{LogId, Invariants, Replica};
 use crate::machine::Machine;
 use crate::outcome::Violation;
-use crate::plan::{Plan, Risk};
+use crate::plan::{Plan, DurabilityMode};
 use crate::transactions::ListNames;
 use crate::{request, keys};
 
 /// Entries of a log that are compared at once, backwards, until a known one is found.
 const STRIDE: u64 = 64;
-/// Entries remembered of each log.
-const KEPT_MAX: usize = 4096;
+/// The number of entry ids remembered per log.
+const IDS_MAX: usize = 4096;
 
 /// What is remembered of one replica.
 #[derive(Default)]
-struct Known {
-    /// As it was last shown, without its new entries.
-    shown: Option<Replica>,
+struct Tracked {
+    /// The last observed state, without its new entries.
+    previous: Option<Replica>,
     /// Ids of its log's entries, by index.
-    ids: BTreeMap<u64, Id>,
+    ids: BTreeMap<u64, LogId>,
     /// How often it was found closed in a process that runs.
     closings: u64,
-    /// Whether it was when last looked at.
+    /// Whether it was closed at the last observation.
     closed: bool,
 }
 
-/// Shows replicas to invariants.
+/// Observes replicas and checks them against the invariants.
 #[derive(Default)]
-pub(crate) struct Watch {
+pub(crate) struct ReplicaObserver {
     invariants: Invariants,
-    known: BTreeMap<(u64, u32), Known>,
-    /// Keys by which it is found out whose a slot is.
+    known: BTreeMap<(u64, u32), Tracked>,
+    /// The keys used to probe slot ownership.
     keys: Vec<Key>,
-    /// What new entries evict.
+    /// The evictions in the log entries seen so far.
     pub(crate) evictions: Evictions,
 }
 
-impl Watch {
-    /// Knows nothing yet.
+impl ReplicaObserver {
+    /// Creates an observer with the invariants that apply to the plan.
     pub(crate) fn new(plan: &Plan) -> Self {
         let names = keys::all(plan).into_iter().chain(keys::for_each_group(plan.groups));
         let names = names.chain(ListNames::new(plan).until(0));
         let invariants =
-            if plan.risk == Risk::Blackout { Invariants::despite_losses() } else { Invariants::default() };
+            if plan.durability == DurabilityMode::Blackout { Invariants::despite_losses() } else { Invariants::default() };
         Self { invariants, keys: names.map(|name| request::key(&name)).collect(), ..Self::default() }
     }
 
-    /// Looks at every replica of every node that runs.
-    pub(crate) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        for machine in cluster.machines.values().filter(|machine| machine.runs()) {
+    /// Checks every replica of every running node.
+    pub(crate) fn observe(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        for machine in cluster.machines.values().filter(|machine| machine.is_running()) {
             for group in 0..=cluster.plan.groups {
-                self.look_at(machine, group)?;
+                self.observe_replica(machine, group)?;
             }
         }
         self.invariants.compare().map_err(|(kind, detail)| Violation::new(kind, detail))
     }
 
-    fn look_at(&mut self, machine: &Machine, group: u32) -> Result<(), Violation> {
+    fn observe_replica(&mut self, machine: &Machine, group: u32) -> Result<(), Violation> {
         let known = self.known.entry((machine.number, group)).or_default();
         let Some(mut replica) = machine.probe(group) else {
             known.closings += u64::from(!known.closed);
@@ -71,34 +71,34 @@ impl Watch {
         };
         known.closed = false;
         replica.closings = known.closings;
-        let shown = known.shown.as_ref();
-        // The state is costly to sum up, so it is done once for each entry that is seen applied.
-        let moved = shown.is_none_or(|shown| shown.applied != replica.applied);
-        if let Some(shown) = shown.filter(|_| !moved) {
-            (replica.digest, replica.slots) = (shown.digest, shown.slots.clone());
+        let previous = known.previous.as_ref();
+        // The digest is expensive, so compute it only when the applied entry changes.
+        let moved = previous.is_none_or(|previous| previous.applied != replica.applied);
+        if let Some(previous) = previous.filter(|_| !moved) {
+            (replica.digest, replica.slots) = (previous.digest, previous.slots.clone());
         }
-        if shown == Some(&replica) {
+        if previous == Some(&replica) {
             return Ok(());
         }
         if moved {
             replica.digest = machine.digest(group);
             replica.slots = machine.slots(group, &self.keys);
         }
-        if shown.is_none_or(|shown| (shown.process, shown.last) != (replica.process, replica.last)) {
+        if previous.is_none_or(|shown| (shown.process, shown.last) != (replica.process, replica.last)) {
             (replica.before_new, replica.new_entries) = known.new_entries(machine, &replica);
             if let [first, .., last] | [first @ last] = &replica.new_entries[..] {
-                self.evictions.note(machine.evicted(group, first.index, last.index + 1));
+                self.evictions.record(machine.evicted(group, first.index, last.index + 1));
             }
         }
-        let broken = self.invariants.see(&replica);
-        known.shown = Some(Replica { new_entries: Vec::new(), before_new: None, ..replica });
-        broken.map_err(|(kind, detail)| Violation::new(kind, detail))
+        let result = self.invariants.observe(&replica);
+        known.previous = Some(Replica { new_entries: Vec::new(), before_new: None, ..replica });
+        result.map_err(|(kind, detail)| Violation::new(kind, detail))
     }
 }
 
-impl Known {
-    /// Entries of a log that were not in it when it was last looked at, and the one before them.
-    fn new_entries(&mut self, machine: &Machine, replica: &Replica) -> (Option<Id>, Vec<Id>) {
+impl Tracked {
+    /// The log entries that are new since the last observation, and the entry before them.
+    fn new_entries(&mut self, machine: &Machine, replica: &Replica) -> (Option<LogId>, Vec<LogId>) {
         let last = replica.last.map_or(0, |id| id.index);
         self.ids.split_off(&(last + 1));
         let first = replica.purged.map_or(0, |id| id.index + 1);
@@ -112,7 +112,7 @@ impl Known {
             }
             let (known, new) = ids.split_at(same);
             self.ids.extend(new.iter().map(|id| (id.index, *id)));
-            while self.ids.len() > KEPT_MAX {
+            while self.ids.len() > IDS_MAX {
                 self.ids.pop_first();
             }
             return (known.last().copied(), new.to_vec());

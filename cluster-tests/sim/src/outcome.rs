@@ -1,28 +1,28 @@
-//! What comes of one simulation.
+//! The options and the result of a simulation.
 
 use serde::{Deserialize, Serialize};
 
-use crate::profiles::Focus;
+use crate::profiles::Profile;
 use quorate_checker::transactions::Transaction;
 use quorate_checker::history::Operation;
 
-/// What the caller may say of a simulation beside its seed.
+/// The options of a simulation, apart from its seed.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// How long faults go on, simulated seconds; drawn from the seed when not given.
+    /// How long faults are injected, in simulated seconds. By default it is derived from the seed.
     pub seconds: Option<u64>,
-    /// What the plan is narrowed to.
-    pub focus: Focus,
+    /// The profile that restricts the plan.
+    pub profile: Profile,
     /// Whether events are printed on standard output as they happen.
     pub print: bool,
 }
 
-/// What must not be.
+/// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `liveness`, `panic` or `stuck`.
     pub kind: String,
-    /// What happened, for people.
+    /// A human-readable description.
     pub detail: String,
 }
 
@@ -32,28 +32,28 @@ impl Violation {
     }
 }
 
-/// What came of a simulation.
+/// The result of a simulation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Its seed.
+    /// The simulation's seed.
     pub seed: u64,
-    /// What was wrong; `None`: nothing.
+    /// The violation found, if any.
     pub violation: Option<Violation>,
-    /// Hash of everything that happened: the same for the same seed and program.
+    /// A hash of all events. It is the same for the same seed and binary.
     pub trace_hash: u64,
-    /// How much time passed in it, seconds.
+    /// The simulated duration, in seconds.
     pub simulated_s: f64,
-    /// What its clients saw; not told to another process.
+    /// The clients' history. Not serialised.
     #[serde(skip)]
     pub history: Vec<Operation>,
-    /// What its clients of transactions saw; not told either.
+    /// The transaction clients' history. Not serialised.
     #[serde(skip)]
     pub transactions: Vec<Transaction>,
 }
 
 impl Outcome {
-    /// That of a simulation that told nothing else.
-    pub(crate) fn without(seed: u64, violation: Violation) -> Self {
+    /// The outcome of a simulation that produced only a violation.
+    pub(crate) fn from_violation(seed: u64, violation: Violation) -> Self {
         let (history, transactions) = (Vec::new(), Vec::new());
         Self { seed, violation: Some(violation), trace_hash: 0, simulated_s: 0.0, history, transactions }
     }

@@ -1,18 +1,19 @@
-//! Panics of the code under simulation. tokio catches those of tasks, and nobody may look at the task: here they count.
+//! Collects panics in the simulated code. tokio catches task panics, and the task may never be joined, so
+//! they would otherwise go unnoticed.
 
 use std::cell::RefCell;
 use std::sync::Once;
 
 thread_local! {
-    static WATCHED: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+    static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// While this lives, panics of this thread are collected instead of printed.
+/// A guard that collects this thread's panics instead of printing them.
 #[derive(Debug)]
-pub(crate) struct Watched(());
+pub(crate) struct PanicCollector(());
 
-impl Watched {
-    /// Begins.
+impl PanicCollector {
+    /// Starts collecting.
     pub(crate) fn begin() -> Self {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
@@ -23,32 +24,32 @@ impl Watched {
                 }
             }));
         });
-        WATCHED.set(Some(Vec::new()));
+        PANICS.set(Some(Vec::new()));
         Self(())
     }
 }
 
-impl Drop for Watched {
+impl Drop for PanicCollector {
     fn drop(&mut self) {
-        WATCHED.set(None);
+        PANICS.set(None);
     }
 }
 
-/// `false`: nobody watches this thread.
+/// Records a panic. Returns `false` if this thread is not collecting.
 fn collect(panic: &str) -> bool {
-    let add = |watched: &RefCell<Option<Vec<String>>>| match watched.borrow_mut().as_mut() {
+    let add = |collected: &RefCell<Option<Vec<String>>>| match collected.borrow_mut().as_mut() {
         Some(panics) => {
             panics.push(panic.to_owned());
             true
         }
         None => false,
     };
-    WATCHED.try_with(add).unwrap_or(false)
+    PANICS.try_with(add).unwrap_or(false)
 }
 
-/// What panicked since this was last asked.
+/// Takes the panic messages collected since the last call.
 pub(crate) fn take() -> Option<String> {
-    WATCHED.with_borrow_mut(|panics| {
+    PANICS.with_borrow_mut(|panics| {
         let panics = panics.as_mut().filter(|panics| !panics.is_empty())?;
         Some(std::mem::take(panics).join("; "))
     })
@@ -59,8 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_a_task_hides_is_found() {
-        let _watched = Watched::begin();
+    fn panic_in_a_task_is_collected() {
+        let _collector = PanicCollector::begin();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let joined = runtime.block_on(async { tokio::spawn(async { panic!("a panic of a task") }).await });
         assert!(joined.is_err());

@@ -1,7 +1,8 @@
-//! What one seed does: how large the cluster is, which faults it sees, how often, and what its clients ask for.
+//! The plan of one seed: cluster size, fault kinds and rates, and client workloads.
 //!
-//! Swarm testing (Groce, Zhang, Eide, Chen and Regehr, "Swarm Testing", ISSTA 2012): each seed leaves out a random half
-//! of everything that could happen. What always happens hides what only shows without it, and rare combinations come up.
+//! Uses swarm testing (Groce, Zhang, Eide, Chen and Regehr, "Swarm Testing", ISSTA 2012): each seed omits a
+//! random half of the possible features. A feature that is always on can mask bugs, and omitting some makes
+//! rare combinations more likely.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -9,79 +10,81 @@ use rand::seq::IndexedRandom;
 
 use crate::clock::{MS, SECOND};
 use crate::net::Link;
-pub use crate::replication::Risk;
+pub use crate::replication::DurabilityMode;
 use crate::seed::Seed;
 
-/// Something that can happen to a cluster.
+/// A kind of fault in the simulator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// kill -9 of one process.
     Kill,
-    /// kill -9 of a majority or of all, together.
+    /// kill -9 of a majority or of all processes at once.
     KillMany,
-    /// One machine loses its power, and what was not synced.
+    /// One machine loses power, and with it unsynced data.
     PowerLoss,
-    /// A majority or all lose their power together.
+    /// A majority or all machines lose power at once.
     PowerLossMany,
-    /// A process is stopped and goes on later: SIGSTOP, or a machine that swaps.
+    /// A process is paused and later resumed, as by SIGSTOP or heavy swapping.
     Pause,
     /// All packets to and from the leader of a group are lost.
     IsolateLeader,
-    /// The same, and whoever knocks there is told that nobody listens.
+    /// A group's leader is unreachable, and connections to it are refused.
     RefuseLeader,
-    /// Two parts that cannot reach each other.
+    /// A partition into two sides.
     Halves,
-    /// One machine hears the others and is not heard, or the other way round.
+    /// A one-way partition: a machine can receive but not send, or the reverse.
     OneWay,
-    /// Two parts that only one machine connects.
+    /// A partition into two sides that only one machine connects.
     Bridge,
-    /// Every machine reaches its two neighbours alone.
+    /// Every machine reaches only its two neighbours.
     Ring,
     /// Clients cannot reach one machine, its peers can.
     ClientLinks,
     /// A connection breaks.
     Reset,
-    /// A cable becomes slow, uneven and lossy.
+    /// Links get high latency, jitter and loss.
     SlowLink,
-    /// A cable has hardly any bandwidth.
+    /// Links have very little bandwidth.
     ThinLink,
     /// The wall clock is set ahead or back, by milliseconds or by years.
     ClockJump,
     /// A machine's clocks run fast or slow.
     Drift,
-    /// A machine sleeps: its boot clock goes on, its monotonic clock does not.
+    /// A machine is suspended: its boot clock advances but its monotonic clock does not.
     Suspend,
     /// A write or sync of the log fails.
     FailedSync,
     /// Syncs take long.
     SlowSync,
-    /// A disk has no room left, for a while.
+    /// A disk is temporarily full.
     FullDisk,
     /// A write or flush of the snapshot store fails.
     FailedSnapshot,
-    /// The leader of a group hands over.
+    /// A group's leadership is transferred.
     Transfer,
-    /// A group takes a snapshot, and lets go of the log before it.
+    /// A group takes a snapshot and purges the log before it.
     Snapshot,
     /// A group's voters and learners change.
     Members,
-    /// A node loses everything and another one takes its place under a new id.
+    /// A node permanently loses its disks and is replaced by one with a new id.
     Replace,
-    /// Some slots go to another group, with their keys. Not drawn with the others, so that older seeds stay what they were.
+    /// Slots migrate to another group. Sampled separately from the other faults, so that existing seeds keep
+    /// their plans.
     MoveSlots,
-    /// A leader hands over while what it is sent takes long, so that old answers reach it when another leads. A focus
-    /// asks for it; a swarm draws its parts.
-    LateAnswers,
-    /// A voter that hears a leader is killed and back within a lease, just when that leader is cut off, while another that
-    /// did not hear it waits for a vote. As above.
+    /// A leadership transfer while messages to the leader are delayed, so that old responses arrive after
+    /// another node leads. Only profiles use this fault and the ones below; swarm testing samples their
+    /// individual steps.
+    LateResponses,
+    /// A follower is killed and restarts within a lease, just as its leader is isolated, while another voter
+    /// that lost contact with the leader is campaigning.
     ForgetfulVoter,
-    /// One voter falls behind. Then the leader is cut off, just when the voter that it relied on loses power. As above.
+    /// One voter falls behind. Then the leader is isolated, just as the voter it relied on loses power.
     LonelyLeader,
-    /// A leader is cut off, and the others lose power. It comes back after they have stopped waiting for it. As above.
+    /// A leader is isolated and the others lose power. It returns after they have stopped waiting for it.
     LateSurvivor,
 }
 
-/// Every fault that a swarm draws from.
+/// The faults that swarm testing samples from.
 const FAULTS: [Fault; 26] = [
     Fault::Kill,
     Fault::KillMany,
@@ -111,70 +114,70 @@ const FAULTS: [Fault; 26] = [
     Fault::Replace,
 ];
 
-/// Everything a seed decides before it begins.
+/// The parameters of one simulation, derived from its seed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// Nodes that found the cluster.
+    /// The number of nodes that bootstrap the cluster.
     pub nodes: u64,
-    /// Data groups.
+    /// The number of data groups.
     pub groups: u32,
-    /// Voters of each.
+    /// The replication factor.
     pub replication: usize,
     /// Heartbeat, shortest and longest election timeout, ms.
     pub timing_ms: [u64; 3],
-    /// Time without requests after which a group rests, ms; 0: none does.
-    pub rest_after_ms: u64,
+    /// The idle time after which a group quiesces, in ms. 0 disables quiescence.
+    pub quiesce_after_ms: u64,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
-    /// Seconds after which it does.
+    /// The interval between snapshots, in seconds.
     pub snapshot_interval: u64,
-    /// How long a sync takes, ns: shortest, longest.
+    /// The minimum and maximum sync latency, in ns.
     pub sync_ns: (u64, u64),
-    /// What cables are like when nothing is wrong with them.
+    /// The conditions of a healthy link.
     pub link: Link,
-    /// Clients.
+    /// The number of clients.
     pub clients: u64,
-    /// How many of them, the first ones, stay with one node and only read, by its lease. Others end up waiting for a node
-    /// that is cut off, and ask it nothing in the moment when its lease ends.
+    /// How many of the first clients are pinned to one node and only do lease reads. Other clients get stuck
+    /// on a partitioned node and send it no request at the moment its lease expires.
     pub lease_readers: u64,
-    /// Clients whose operations are transactions, beside the others.
+    /// The number of additional clients that run transactions.
     pub txn_clients: u64,
-    /// Most keys that a namespace may hold which many writes fill; 0: nobody writes there.
-    pub crowd_keys_max: u64,
-    /// Whether there is a database behind the cache (`origin.rs`).
+    /// The largest key quota of the eviction workload's namespace. 0 disables the workload.
+    pub eviction_keys_max: u64,
+    /// Whether the read-through workload runs, with its origin database.
     pub has_origin: bool,
     /// Which writes are acknowledged before they are on disk.
-    pub risk: Risk,
+    pub durability: DurabilityMode,
     /// Keys of each kind.
     pub keys: u64,
     /// Longest pause of a client between two operations, ns.
     pub pause_ns: u64,
     /// Longest time to live, ms.
     pub ttl_ms: u64,
-    /// What may happen.
+    /// The enabled faults.
     pub faults: Vec<Fault>,
     /// Mean time between two faults, ns.
-    pub gap_ns: u64,
+    pub fault_interval_ns: u64,
     /// Longest a fault lasts, ns.
-    pub lasts_ns: u64,
-    /// Whether faults begin before the cluster is founded.
-    pub rough_start: bool,
-    /// How long faults go on, ns.
-    pub faults_ns: u64,
+    pub fault_duration_ns: u64,
+    /// Whether faults start before bootstrap has finished.
+    pub faults_during_bootstrap: bool,
+    /// How long faults are injected, in ns.
+    pub fault_phase_ns: u64,
 }
 
 impl Plan {
-    /// The plan of a seed; `seconds` of faults if given.
-    pub fn draw(seed: Seed, seconds: Option<u64>) -> Self {
+    /// Generates the plan of a seed. `seconds` overrides the length of the fault phase.
+    pub fn generate(seed: Seed, seconds: Option<u64>) -> Self {
         let random = &mut seed.stream("plan");
         let nodes = if random.random_bool(0.7) { 3 } else { 5 };
-        let drawn = random.random_range(8..=20);
+        let default_seconds = random.random_range(8..=20);
         Self {
             nodes,
             groups: random.random_range(1..=3),
             replication: if random.random_bool(0.5) { 3 } else { nodes as usize },
             timing_ms: one_of(random, &[[50, 250, 500], [50, 250, 500], [20, 100, 200], [30, 100, 400]]),
-            rest_after_ms: one_of(&mut seed.stream("rest"), &[0, 20, 200, 1000]),
+            quiesce_after_ms: one_of(&mut seed.stream("rest"), &[0, 20, 200, 1000]),
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),
@@ -182,23 +185,23 @@ impl Plan {
             clients: random.random_range(3..=8),
             lease_readers: 0,
             txn_clients: one_of(&mut seed.stream("transactions"), &[0, 2, 4]),
-            crowd_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
+            eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
-            risk: Risk::None,
+            durability: DurabilityMode::None,
             keys: random.random_range(1..=4),
             pause_ns: one_of(random, &[5 * MS, 20 * MS, 60 * MS]),
             ttl_ms: one_of(random, &[200, 1000, 4000]),
             faults: faults(random).into_iter().chain(moves(seed)).collect(),
-            gap_ns: one_of(random, &[200 * MS, 600 * MS, 1500 * MS]),
-            lasts_ns: one_of(random, &[200 * MS, 1000 * MS, 3000 * MS]),
-            rough_start: random.random_bool(0.2),
-            faults_ns: seconds.unwrap_or(drawn) * SECOND,
+            fault_interval_ns: one_of(random, &[200 * MS, 600 * MS, 1500 * MS]),
+            fault_duration_ns: one_of(random, &[200 * MS, 1000 * MS, 3000 * MS]),
+            faults_during_bootstrap: random.random_bool(0.2),
+            fault_phase_ns: seconds.unwrap_or(default_seconds) * SECOND,
         }
     }
 }
 
 fn one_of<T: Clone>(random: &mut StdRng, all: &[T]) -> T {
-    all.choose(random).expect("there is something to choose from").clone()
+    all.choose(random).expect("the list of choices is not empty").clone()
 }
 
 fn link(random: &mut StdRng) -> Link {
@@ -207,11 +210,11 @@ fn link(random: &mut StdRng) -> Link {
     Link { latency_ns, jitter_ns, loss_ppm: one_of(random, &[0, 0, 2000]), ..Link::default() }
 }
 
-/// About half of all faults; at least one.
+/// A random subset of the faults, never empty.
 fn faults(random: &mut StdRng) -> Vec<Fault> {
     let share = one_of(random, &[0.15, 0.4, 0.7]);
     let mut chosen: Vec<Fault> = FAULTS.into_iter().filter(|_| random.random_bool(share)).collect();
-    // Where voters come and go at will, a group may live on one disk alone; that disk must not be lost.
+    // With random membership changes, a group may have a single replica, whose disk must not be lost.
     if chosen.contains(&Fault::Members) {
         chosen.retain(|fault| *fault != Fault::Replace);
     }
@@ -222,7 +225,7 @@ fn faults(random: &mut StdRng) -> Vec<Fault> {
 }
 
 impl Plan {
-    /// Whether clocks run alike, and no group is without a leader for long.
+    /// Whether the plan has no clock faults and never leaves a group without a leader for long.
     pub(crate) fn has_steady_clocks(&self) -> bool {
         let steady = [
             Fault::MoveSlots,
@@ -230,13 +233,13 @@ impl Plan {
             Fault::Snapshot,
             Fault::Kill,
             Fault::Members,
-            Fault::LateAnswers,
+            Fault::LateResponses,
         ];
         self.faults.iter().all(|fault| steady.contains(fault))
     }
 }
 
-/// Whether slots move in this seed.
+/// The slot migration fault, if this seed enables it.
 fn moves(seed: Seed) -> Option<Fault> {
     seed.stream("slots").random_bool(0.3).then_some(Fault::MoveSlots)
 }
@@ -248,13 +251,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_differ_and_repeat_and_together_do_everything() {
-        let plans: Vec<Plan> = (0..200).map(|seed| Plan::draw(Seed(seed), None)).collect();
-        assert_eq!(plans[7], Plan::draw(Seed(7), None));
+    fn plans_are_deterministic_and_cover_every_fault() {
+        let plans: Vec<Plan> = (0..200).map(|seed| Plan::generate(Seed(seed), None)).collect();
+        assert_eq!(plans[7], Plan::generate(Seed(7), None));
         assert_ne!(plans[7], plans[8]);
         let seen: BTreeSet<Fault> = plans.iter().flat_map(|plan| plan.faults.clone()).collect();
         assert_eq!(seen, FAULTS.into_iter().chain([Fault::MoveSlots]).collect());
-        assert!(plans.iter().all(|plan| plan.faults.len() < FAULTS.len()), "each leaves something out");
+        assert!(plans.iter().all(|plan| plan.faults.len() < FAULTS.len()), "every plan omits some fault");
         let lost = |plan: &Plan| [Fault::Members, Fault::Replace].iter().all(|f| plan.faults.contains(f));
         assert!(!plans.iter().any(lost));
     }

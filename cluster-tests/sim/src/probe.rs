@@ -1,4 +1,4 @@
-//! What a process is by its own account, as the invariants take it.
+//! Reads the replica state of a simulated process for the invariants.
 
 use quorate_group::probe::{GroupProbe, Role, VoteProbe};
 use quorate_state::command::{Command, Victim};
@@ -8,15 +8,15 @@ use raft_store::types::Payload;
 use raft_store::from_stored;
 use quorate_wal::{EntryId, LogEntry};
 
-use crate::invariants::{Id, Leadership, Members, Replica};
+use crate::invariants::{LogId, Leadership, Members, Replica};
 use crate::machine::Machine;
 use crate::process::Process;
 
-/// Bytes of entries read at once when ids of a log are looked at.
+/// Maximum bytes of log entries to read at a time.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 impl Process {
-    /// A replica of this process as it is now, without its new entries, its slots and its digest.
+    /// A replica's current state, without its new entries, slots and digest.
     pub(crate) fn probe(&self, machine: &Machine, group: u32) -> Option<Replica> {
         let probe = self.node()?.probe(group, false)?;
         Some(Replica { log_failed: self.log().health().is_err(), ..replica(machine, probe) })
@@ -27,20 +27,20 @@ impl Process {
         self.node()?.probe(group, true)?.digest
     }
 
-    /// Slots of clients' keys that a replica takes for its group's, by what it does with the keys.
+    /// The slots of `keys` that a replica believes its group owns, determined by looking the keys up.
     pub(crate) fn slots(&self, group: u32, keys: &[Key]) -> SlotSet {
-        let looked_up = self.node().map(|node| node.looks_up(group, keys)).unwrap_or_default();
+        let looked_up = self.node().map(|node| node.served_keys(group, keys)).unwrap_or_default();
         let mut slots = SlotSet::none();
         looked_up.iter().for_each(|key| slots.insert(key.slot()));
         slots
     }
 
-    /// Ids of the entries from `first` to before `end` that a group's log has.
-    pub(crate) fn log_ids(&self, group: u32, first: u64, end: u64) -> Vec<Id> {
+    /// The ids of the entries in `first..end` that a group's log contains.
+    pub(crate) fn log_ids(&self, group: u32, first: u64, end: u64) -> Vec<LogId> {
         self.entries(group, first, end).map(|entry| id(entry.id)).collect()
     }
 
-    /// What the entries from `first` to before `end` of a group's log evict.
+    /// The key versions evicted by the entries in `first..end` of a group's log.
     pub(crate) fn evicted(&self, group: u32, first: u64, end: u64) -> Vec<Victim> {
         let packed = |entry| match from_stored(entry).ok()?.payload {
             Payload::Normal(packed) => Some(packed),
@@ -52,15 +52,15 @@ impl Process {
         entries.flat_map(|packed| packed.commands().flat_map(victims).collect::<Vec<_>>()).collect()
     }
 
-    /// The entries from `first` to before `end` of a group's log. A log that failed shows none.
+    /// The entries in `first..end` of a group's log. A failed log has none.
     fn entries(&self, group: u32, first: u64, end: u64) -> impl Iterator<Item = LogEntry> + '_ {
         let mut next = first;
-        let part = move || {
+        let next_chunk = move || {
             let entries = self.log().read(group, next, end, READ_BYTES_MAX).ok()?;
             next = entries.last()?.id.index + 1;
             Some(entries)
         };
-        std::iter::from_fn(part).flatten()
+        std::iter::from_fn(next_chunk).flatten()
     }
 }
 
@@ -89,8 +89,8 @@ fn replica(machine: &Machine, probe: GroupProbe) -> Replica {
     }
 }
 
-fn id(id: EntryId) -> Id {
-    Id { by: Leadership { term: id.term, node: id.node }, index: id.index }
+fn id(id: EntryId) -> LogId {
+    LogId { by: Leadership { term: id.term, node: id.node }, index: id.index }
 }
 
 fn vote(vote: VoteProbe) -> (Leadership, bool) {

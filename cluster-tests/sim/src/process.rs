@@ -1,4 +1,4 @@
-//! One life of a node: its runtime, its open log, and the node itself once it has started.
+//! One simulated process of a node: its runtime, its open log, and the node once it has started.
 
 use std::time::Duration;
 
@@ -13,26 +13,26 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::machine::Machine;
-use crate::near_cache::NearOfNode;
+use crate::near_cache::NodeNearCache;
 
-/// A process that was away for longer finds all its timers late at once, instead of one after the other in order.
-const STOPPED_FOR: Duration = Duration::from_millis(20);
+/// After a pause longer than this, all of a process's timers fire late at once instead of in order.
+const PAUSE_THRESHOLD: Duration = Duration::from_millis(20);
 
-/// One life of a node.
+/// One run of a node, from start to exit.
 pub(crate) struct Process {
     node: Option<Node>,
     starting: oneshot::Receiver<anyhow::Result<Node>>,
     steps: LogSteps,
     log: SharedLog,
     failed: Option<String>,
-    /// The cache of the application beside it.
-    pub(crate) near: NearOfNode,
-    // Last, so that what is dropped before can still reach it.
+    /// The near cache of the application next to this node.
+    pub(crate) near: NodeNearCache,
+    // Declared last, so that the other fields can still use it while they are dropped.
     runtime: Runtime,
 }
 
 impl Process {
-    /// Opens the log and begins to start the node. To be called in the machine's world.
+    /// Opens the log and begins starting the node. The machine's `World` must be entered.
     pub(crate) fn start(machine: &Machine) -> anyhow::Result<Self> {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
@@ -43,13 +43,13 @@ impl Process {
         let snapshots = SnapshotStore::open_simulated(&machine.snapshots).context("opening the snapshots")?;
         let parts =
             Parts { net: machine.net(), log: log.clone(), snapshots, free_bytes: machine.free_bytes() };
-        let (tell, starting) = oneshot::channel();
+        let (sender, starting) = oneshot::channel();
         let http = config.http;
         runtime.spawn(async move {
-            // Nobody listens any more if the process was killed meanwhile.
-            let _ = tell.send(Node::start_simulated(config, http, parts).await);
+            // The receiver is gone if the process was killed in the meantime.
+            let _ = sender.send(Node::start_simulated(config, http, parts).await);
         });
-        Ok(Self { node: None, starting, steps, log, failed: None, near: NearOfNode::default(), runtime })
+        Ok(Self { node: None, starting, steps, log, failed: None, near: NodeNearCache::default(), runtime })
     }
 
     /// The node, once it has started.
@@ -57,13 +57,13 @@ impl Process {
         self.node.as_ref()
     }
 
-    /// Whether the node can serve, by its own account, once it has started. To be called in the machine's world.
+    /// The node's readiness report, once it has started. The machine's `World` must be entered.
     pub(crate) fn ready(&self) -> Option<ReadyView> {
         let _inside = self.runtime.enter();
         Some(self.node()?.ready())
     }
 
-    /// Its log.
+    /// The node's write-ahead log.
     pub(crate) fn log(&self) -> &SharedLog {
         &self.log
     }
@@ -72,7 +72,7 @@ impl Process {
     pub(crate) fn run_until(&mut self, until: Instant) {
         self.runtime.block_on(async {
             let left = until.saturating_duration_since(Instant::now());
-            if left > STOPPED_FOR {
+            if left > PAUSE_THRESHOLD {
                 tokio::time::advance(left).await;
             }
             tokio::time::sleep_until(until).await;
@@ -87,12 +87,12 @@ impl Process {
         }
     }
 
-    /// Why the process has ended by itself, if it has.
-    pub(crate) fn ended(&self) -> Option<String> {
+    /// The reason why the process exited, if it has.
+    pub(crate) fn exit_reason(&self) -> Option<String> {
         self.failed.clone().or_else(|| self.node.as_ref()?.failure())
     }
 
-    /// The sync under way is done.
+    /// Completes the sync in progress.
     pub(crate) fn step(&mut self) {
         let _inside = self.runtime.enter();
         self.steps.step();
@@ -103,14 +103,14 @@ impl Process {
         self.steps.is_idle()
     }
 
-    /// Does what an idle log does now and then.
-    pub(crate) fn rest(&mut self) {
+    /// Runs the idle log's periodic work: sealing the last batch and retrying after a full disk.
+    pub(crate) fn run_idle_work(&mut self) {
         let _inside = self.runtime.enter();
         self.steps.seal();
         self.steps.retry();
     }
 
-    /// Lets work run beside the node.
+    /// Spawns a task on the process's runtime.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }

@@ -1,62 +1,63 @@
-//! Plans narrowed to one part of what can happen, for faults that need a rare order of rare events: a swarm finds them too,
-//! in many more seeds.
+//! Simulation profiles: plans restricted to one area, for bugs that need a rare sequence of rare events.
+//! Swarm testing finds those too, but needs many more seeds.
 
 use clap::ValueEnum;
 
 use crate::clock::MS;
 use crate::net::Link;
-use crate::plan::{Fault, Plan, Risk};
+use crate::plan::{Fault, Plan, DurabilityMode};
 
-/// What a simulation is narrowed to.
+/// The area that a simulation concentrates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Focus {
-    /// Nothing: the plan stays as it was drawn.
+pub enum Profile {
+    /// No restriction: the plan as generated from the seed.
     #[default]
     All,
-    /// Three voters of one group. Cables are cut pair by pair, leaders are isolated and processes stopped, mostly for longer
-    /// than an election takes, and processes are killed; many clients at few keys.
+    /// One group of three voters, with cut links, isolated leaders and paused processes (mostly for longer
+    /// than an election), and kills. Many clients on few keys.
     Leases,
-    /// Leaders that hand over while answers reach them late; many clients at few keys.
-    Handovers,
-    /// Leaders that are cut off while the others elect as soon as they may, on clocks that drift as far as they may.
-    Gaps,
-    /// Leaders that live, and of which the others are told that nobody listens there any more.
+    /// Leadership transfers while responses to the leader are delayed. Many clients on few keys.
+    Transfers,
+    /// Isolated leaders, with the earliest possible elections and maximum clock drift.
+    Elections,
+    /// Live leaders whose peers get "connection refused" from them.
     Refusals,
-    /// Voters that are back at once, with a leader cut off and a candidate waiting.
+    /// Voters that restart immediately, while the leader is isolated and a candidate is campaigning.
     Restarts,
-    /// Members that come and go, on cables that break.
+    /// Membership changes during network partitions.
     Members,
-    /// Snapshots as often as can be, and restarts from them.
+    /// Very frequent snapshots, and restarts from them.
     Snapshots,
-    /// Groups that rest between requests, while nodes and cables fail and leaders move.
-    Rest,
-    /// Transactions over three groups at few keys, while their leaders come and go and take snapshots.
+    /// Groups that quiesce between requests, with node and link failures and leader changes.
+    Quiescence,
+    /// Cross-group transactions over three groups and few keys, with leader changes and snapshots.
     Transactions,
-    /// Slots that go from group to group all the time, while leaders come and go.
+    /// Continuous slot migrations, with leader changes.
     Slots,
-    /// A database behind the cache, while leaders come and go and slots move.
+    /// Read-through from an origin database, with leader changes and slot migrations.
     Origin,
-    /// Everything is `semi-sync`. Beside the faults that were drawn, minorities lose power and any processes are killed.
+    /// All writes are `semi-sync`. In addition to the generated faults, minorities lose power and any
+    /// processes are killed.
     SemiSync,
-    /// Majorities lose power under a `semi-sync` namespace, beside one that is `sync`.
+    /// Majorities lose power, with one `semi-sync` namespace and one `sync` namespace.
     Blackout,
-    /// Leaders of an `async` namespace die or are cut off; in some seeds they only hand over.
+    /// Leaders of an `async` namespace crash or are isolated. In some seeds they only transfer leadership.
     Async,
 }
 
-impl Focus {
-    /// Its name on a command line.
+impl Profile {
+    /// The profile's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::All => "all",
             Self::Leases => "leases",
-            Self::Handovers => "handovers",
-            Self::Gaps => "gaps",
+            Self::Transfers => "transfers",
+            Self::Elections => "elections",
             Self::Refusals => "refusals",
             Self::Restarts => "restarts",
             Self::Members => "members",
             Self::Snapshots => "snapshots",
-            Self::Rest => "rest",
+            Self::Quiescence => "quiescence",
             Self::Transactions => "transactions",
             Self::Slots => "slots",
             Self::Origin => "origin",
@@ -68,11 +69,11 @@ impl Focus {
 }
 
 impl Plan {
-    /// This plan, narrowed.
-    pub(crate) fn focused(self, focus: Focus) -> Self {
-        let calm = Self { rough_start: false, ..self.clone() };
+    /// Restricts this plan to a profile.
+    pub(crate) fn with_profile(self, profile: Profile) -> Self {
+        let calm = Self { faults_during_bootstrap: false, ..self.clone() };
         let three = Self {
-            crowd_keys_max: 0,
+            eviction_keys_max: 0,
             has_origin: false,
             txn_clients: 0,
             nodes: 3,
@@ -86,57 +87,58 @@ impl Plan {
             pause_ns: 5 * MS,
             ..calm.clone()
         };
-        // Elections may come soon after a lease is over, and a lease is long beside a restart or a connection.
+        // Elections can start soon after a lease expires, and a lease is long compared with a restart or a
+        // reconnect.
         let link = Link { latency_ns: MS / 10, jitter_ns: 0, ..Link::default() };
         let quick = Self { timing_ms: [60, 200, 1000], clients: 24, link, ..three.clone() };
-        match focus {
-            Focus::All => self,
-            Focus::Leases => Self {
+        match profile {
+            Profile::All => self,
+            Profile::Leases => Self {
                 faults: vec![Fault::Bridge, Fault::IsolateLeader, Fault::Pause, Fault::Kill],
-                gap_ns: 300 * MS,
-                lasts_ns: 2500 * MS,
+                fault_interval_ns: 300 * MS,
+                fault_duration_ns: 2500 * MS,
                 ..three
             },
-            Focus::Handovers => Self {
-                faults: vec![Fault::LateAnswers],
+            Profile::Transfers => Self {
+                faults: vec![Fault::LateResponses],
                 timing_ms: [50, 250, 500],
-                gap_ns: 500 * MS,
+                fault_interval_ns: 500 * MS,
                 ..quick
             },
-            Focus::Gaps => Self {
+            Profile::Elections => Self {
                 faults: vec![Fault::IsolateLeader, Fault::Drift],
                 clients: 33,
                 lease_readers: 9,
-                gap_ns: 700 * MS,
-                lasts_ns: 4000 * MS,
+                fault_interval_ns: 700 * MS,
+                fault_duration_ns: 4000 * MS,
                 ..quick
             },
-            Focus::Refusals => Self {
+            Profile::Refusals => Self {
                 faults: vec![Fault::RefuseLeader, Fault::Drift],
                 clients: 33,
                 lease_readers: 9,
-                gap_ns: 700 * MS,
-                lasts_ns: 3000 * MS,
+                fault_interval_ns: 700 * MS,
+                fault_duration_ns: 3000 * MS,
                 ..quick
             },
-            Focus::Restarts => Self { faults: vec![Fault::ForgetfulVoter], gap_ns: 2000 * MS, ..quick },
-            Focus::Members => {
+            Profile::Restarts => Self { faults: vec![Fault::ForgetfulVoter], fault_interval_ns: 2000 * MS, ..quick },
+            Profile::Members => {
                 let faults =
                     vec![Fault::Members, Fault::Members, Fault::Halves, Fault::IsolateLeader, Fault::Kill];
-                Self { faults, gap_ns: 600 * MS, ..calm }
+                Self { faults, fault_interval_ns: 600 * MS, ..calm }
             }
-            Focus::Snapshots => {
+            Profile::Snapshots => {
                 let faults = vec![Fault::Snapshot, Fault::Kill, Fault::KillMany];
                 Self {
                     faults,
                     snapshot_log: 2 << 10,
                     snapshot_interval: 1,
-                    gap_ns: 600 * MS,
-                    crowd_keys_max: 60,
+                    fault_interval_ns: 600 * MS,
+                    eviction_keys_max: 60,
                     ..calm
                 }
             }
-            Focus::Slots => Self {
+            Profile::Slots => Self {
                 groups: 3,
                 keys: 4,
                 faults: vec![
@@ -146,37 +148,38 @@ impl Plan {
                     Fault::Snapshot,
                     Fault::Kill,
                 ],
-                gap_ns: 200 * MS,
+                fault_interval_ns: 200 * MS,
                 ..calm
             },
-            Focus::Origin => Self {
+            Profile::Origin => Self {
                 has_origin: true,
                 groups: 3,
                 clients: 1,
                 faults: vec![Fault::Transfer, Fault::MoveSlots, Fault::Kill, Fault::Pause, Fault::Snapshot],
-                gap_ns: 600 * MS,
-                lasts_ns: 600 * MS,
+                fault_interval_ns: 600 * MS,
+                fault_duration_ns: 600 * MS,
                 ..three
             },
-            // Other writes sync the log, and other faults disturb this rare one. So some seeds do without.
-            Focus::SemiSync if self.txn_clients == 0 => Self {
-                risk: Risk::SemiSync,
+            // Other writes sync the log and other faults interfere with this rare one, so some seeds have
+            // neither.
+            Profile::SemiSync if self.txn_clients == 0 => Self {
+                durability: DurabilityMode::SemiSync,
                 faults: vec![Fault::LonelyLeader],
                 timing_ms: [20, 100, 200],
                 ttl_ms: 4000,
                 pause_ns: 20 * MS,
-                gap_ns: 2000 * MS,
+                fault_interval_ns: 2000 * MS,
                 link,
                 ..three
             },
-            Focus::SemiSync => {
-                // A disk that is lost for good would be one more that forgets.
-                let drawn = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);
+            Profile::SemiSync => {
+                // A permanently lost disk would be one more replica that forgets entries.
+                let generated = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);
                 let always = [Fault::PowerLoss, Fault::PowerLossMany, Fault::KillMany, Fault::LonelyLeader];
-                Self { risk: Risk::SemiSync, faults: drawn.chain(always).collect(), ..calm }
+                Self { durability: DurabilityMode::SemiSync, faults: generated.chain(always).collect(), ..calm }
             }
-            Focus::Blackout => Self {
-                risk: Risk::Blackout,
+            Profile::Blackout => Self {
+                durability: DurabilityMode::Blackout,
                 faults: vec![
                     Fault::PowerLossMany,
                     Fault::PowerLossMany,
@@ -185,18 +188,18 @@ impl Plan {
                 ],
                 nodes: self.nodes,
                 replication: self.replication,
-                // Each of their writes syncs what came before it.
+                // Each of these clients' writes also syncs all earlier writes.
                 clients: self.txn_clients,
                 pause_ns: 800 * MS,
-                gap_ns: 1500 * MS,
-                lasts_ns: 600 * MS,
-                // A survivor is away for long.
-                faults_ns: 2 * self.faults_ns,
+                fault_interval_ns: 1500 * MS,
+                fault_duration_ns: 600 * MS,
+                // A surviving leader stays isolated for a long time.
+                fault_phase_ns: 2 * self.fault_phase_ns,
                 link,
                 ..three
             },
-            Focus::Async => Self {
-                risk: Risk::Async,
+            Profile::Async => Self {
+                durability: DurabilityMode::Async,
                 faults: match self.faults.contains(&Fault::MoveSlots) {
                     true => vec![Fault::Transfer, Fault::MoveSlots],
                     false => vec![Fault::Transfer, Fault::Kill, Fault::IsolateLeader, Fault::Pause],
@@ -204,29 +207,29 @@ impl Plan {
                 groups: 2,
                 clients: self.txn_clients,
                 pause_ns: 400 * MS,
-                gap_ns: 600 * MS,
+                fault_interval_ns: 600 * MS,
                 link,
                 ..three
             },
-            Focus::Rest => Self {
+            Profile::Quiescence => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
-                rest_after_ms: 20,
+                quiesce_after_ms: 20,
                 clients: 3,
                 txn_clients: 0,
-                crowd_keys_max: 0,
+                eviction_keys_max: 0,
                 has_origin: false,
                 pause_ns: 1500 * MS,
                 ..calm
             },
-            Focus::Transactions => Self {
+            Profile::Transactions => Self {
                 groups: 3,
                 clients: 2,
                 txn_clients: 12,
                 keys: 2,
                 faults: vec![Fault::Kill, Fault::Pause, Fault::IsolateLeader, Fault::Snapshot],
                 snapshot_log: 2 << 10,
-                gap_ns: 600 * MS,
-                lasts_ns: 1200 * MS,
+                fault_interval_ns: 600 * MS,
+                fault_duration_ns: 1200 * MS,
                 link,
                 ..three
             },
@@ -240,26 +243,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_focus_keeps_what_it_does_not_narrow() {
-        let drawn = Plan::draw(Seed(3), None);
-        assert_eq!(drawn.clone().focused(Focus::All), drawn);
+    fn profile_preserves_unrelated_settings() {
+        let generated = Plan::generate(Seed(3), None);
+        assert_eq!(generated.clone().with_profile(Profile::All), generated);
         let narrow = [
-            Focus::Leases,
-            Focus::Handovers,
-            Focus::Gaps,
-            Focus::Refusals,
-            Focus::Slots,
-            Focus::Origin,
-            Focus::Restarts,
-            Focus::Members,
-            Focus::Snapshots,
-            Focus::Rest,
-            Focus::Transactions,
+            Profile::Leases,
+            Profile::Transfers,
+            Profile::Elections,
+            Profile::Refusals,
+            Profile::Slots,
+            Profile::Origin,
+            Profile::Restarts,
+            Profile::Members,
+            Profile::Snapshots,
+            Profile::Quiescence,
+            Profile::Transactions,
         ];
-        for focus in narrow {
-            let focused = drawn.clone().focused(focus);
-            assert_eq!((focused.faults_ns, focused.ttl_ms), (drawn.faults_ns, drawn.ttl_ms));
-            assert_ne!(focused, drawn);
+        for profile in narrow {
+            let restricted = generated.clone().with_profile(profile);
+            assert_eq!((restricted.fault_phase_ns, restricted.ttl_ms), (generated.fault_phase_ns, generated.ttl_ms));
+            assert_ne!(restricted, generated);
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Namespaces that acknowledge writes before they are on disk, and a client that finds out what they lose.
+//! Simulates `semi-sync` and `async` namespaces, with a client that measures which acknowledged writes they
+//! lose.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_common::limits::ASYNC_LAG_MAX;
-use quorate_common::namespace::Replication;
+use quorate_common::namespace::ReplicationMode;
 use quorate_common::config::consistency::Consistency;
 use quorate_node::{Node, Read};
-use quorate_state::command::{PlainSet, Reply};
+use quorate_state::command::{SimpleSet, Reply};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_state::map::ValuePart;
 use rand::rngs::StdRng;
@@ -31,17 +32,17 @@ use quorate_checker::losses::AcknowledgedWrite;
 const NAMESPACE: NamespaceId = 9;
 /// The pause between two writes, ns.
 const PAUSE_NS: u64 = 12 * MS;
-/// How long an answer is waited for.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The request timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a healthy cluster may take to change settings or to read all keys, ns.
 const WITHIN_NS: u64 = 30 * SECOND;
 
-/// What a simulation risks for speed.
+/// The relaxed durability mode that a simulation tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Risk {
-    /// Nothing: all writes are `sync`.
+pub enum DurabilityMode {
+    /// All writes are `sync`.
     None,
-    /// All writes are `semi-sync`, and only minorities lose power. So everything is judged as usual.
+    /// All writes are `semi-sync`, and only minorities lose power, so all the usual checks apply.
     SemiSync,
     /// One namespace is `semi-sync`, and majorities lose power.
     Blackout,
@@ -49,29 +50,29 @@ pub enum Risk {
     Async,
 }
 
-/// Sets the replication of the namespaces.
-pub(crate) fn choose(run: &mut Run) -> Result<(), Violation> {
-    let (namespace, kind) = match run.cluster.plan.risk {
-        Risk::None => return Ok(()),
-        Risk::SemiSync => (0, Replication::SemiSync),
-        Risk::Blackout => (NAMESPACE, Replication::SemiSync),
-        Risk::Async => (NAMESPACE, Replication::Async),
+/// Sets the namespaces' replication mode according to the plan.
+pub(crate) fn configure(run: &mut Run) -> Result<(), Violation> {
+    let (namespace, kind) = match run.cluster.plan.durability {
+        DurabilityMode::None => return Ok(()),
+        DurabilityMode::SemiSync => (0, ReplicationMode::SemiSync),
+        DurabilityMode::Blackout => (NAMESPACE, ReplicationMode::SemiSync),
+        DurabilityMode::Async => (NAMESPACE, ReplicationMode::Async),
     };
     run.until("every node can serve", WITHIN_NS, Cluster::all_ready)?;
-    let (tell, mut told) = oneshot::channel();
+    let (sender, mut receiver) = oneshot::channel();
     run.cluster.machines[&1].spawn(move |node| async move {
         while node.change_namespace(&namespace.to_string(), |own| own.replication = Some(kind)).await.is_err()
         {
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(REQUEST_TIMEOUT).await;
         }
-        let _ = tell.send(());
+        let _ = sender.send(());
     });
-    run.until("the replication is set", WITHIN_NS, |_| told.try_recv().is_ok())
+    run.until("the replication is set", WITHIN_NS, |_| receiver.try_recv().is_ok())
 }
 
 impl Cluster {
-    /// Returns whether a machine may lose power now. With [`Risk::SemiSync`] those that may have forgotten something have
-    /// to stay a minority of each group's voters.
+    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], the voters that may have lost
+    /// entries must remain a minority in each group.
     pub(crate) fn may_lose_power(&self, number: u64) -> bool {
         let stays_minority = |group| {
             let forgot = |voter: &&u64| **voter == number || self.machines[voter].may_have_forgotten(group);
@@ -80,17 +81,18 @@ impl Cluster {
             voters.peek().is_some()
                 && voters.all(|voters| voters.iter().filter(forgot).count() * 2 <= voters.len())
         };
-        self.plan.risk != Risk::SemiSync || (1..=self.plan.groups).all(stays_minority)
+        self.plan.durability != DurabilityMode::SemiSync || (1..=self.plan.groups).all(stays_minority)
     }
 }
 
-/// A client that writes one new key after the other. It stays with a node for as long as that answers.
-pub(crate) struct RiskyWriter {
+/// A client that writes new keys sequentially to the relaxed namespace. It stays with one node for as long as
+/// that node responds.
+pub(crate) struct LossWorkload {
     random: StdRng,
     node: Option<u64>,
     next_ns: u64,
-    /// The write under way: when it was called, which names its key, and its answer.
-    under_way: Option<(u64, oneshot::Receiver<Reply>)>,
+    /// The write in flight: its call time, which determines its key, and its reply channel.
+    in_flight: Option<(u64, oneshot::Receiver<Reply>)>,
     acknowledged: Vec<(Key, AcknowledgedWrite)>,
     missed: MissedKeys,
 }
@@ -105,44 +107,44 @@ impl MissedKeys {
     }
 }
 
-impl RiskyWriter {
+impl LossWorkload {
     pub(crate) fn new(seed: Seed, plan: &Plan) -> Self {
         Self {
             random: seed.stream("risky writer"),
             node: None,
-            next_ns: if matches!(plan.risk, Risk::Blackout | Risk::Async) { 0 } else { u64::MAX },
-            under_way: None,
+            next_ns: if matches!(plan.durability, DurabilityMode::Blackout | DurabilityMode::Async) { 0 } else { u64::MAX },
+            in_flight: None,
             acknowledged: Vec::new(),
             missed: MissedKeys::default(),
         }
     }
 
-    /// Takes an answer, or sends the next write to one of these machines.
-    pub(crate) fn turn(&mut self, now_ns: u64, machines: &[&Machine]) {
-        self.hear(now_ns);
-        if self.under_way.is_some() || now_ns < self.next_ns {
+    /// Polls for a reply, or sends the next write to one of these machines.
+    pub(crate) fn tick(&mut self, now_ns: u64, machines: &[&Machine]) {
+        self.poll_reply(now_ns);
+        if self.in_flight.is_some() || now_ns < self.next_ns {
             return;
         }
         let known = machines.iter().find(|machine| Some(machine.number) == self.node);
         let Some(machine) = known.or_else(|| machines.choose(&mut self.random)) else { return };
-        let ((tell, told), missed) = (oneshot::channel(), self.missed.clone());
-        machine.spawn(move |node| write_and_read(node, key(now_ns), tell, missed));
-        (self.node, self.under_way) = (Some(machine.number), Some((now_ns, told)));
+        let ((sender, receiver), missed) = (oneshot::channel(), self.missed.clone());
+        machine.spawn(move |node| write_and_read(node, key(now_ns), sender, missed));
+        (self.node, self.in_flight) = (Some(machine.number), Some((now_ns, receiver)));
     }
 
-    fn hear(&mut self, now_ns: u64) {
-        let Some((called_ns, told)) = &mut self.under_way else { return };
-        match told.try_recv() {
+    fn poll_reply(&mut self, now_ns: u64) {
+        let Some((called_ns, receiver)) = &mut self.in_flight else { return };
+        match receiver.try_recv() {
             Err(TryRecvError::Empty) => return,
             Err(TryRecvError::Closed) => self.node = None,
             Ok(reply) => {
                 let version = if let Reply::Written(written) = reply { Some(written.version) } else { None };
-                let (called, answered) = (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
+                let (called, acknowledged_at) = (Duration::from_nanos(*called_ns), Duration::from_nanos(now_ns));
                 self.acknowledged
-                    .push((key(*called_ns), AcknowledgedWrite { called, answered, version, is_kept: false }));
+                    .push((key(*called_ns), AcknowledgedWrite { called, acknowledged_at, version, survived: false }));
             }
         }
-        (self.under_way, self.next_ns) = (None, now_ns + PAUSE_NS);
+        (self.in_flight, self.next_ns) = (None, now_ns + PAUSE_NS);
     }
 }
 
@@ -151,51 +153,51 @@ fn key(called_ns: u64) -> Key {
         .expect("keys of a simulation are short")
 }
 
-async fn write_and_read(node: Node, key: Key, tell: oneshot::Sender<Reply>, missed: MissedKeys) {
-    let set = PlainSet { key: (&key).into(), value: &Bytes::new() };
-    let written = node.write_replicated(&[set], Replication::Async, Instant::now() + PATIENCE).await.pop();
+async fn write_and_read(node: Node, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
+    let set = SimpleSet { key: (&key).into(), value: &Bytes::new() };
+    let written = node.write_replicated(&[set], ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT).await.pop();
     let Some(Ok(written)) = written else { return };
-    let _ = tell.send(written.reply);
+    let _ = sender.send(written.reply);
     let read = Read {
         key: key.clone(),
         consistency: Consistency::Linearizable,
         max_staleness: None,
-        part: ValuePart::Head,
+        part: ValuePart::Metadata,
     };
-    if node.read(read, Instant::now() + PATIENCE).await.is_ok_and(|found| found.entry.is_none()) {
+    if node.read(read, Instant::now() + REQUEST_TIMEOUT).await.is_ok_and(|found| found.entry.is_none()) {
         missed.lock().push(key);
     }
 }
 
-/// Reads all that the writer was told of, and judges what is missing.
+/// Reads every acknowledged key, and checks that the losses stay within the allowed window.
 pub(crate) fn check(run: &mut Run, number: u64) -> Result<(), Violation> {
     let (keys, mut writes): (Vec<Key>, Vec<AcknowledgedWrite>) =
-        run.cluster.risky.acknowledged.iter().cloned().unzip();
+        run.cluster.loss_workload.acknowledged.iter().cloned().unzip();
     if keys.is_empty() {
         return Ok(());
     }
     let found = eviction_check::read(run, number, keys.clone())?;
     for ((key, write), found) in keys.iter().zip(&mut writes).zip(found) {
-        write.is_kept = found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
-        if write.is_kept && run.cluster.risky.missed.lock().contains(key) {
+        write.survived = found.map_err(|error| Violation::new("liveness", error.to_string()))?.entry.is_some();
+        if write.survived && run.cluster.loss_workload.missed.lock().contains(key) {
             return Err(Violation::new(
                 "stale-read",
-                format!("{key:?} was written, then missing, and is there now"),
+                format!("{key:?} was missing in a read after its acknowledged write, but exists now"),
             ));
         }
     }
     let losses =
-        losses::judge(&writes, bound(&run.cluster)).map_err(|why| Violation::new("lost-write", why))?;
+        losses::check_losses(&writes, loss_window(&run.cluster)).map_err(|why| Violation::new("lost-write", why))?;
     run.cluster.trace.event(losses.to_string());
     Ok(())
 }
 
-/// Returns the time that a fault may lose. What an operator does loses nothing.
-fn bound(cluster: &Cluster) -> Option<Duration> {
+/// The time span of writes that one fault may lose. Administrative operations may lose none.
+fn loss_window(cluster: &Cluster) -> Option<Duration> {
     let is_planned = |fault: &Fault| matches!(fault, Fault::Transfer | Fault::MoveSlots | Fault::Snapshot);
-    match cluster.plan.risk {
+    match cluster.plan.durability {
         _ if cluster.plan.faults.iter().all(is_planned) => None,
-        Risk::Async => Some(ASYNC_LAG_MAX),
+        DurabilityMode::Async => Some(ASYNC_LAG_MAX),
         _ => Some(Duration::from_millis(cluster.machines[&1].config.sync_within)),
     }
 }

@@ -1,10 +1,10 @@
-//! One operation of a history as the node's API takes it, and what its answer says.
+//! Translates history operations into calls of the node's API, and classifies the results.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_common::error::Error;
-use quorate_util::outcome::Outcome as Told;
+use quorate_util::outcome::Outcome as ErrorOutcome;
 use quorate_common::config::consistency::Consistency as Fresh;
 use quorate_node::{Node, Read, ReadOk, WriteOk};
 use quorate_state::command::{Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch};
@@ -15,28 +15,28 @@ use tokio::time::Instant;
 
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
 
-/// What is known of an operation once its answer is here.
+/// The classified result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Judged {
+pub(crate) struct OperationResult {
     pub(crate) outcome: Outcome,
     pub(crate) output: Option<Output>,
     pub(crate) time_ms: Option<u64>,
     pub(crate) error: String,
-    /// How old a local read says it may be, ms of the clock of the node that answered.
+    /// The staleness bound that a local read reported, in ms on the serving node's clock.
     pub(crate) age_ms: Option<u64>,
-    /// The deadline shown with the answer, group time in ms.
+    /// The key's deadline in the result, in ms of group time.
     pub(crate) deadline: Option<u64>,
 }
 
-impl Judged {
-    /// Nothing was heard of it.
+impl OperationResult {
+    /// The result of an operation that got no response.
     pub(crate) fn lost(input: &Input, why: &str) -> Self {
-        // A read that nobody answered has no effect to place.
+        // A read without a response has no effect, so it counts as failed.
         let outcome = if is_read(input) { Outcome::Fail } else { Outcome::Unknown };
         Self { outcome, ..Self::failed(why.to_owned()) }
     }
 
-    /// It certainly did not happen.
+    /// The result of an operation that was certainly not applied.
     pub(crate) fn failed(error: String) -> Self {
         Self { outcome: Outcome::Fail, output: None, time_ms: None, error, age_ms: None, deadline: None }
     }
@@ -46,16 +46,16 @@ pub(crate) fn is_read(input: &Input) -> bool {
     matches!(input, Input::Get(_))
 }
 
-/// Carries out operations, all reads or all writes, at one node, as one batch if they are several.
-pub(crate) async fn ask(node: Node, asked: Vec<(String, Input)>, timeout: Duration) -> Vec<Judged> {
+/// Executes operations at one node as one batch. They must be all reads or all writes.
+pub(crate) async fn execute(node: Node, operations: Vec<(String, Input)>, timeout: Duration) -> Vec<OperationResult> {
     let deadline = Instant::now() + timeout;
-    if asked.iter().all(|(_, input)| is_read(input)) {
-        let reads = asked.iter().map(|(key, input)| read(key, input)).collect();
-        return node.read_many(reads, deadline).await.into_iter().map(judge_read).collect();
+    if operations.iter().all(|(_, input)| is_read(input)) {
+        let reads = operations.iter().map(|(key, input)| read(key, input)).collect();
+        return node.read_many(reads, deadline).await.into_iter().map(classify_read).collect();
     }
-    let commands: Vec<Command> = asked.iter().map(|(key, input)| command(key, input)).collect();
-    let answers = node.write_many(&commands, deadline).await;
-    asked.iter().zip(answers).map(|((_, input), answer)| judge_write(input, answer)).collect()
+    let commands: Vec<Command> = operations.iter().map(|(key, input)| command(key, input)).collect();
+    let results = node.write_many(&commands, deadline).await;
+    operations.iter().zip(results).map(|((_, input), result)| classify_write(input, result)).collect()
 }
 
 pub(crate) fn key(name: &str) -> Key {
@@ -68,7 +68,7 @@ pub(crate) fn read(name: &str, input: &Input) -> Read {
         Input::Get(Consistency::Local) => Fresh::Local,
         _ => Fresh::Linearizable,
     };
-    Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Whole }
+    Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Full }
 }
 
 fn command(name: &str, input: &Input) -> Command {
@@ -78,7 +78,7 @@ fn command(name: &str, input: &Input) -> Command {
         Command::Set(Set { key, value, content: Content::Text, expiry, condition })
     };
     match input {
-        Input::Get(_) => unreachable!("reads and writes are never asked for together"),
+        Input::Get(_) => unreachable!("a batch never mixes reads and writes"),
         Input::Set { value, ttl_ms } => set(key, value, expiry(*ttl_ms), Condition::None),
         Input::Delete => Command::Delete(Delete { key, condition: Condition::None }),
         Input::Cas { expect, value, ttl_ms } => set(key, value, expiry(*ttl_ms), condition(expect)),
@@ -103,19 +103,19 @@ fn condition(expect: &Expect) -> Condition {
         Expect::Present => Condition::Present,
         Expect::Version(version) => Condition::Version(*version),
         Expect::AbsentSince(version) => Condition::AbsentSince(*version),
-        // Quorate compares versions only; a version that never is makes the operation fail cleanly.
+        // Quorate only compares versions. Version 0 never exists, so the operation fails cleanly.
         Expect::Value(_) => Condition::Version(0),
     }
 }
 
-fn judge_read(answer: Result<ReadOk, Error>) -> Judged {
-    let found = match answer {
+fn classify_read(result: Result<ReadOk, Error>) -> OperationResult {
+    let found = match result {
         Ok(found) => found,
-        Err(error) => return Judged::failed(error.to_string()),
+        Err(error) => return OperationResult::failed(error.to_string()),
     };
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
     let seen = found.entry.as_ref().map(|e| Seen { value: text(&e.value), version: Some(e.version) });
-    Judged {
+    OperationResult {
         outcome: Outcome::Ok,
         output: Some(Output::Read(seen)),
         time_ms: Some(found.time_ms),
@@ -125,18 +125,18 @@ fn judge_read(answer: Result<ReadOk, Error>) -> Judged {
     }
 }
 
-/// What a write's error says of its effect.
+/// The outcome of a write that returned this error.
 pub(crate) fn outcome_of(error: &Error) -> Outcome {
     match error.outcome {
-        Some(Told::NotApplied) => Outcome::Fail,
-        Some(Told::Unknown) | None => Outcome::Unknown,
+        Some(ErrorOutcome::NotApplied) => Outcome::Fail,
+        Some(ErrorOutcome::Unknown) | None => Outcome::Unknown,
     }
 }
 
-pub(crate) fn judge_write(input: &Input, answer: Result<WriteOk, Error>) -> Judged {
-    let ok = match answer {
+pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> OperationResult {
+    let ok = match result {
         Ok(ok) => ok,
-        Err(error) => return Judged { outcome: outcome_of(&error), ..Judged::failed(error.to_string()) },
+        Err(error) => return OperationResult { outcome: outcome_of(&error), ..OperationResult::failed(error.to_string()) },
     };
     let is_cas = matches!(input, Input::Cas { .. });
     let (output, deadline) = match ok.reply {
@@ -149,7 +149,7 @@ pub(crate) fn judge_write(input: &Input, answer: Result<WriteOk, Error>) -> Judg
         Reply::Rejected(Rejection::VersionMismatch { current }) if is_cas => {
             (Output::Mismatch { current }, None)
         }
-        Reply::Rejected(rejection) => return Judged::failed(rejection.to_string()),
+        Reply::Rejected(rejection) => return OperationResult::failed(rejection.to_string()),
         Reply::Done
         | Reply::Many(_)
         | Reply::Branched { .. }
@@ -157,12 +157,12 @@ pub(crate) fn judge_write(input: &Input, answer: Result<WriteOk, Error>) -> Judg
         | Reply::Bit(_)
         | Reply::Length(_)
         | Reply::Imported { .. }
-        | Reply::Answered(_)
+        | Reply::Collection(_)
         | Reply::Reassigned(_)
         | Reply::Decided(_) => {
-            return Judged::failed("an answer to another question".to_owned());
+            return OperationResult::failed("unexpected reply type".to_owned());
         }
     };
     let (output, time_ms) = (Some(output), Some(ok.time_ms));
-    Judged { outcome: Outcome::Ok, output, time_ms, error: String::new(), age_ms: None, deadline }
+    OperationResult { outcome: Outcome::Ok, output, time_ms, error: String::new(), age_ms: None, deadline }
 }

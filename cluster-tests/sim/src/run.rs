@@ -1,9 +1,9 @@
-//! One simulation from beginning to end: a phase with faults, in which only safety counts, then everything is healed and
-//! the cluster has to come back, then the clients' history is judged.
+//! The phases of one simulation: inject faults while checking safety, heal them and check liveness, then
+//! check the clients' history.
 
 use std::path::Path;
 
-use crate::client::SHOWN_EXPIRED;
+use crate::client::EXPIRED_VALUE_RETURNED;
 use crate::clock::SECOND;
 use crate::cluster::Cluster;
 use crate::eviction_check::Evictions;
@@ -12,77 +12,77 @@ use crate::outcome::{Options, Violation};
 use crate::plan::{Fault, Plan};
 use crate::seed::Seed;
 use crate::trace::Trace;
-use crate::observer::Watch;
+use crate::observer::ReplicaObserver;
 use crate::{liveness, panics, replication};
 use quorate_checker;
-use quorate_checker::clock_bounds::Bounds;
+use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::Operation;
 
-/// How long a cluster may take to found itself when nothing is wrong, ns of simulated time.
-const FOUNDED_WITHIN_NS: u64 = 30 * SECOND;
-/// How long clients may wait for their last answers, ns of simulated time.
+/// The time limit for a fault-free bootstrap, in simulated ns.
+const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
+/// How long clients may wait for their last responses, in simulated ns.
 const QUIET_WITHIN_NS: u64 = 10 * SECOND;
 
-/// A simulation under way.
+/// A running simulation.
 pub(crate) struct Run {
     pub(crate) cluster: Cluster,
     nemesis: Nemesis,
-    watch: Watch,
+    observer: ReplicaObserver,
 }
 
 impl Run {
-    pub(crate) fn new(seed: Seed, options: &Options, folder: &Path, trace: Trace) -> Self {
-        let plan = Plan::draw(seed, options.seconds).focused(options.focus);
+    pub(crate) fn new(seed: Seed, options: &Options, dir: &Path, trace: Trace) -> Self {
+        let plan = Plan::generate(seed, options.seconds).with_profile(options.profile);
         trace.event(format!("{plan:?}"));
-        let watch = Watch::new(&plan);
-        let cluster = Cluster::new(seed, plan, folder, trace);
-        Self { cluster, nemesis: Nemesis::new(seed, folder), watch }
+        let observer = ReplicaObserver::new(&plan);
+        let cluster = Cluster::new(seed, plan, dir, trace);
+        Self { cluster, nemesis: Nemesis::new(seed, dir), observer }
     }
 
-    /// Everything.
-    pub(crate) fn run_to_the_end(&mut self) -> Result<(), Violation> {
-        self.found()?;
-        replication::choose(self)?;
-        let until_ns = self.cluster.now_ns + self.cluster.plan.faults_ns;
+    /// Runs all phases and returns the first violation.
+    pub(crate) fn run_all_phases(&mut self) -> Result<(), Violation> {
+        self.bootstrap()?;
+        replication::configure(self)?;
+        let until_ns = self.cluster.now_ns + self.cluster.plan.fault_phase_ns;
         while self.cluster.now_ns < until_ns {
-            self.nemesis.turn(&mut self.cluster);
+            self.nemesis.tick(&mut self.cluster);
             self.tick()?;
         }
         self.nemesis.heal(&mut self.cluster);
         self.cluster.trace.event("healed");
-        self.cluster.clients_go_on = false;
-        self.until("clients got their last answers", QUIET_WITHIN_NS, |cluster| cluster.quiet())?;
+        self.cluster.clients_active = false;
+        self.until("clients got their last responses", QUIET_WITHIN_NS, |cluster| cluster.quiet())?;
         liveness::check(self)?;
-        judge(&self.cluster.history, &self.cluster.plan)?;
-        self.cluster.transactions.judge()
+        check_history(&self.cluster.history, &self.cluster.plan)?;
+        self.cluster.transactions.check()
     }
 
-    /// Machines start; unless faults come from the beginning, the cluster is founded before the first.
-    fn found(&mut self) -> Result<(), Violation> {
+    /// Starts the machines and, unless faults begin immediately, waits for bootstrap.
+    fn bootstrap(&mut self) -> Result<(), Violation> {
         self.cluster.machines.values_mut().for_each(crate::machine::Machine::start);
-        if self.cluster.plan.rough_start {
+        if self.cluster.plan.faults_during_bootstrap {
             return Ok(());
         }
-        self.until("the cluster founded itself", FOUNDED_WITHIN_NS, liveness::has_leaders)
+        self.until("the cluster has bootstrapped", BOOTSTRAP_TIMEOUT_NS, liveness::has_leaders)
     }
 
-    /// What the logs evicted so far.
+    /// The evictions seen in the logs so far.
     pub(crate) fn evictions(&self) -> &Evictions {
-        &self.watch.evictions
+        &self.observer.evictions
     }
 
-    /// One tick, after which every invariant holds.
+    /// Runs one tick and checks the invariants.
     pub(crate) fn tick(&mut self) -> Result<(), Violation> {
-        // A process that ended by itself is started again, as an init system does it.
+        // Restart processes that exited, as an init system would.
         self.nemesis.end_due(&mut self.cluster);
         self.cluster.tick();
         if let Some(detail) = panics::take() {
             return Err(Violation::new("panic", detail));
         }
-        self.watch.look(&self.cluster)
+        self.observer.observe(&self.cluster)
     }
 
-    /// Lets time pass until `done`, at most `within_ns`.
+    /// Runs ticks until `done` holds. Reports a liveness violation after `within_ns`.
     pub(crate) fn until(
         &mut self,
         what: &str,
@@ -102,22 +102,22 @@ impl Run {
     }
 }
 
-/// Judges what clients saw. Each group has its own time, so where keys go from group to group, only real time tells whether
-/// one expired too late.
-fn judge(history: &[Operation], plan: &Plan) -> Result<(), Violation> {
-    if let Some(shown) = history.iter().find(|operation| operation.error.starts_with(SHOWN_EXPIRED)) {
+/// Checks the clients' history. Each group has its own time, so if slots migrate, late expiry can only be
+/// checked against real time.
+fn check_history(history: &[Operation], plan: &Plan) -> Result<(), Violation> {
+    if let Some(shown) = history.iter().find(|operation| operation.error.starts_with(EXPIRED_VALUE_RETURNED)) {
         return Err(Violation::new("shown-expired", quorate_checker::describe(shown)));
     }
     let verdict = if plan.faults.contains(&Fault::MoveSlots) {
         let timeless = |operation: &Operation| Operation { time_ms: None, ..operation.clone() };
-        let bounds = if plan.has_steady_clocks() { Bounds::STATED } else { Bounds::NONE };
-        quorate_checker::check_within(&history.iter().map(timeless).collect::<Vec<_>>(), &bounds)
+        let tolerances = if plan.has_steady_clocks() { Tolerances::DOCUMENTED } else { Tolerances::NONE };
+        quorate_checker::check_with_tolerances(&history.iter().map(timeless).collect::<Vec<_>>(), &tolerances)
     } else {
         quorate_checker::check(history)
     };
     match verdict.violations.first() {
         Some(first) => Err(Violation::new("history", format!("{:?} {verdict}", first.kind))),
-        // The search gave up: not shown to be wrong.
+        // An undecided search is not a violation.
         None => Ok(()),
     }
 }

@@ -1,14 +1,15 @@
-//! One number from which every choice of a simulation comes, split into streams by purpose.
+//! The seed behind every random choice in a simulation, split into independent named streams.
 //!
-//! A stream depends on the seed and its name alone: to draw more from one of them changes nothing in the others, so a
-//! simulation keeps its faults when its clients learn a new operation.
+//! A stream depends only on the seed and its name. Consuming more of one does not affect the others, so a
+//! seed keeps its faults when clients gain a new operation. Changing a stream's name changes the runs of all
+//! seeds.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// Spreads names over the streams: FNV-1a's prime.
+/// The FNV-1a prime, for hashing stream names.
 const FNV_PRIME: u64 = 0x0000_0100_0000_01B3;
-/// FNV-1a's first value.
+/// The FNV-1a offset basis.
 const FNV_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
 
 /// A seed.
@@ -16,7 +17,7 @@ const FNV_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
 pub struct Seed(pub u64);
 
 impl Seed {
-    /// A seed of its own for `purpose` and `number`.
+    /// Derives an independent seed for `purpose` and `number`.
     pub fn split(self, purpose: &str, number: u64) -> Self {
         let name =
             purpose.bytes().fold(FNV_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
@@ -29,7 +30,7 @@ impl Seed {
     }
 }
 
-/// The last steps of SplitMix64 (Steele, Lea and Flood, 2014): every bit of the result depends on every bit given.
+/// The SplitMix64 finaliser (Steele, Lea and Flood, 2014): every output bit depends on every input bit.
 pub(crate) fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_differ_by_seed_purpose_and_number_and_repeat() {
+    fn streams_are_deterministic_and_independent() {
         let first = |seed: Seed, purpose| seed.stream(purpose).random::<u64>();
         assert_eq!(first(Seed(1), "net"), first(Seed(1), "net"));
         assert_ne!(first(Seed(1), "net"), first(Seed(2), "net"));

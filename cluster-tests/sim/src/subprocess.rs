@@ -1,7 +1,8 @@
-//! A simulation in a process of its own.
+//! Runs a simulation in a subprocess.
 //!
-//! Only there it is a function of its seed: tokio numbers the runtimes of a process, and draws from that number which branch of
-//! a `select!` it looks at first. And only a process can be ended when the code in it never gives way.
+//! A simulation is only fully deterministic in its own process: tokio numbers the runtimes in a process and
+//! derives from that number which `select!` branch it polls first. A subprocess can also be killed when a
+//! task never yields.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -12,51 +13,52 @@ use anyhow::Context as _;
 
 use crate::{Options, Outcome, Violation};
 
-/// Longest a simulation may take on this machine. Some take a second; one that spins never ends.
+/// The real-time limit for one simulation. Some take a second, but a busy loop never ends.
 const REAL_TIME_MAX: Duration = Duration::from_secs(600);
-/// How often a process is looked at.
+/// How often the subprocess is polled.
 const POLL: Duration = Duration::from_millis(10);
 
-/// Runs the simulation of one seed by `program`, which is `cluster-tests`. Its history is in `keep` if it failed.
+/// Simulates one seed by running `binary`, the `cluster-tests` executable. If it fails, its history is saved
+/// in `keep`.
 ///
 /// # Errors
-/// The program could not be run, or said something else than an outcome.
-pub fn run_apart(program: &Path, seed: u64, options: &Options, keep: &Path) -> anyhow::Result<Outcome> {
-    let mut command = Command::new(program);
+/// If the binary could not be run or its output could not be read.
+pub fn run_in_subprocess(binary: &Path, seed: u64, options: &Options, keep: &Path) -> anyhow::Result<Outcome> {
+    let mut command = Command::new(binary);
     command.args(["sim", "--json", "--seed", &seed.to_string()]).arg("--keep").arg(keep);
-    command.args(["--focus", options.focus.name()]);
+    command.args(["--profile", options.profile.name()]);
     if let Some(seconds) = options.seconds {
         command.args(["--seconds", &seconds.to_string()]);
     }
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    let mut child = child.with_context(|| format!("running {}", program.display()))?;
-    let began = Instant::now();
-    // What it prints is one short line, which fits into the pipe.
+    let mut child = child.with_context(|| format!("running {}", binary.display()))?;
+    let started = Instant::now();
+    // The output is one short line, so it cannot fill the pipe.
     while child.try_wait()?.is_none() {
-        if began.elapsed() >= REAL_TIME_MAX {
+        if started.elapsed() >= REAL_TIME_MAX {
             child.kill()?;
             child.wait()?;
-            let detail = format!("not done after {} s: some task never gives way", REAL_TIME_MAX.as_secs());
-            return Ok(Outcome::without(seed, Violation::new("stuck", detail)));
+            let detail = format!("not finished after {} s: a task never yields", REAL_TIME_MAX.as_secs());
+            return Ok(Outcome::from_violation(seed, Violation::new("stuck", detail)));
         }
         std::thread::sleep(POLL);
     }
-    let mut told = String::new();
+    let mut output = String::new();
     if let Some(mut out) = child.stdout.take() {
-        out.read_to_string(&mut told)?;
+        out.read_to_string(&mut output)?;
     }
-    match serde_json::from_str(&told) {
+    match serde_json::from_str(&output) {
         Ok(outcome) => Ok(outcome),
-        Err(error) => Ok(Outcome::without(seed, Violation::new("panic", format!("{error}: {told}")))),
+        Err(error) => Ok(Outcome::from_violation(seed, Violation::new("panic", format!("{error}: {output}")))),
     }
 }
 
-/// Where a failed simulation's history is.
-pub fn history_of(seed: u64, keep: &Path) -> PathBuf {
+/// The path of a failed simulation's history.
+pub fn history_path(seed: u64, keep: &Path) -> PathBuf {
     keep.join(format!("sim-{seed}.jsonl"))
 }
 
-/// Where a failed simulation's history of transactions is.
-pub fn transactions_of(seed: u64, keep: &Path) -> PathBuf {
+/// The path of a failed simulation's transaction history.
+pub fn transactions_path(seed: u64, keep: &Path) -> PathBuf {
     keep.join(format!("sim-{seed}.edn"))
 }

@@ -1,4 +1,4 @@
-//! Many seeds, side by side, and what came of them.
+//! Runs a range of simulation seeds in parallel and summarises the results.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -11,38 +11,38 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
-use crate::{Options, Outcome, history_of, run_apart, transactions_of};
+use crate::{Options, Outcome, history_path, run_in_subprocess, transactions_path};
 
 /// How often progress is printed.
 const PROGRESS: Duration = Duration::from_secs(30);
 
-/// Which seeds, and how.
+/// The parameters of a seed sweep.
 #[derive(Debug, Clone)]
 pub struct Sweep {
-    /// `cluster-tests`, which runs each seed in a process of its own.
-    pub program: PathBuf,
-    /// From the first to before the last.
+    /// The `cluster-tests` binary, which is run once per seed.
+    pub binary: PathBuf,
+    /// The seeds to run.
     pub seeds: Range<u64>,
-    /// How many at once.
+    /// The number of seeds to run in parallel.
     pub jobs: usize,
-    /// Where it is noted which seeds are done, so that a sweep that was broken off goes on behind them.
+    /// A file that records finished seeds, so that an interrupted sweep can resume.
     pub resume: Option<PathBuf>,
     /// Where histories of failed seeds go.
     pub keep: PathBuf,
-    /// What holds for all of them.
+    /// The options for every simulation.
     pub options: Options,
 }
 
-/// What came of a sweep.
+/// The results of a sweep.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Summary {
-    /// Seeds that were run now.
+    /// The number of seeds run in this invocation.
     pub seeds: u64,
-    /// Time that passed in them, seconds.
+    /// Their total simulated time, in seconds.
     pub simulated_s: f64,
-    /// Time that passed here, seconds.
+    /// The elapsed real time, in seconds.
     pub real_s: f64,
-    /// Seeds that failed, and those noted before.
+    /// The seeds that failed, including those recorded in the resume file.
     pub failed: Vec<u64>,
 }
 
@@ -62,38 +62,38 @@ impl std::fmt::Display for Summary {
 }
 
 impl Sweep {
-    /// Runs all seeds that are not done, and tells `out` of each that failed.
+    /// Runs all unfinished seeds and reports each failure to `out`.
     ///
     /// # Errors
-    /// A file could not be read or written. A seed that fails is no error: it is in the summary.
+    /// If a file could not be read or written. A failing seed is not an error; it is listed in the summary.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<Summary> {
         let (done, failed) = self.done()?;
         let mut summary = Summary { failed, ..Summary::default() };
         let left: Vec<u64> = self.seeds.clone().filter(|seed| !done.contains(seed)).collect();
-        let (began, mut told) = (Instant::now(), Instant::now());
+        let (started, mut last_progress) = (Instant::now(), Instant::now());
         let queue = Mutex::new(left.into_iter());
-        let (tell, ended) = mpsc::channel();
+        let (sender, outcomes) = mpsc::channel();
         std::thread::scope(|scope| -> anyhow::Result<()> {
             for _ in 0..self.jobs.max(1) {
-                let (tell, queue) = (tell.clone(), &queue);
+                let (sender, queue) = (sender.clone(), &queue);
                 scope.spawn(move || {
                     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
                     while let Some(seed) = next() {
-                        // Nobody listens any more after an error.
-                        let outcome = run_apart(&self.program, seed, &self.options, &self.keep);
-                        if tell.send(outcome).is_err() {
+                        // After an error the receiver is gone, which stops this worker.
+                        let outcome = run_in_subprocess(&self.binary, seed, &self.options, &self.keep);
+                        if sender.send(outcome).is_err() {
                             return;
                         }
                     }
                 });
             }
-            drop(tell);
-            for outcome in ended {
+            drop(sender);
+            for outcome in outcomes {
                 let outcome = outcome?;
-                summary.real_s = began.elapsed().as_secs_f64();
-                self.note(&outcome, &mut summary, out)?;
-                if told.elapsed() >= PROGRESS {
-                    told = Instant::now();
+                summary.real_s = started.elapsed().as_secs_f64();
+                self.record(&outcome, &mut summary, out)?;
+                if last_progress.elapsed() >= PROGRESS {
+                    last_progress = Instant::now();
                     writeln!(out, "{summary}")?;
                 }
             }
@@ -103,7 +103,7 @@ impl Sweep {
         Ok(summary)
     }
 
-    fn note(&self, outcome: &Outcome, summary: &mut Summary, out: &mut impl Write) -> anyhow::Result<()> {
+    fn record(&self, outcome: &Outcome, summary: &mut Summary, out: &mut impl Write) -> anyhow::Result<()> {
         summary.seeds += 1;
         summary.simulated_s += outcome.simulated_s;
         if outcome.violation.is_some() {
@@ -126,9 +126,9 @@ impl Sweep {
         let file = std::fs::File::open(path).with_context(|| format!("opening {}", path.display()))?;
         for line in BufReader::new(file).lines() {
             let line = line?;
-            let mut words = line.split(' ');
+            let mut fields = line.split(' ');
             // The last line may be torn: its seed runs again.
-            let (Some(seed), Some(verdict)) = (words.next().and_then(|word| word.parse().ok()), words.nth(1))
+            let (Some(seed), Some(verdict)) = (fields.next().and_then(|field| field.parse().ok()), fields.nth(1))
             else {
                 continue;
             };
@@ -140,18 +140,18 @@ impl Sweep {
     }
 }
 
-/// Tells of a seed that failed: what, how to see it again, and where its history is.
+/// Reports a failed seed: the violation, the command to reproduce it, and the paths of its histories.
 ///
 /// # Errors
-/// `out` could not be written to.
+/// If `out` could not be written to.
 pub fn report(outcome: &Outcome, options: &Options, keep: &Path, out: &mut impl Write) -> anyhow::Result<()> {
     let Some(violation) = &outcome.violation else { return Ok(()) };
     let seconds = options.seconds.map_or(String::new(), |seconds| format!(" --seconds {seconds}"));
     writeln!(out, "seed {} after {:.3} simulated s: {}", outcome.seed, outcome.simulated_s, violation.kind)?;
     writeln!(out, "  {}", violation.detail)?;
-    let focus = options.focus.name();
-    writeln!(out, "  again: cluster-tests sim --seed {}{seconds} --focus {focus} --trace", outcome.seed)?;
-    writeln!(out, "  history: {}", history_of(outcome.seed, keep).display())?;
-    writeln!(out, "  transactions: {}", transactions_of(outcome.seed, keep).display())?;
+    let profile = options.profile.name();
+    writeln!(out, "  to reproduce: cluster-tests sim --seed {}{seconds} --profile {profile} --trace", outcome.seed)?;
+    writeln!(out, "  history: {}", history_path(outcome.seed, keep).display())?;
+    writeln!(out, "  transactions: {}", transactions_path(outcome.seed, keep).display())?;
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! What happened, as one running hash, and as text when somebody wants to read it.
+//! The simulation trace: a running hash of all events, optionally printed as text.
 //!
-//! Everything that the rest of a simulation depends on is noted here: scheduling, deliveries, steps of disks, faults,
-//! answers. Two runs of one seed that differ anywhere therefore end with different hashes.
+//! Everything that a simulation depends on is recorded: scheduling, deliveries, disk steps, faults and
+//! responses. Two runs of one seed that differ anywhere therefore end with different hashes.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,32 +45,32 @@ impl Trace {
         self.lock().hash
     }
 
-    /// Notes the time, ns of simulated true time.
+    /// Records the simulated true time, in ns.
     pub fn at(&self, now_ns: u64) {
         let mut inner = self.lock();
         inner.now_ns = now_ns;
         inner.add(now_ns);
     }
 
-    /// Notes a number.
+    /// Records a number.
     pub fn add(&self, number: u64) {
         self.lock().add(number);
     }
 
-    /// Notes bytes.
+    /// Records bytes.
     pub fn bytes(&self, bytes: &[u8]) {
         self.lock().bytes(bytes);
     }
 
-    /// Notes an event in words, which whoever asked for it can read.
-    pub fn event(&self, words: impl AsRef<str>) {
-        let words = words.as_ref();
+    /// Records a textual event, and prints it if printing is enabled.
+    pub fn event(&self, text: impl AsRef<str>) {
+        let text = text.as_ref();
         let mut inner = self.lock();
-        inner.bytes(words.as_bytes());
+        inner.bytes(text.as_bytes());
         let now = inner.now_ns;
         if let Some(out) = inner.out.as_mut() {
-            // A reader who went away (a closed pipe) does not end the run.
-            let _ = writeln!(out, "{:>6}.{:06} {words}", now / 1_000_000_000, now / 1000 % 1_000_000);
+            // A closed pipe does not end the run.
+            let _ = writeln!(out, "{:>6}.{:06} {text}", now / 1_000_000_000, now / 1000 % 1_000_000);
         }
     }
 
@@ -84,10 +84,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_content_and_time_all_count() {
-        let hash = |notes: &dyn Fn(&Trace)| {
+    fn hash_depends_on_order_content_and_time() {
+        let hash = |record: &dyn Fn(&Trace)| {
             let trace = Trace::default();
-            notes(&trace);
+            record(&trace);
             trace.hash()
         };
         let ab = hash(&|t| {

@@ -10,7 +10,7 @@ use anyhow::{anyhow, bail, ensure};
 use clap::ValueEnum;
 use quorate_harness::cluster::Storage;
 use quorate_harness::crash::plan::{FaultKind, Plan};
-use quorate_harness::drive::Drive;
+use quorate_harness::drive::WorkloadRun;
 use quorate_harness::nemesis::Until;
 use quorate_harness::scenario::Scenario;
 use quorate_harness::workload::{Mix, Protocol};
@@ -20,60 +20,60 @@ use quorate_harness::{crash, disk, memory, nemesis, seed};
 pub(crate) use self::simulated::Mutants;
 pub(crate) use self::simulated::Sim;
 
-/// What nodes store on.
+/// The storage that nodes use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Disk {
-    /// Faulty disks, which need root and /dev/fuse.
+    /// Fault-injecting disks. They need root and /dev/fuse.
     Faulty,
-    /// Folders of this machine: processes die, the power stays.
+    /// Ordinary directories: process crashes only, no power loss.
     Plain,
 }
 
 /// Workloads without faults.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Run {
-    /// What clients do: names with weights, such as `register,ttl=3`, or `all`. Known are register, cas, counter,
-    /// set, append, ttl, lease, batch and bursts. Everything that can be done over the protocol when not given.
+    /// Workloads with optional weights, such as `register,ttl=3`, or `all`. Available: register, cas,
+    /// counter, set, append, ttl, lease, batch and bursts. Default: all that the protocol supports.
     #[arg(long)]
     workload: Option<Mix>,
-    /// What clients speak; ttl and lease are for http.
+    /// The client protocol. The ttl and lease workloads require http.
     #[arg(long, value_enum, default_value_t)]
     protocol: Protocol,
-    /// For how long.
+    /// Duration of the run, in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Number of clients.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     clients: u64,
-    /// Operations, or batches of them, that arrive in a second; as many as are answered when not given.
+    /// Operations (or batches) started per second. Default: as fast as responses arrive.
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: u64,
-    /// Data groups.
+    /// Number of data groups.
     #[arg(long, default_value_t = 3)]
     groups: u32,
-    /// Keys that registers share.
+    /// Number of keys shared by the register workloads.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Where every choice comes from; from QUORATE_SEED or drawn when not given.
+    /// Random seed. Default: QUORATE_SEED, or a random one.
     #[arg(long)]
     seed: Option<u64>,
-    /// Where history and report go; they are kept on failure only when not given.
+    /// Directory for the history and report. By default they are kept only on failure.
     #[arg(long)]
     out: Option<PathBuf>,
 }
 
 fn rate(text: &str) -> Result<f64, String> {
     let rate = text.parse().ok().filter(|rate: &f64| rate.is_finite() && *rate > 0.0);
-    rate.ok_or_else(|| "a rate is a number above 0".to_owned())
+    rate.ok_or_else(|| "the rate must be a number greater than 0".to_owned())
 }
 
 impl Run {
-    /// Runs them.
+    /// Runs the workloads.
     pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
-        let drive = Drive {
+        let drive = WorkloadRun {
             mix: self.workload.unwrap_or_else(|| self.protocol.all()),
             protocol: self.protocol,
             seconds: self.seconds,
@@ -82,7 +82,7 @@ impl Run {
             nodes: self.nodes,
             groups: self.groups,
             keys: self.keys,
-            seed: self.seed.unwrap_or_else(seed::chosen),
+            seed: self.seed.unwrap_or_else(seed::from_env_or_random),
             out: self.out,
         };
         writeln!(out, "{drive}")?;
@@ -96,36 +96,36 @@ pub(crate) struct Crash {
     /// Number of rounds.
     #[arg(long, default_value_t = 100)]
     rounds: u64,
-    /// Where every choice comes from; from QUORATE_SEED or drawn when not given.
+    /// Random seed. Default: QUORATE_SEED, or a random one.
     #[arg(long)]
     seed: Option<u64>,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3)]
     nodes: u64,
-    /// Acknowledge writes before their sync. Only minorities lose power, until all nodes do in the end.
+    /// Use semi-sync replication. Only minorities lose power, until all nodes do at the end.
     #[arg(long, conflicts_with = "disk")]
     semi_sync: bool,
-    /// What may happen, comma-separated; everything the disk can do when not given.
+    /// Faults to inject, comma-separated. Default: all that the disk supports.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<FaultKind>,
-    /// What nodes store on.
+    /// The storage that nodes use.
     #[arg(long, default_value = "faulty")]
     disk: Disk,
-    /// Where logs, data and history are kept on failure; among the temporary files when not given.
+    /// Directory in which to keep logs, data and history on failure. Default: the temporary directory.
     #[arg(long)]
     keep: Option<PathBuf>,
 }
 
 impl Crash {
     fn plan(self) -> anyhow::Result<Plan> {
-        let seed = self.seed.unwrap_or_else(seed::chosen);
+        let seed = self.seed.unwrap_or_else(seed::from_env_or_random);
         let (storage, possible) = match self.disk {
             Disk::Faulty => (Storage::Faulty { seed }, &FaultKind::FAULTY[..]),
             Disk::Plain => (Storage::Plain, &FaultKind::PLAIN[..]),
         };
         let faults = if self.faults.is_empty() { possible.to_vec() } else { self.faults };
         if let Some(fault) = faults.iter().find(|fault| !possible.contains(fault)) {
-            bail!("a plain disk cannot do {fault:?}");
+            bail!("fault {fault:?} requires --disk faulty");
         }
         Ok(Plan {
             rounds: self.rounds,
@@ -143,103 +143,103 @@ impl Crash {
         let plan = self.plan()?;
         if plan.storage != Storage::Plain {
             disk::available()
-                .map_err(|why| anyhow!("no faulty disks here ({why}); --disk plain needs none"))?;
+                .map_err(|why| anyhow!("fault-injecting disks are not available ({why}); use --disk plain"))?;
         }
         writeln!(out, "{}", plan.command())?;
         crash::run(&plan, out).await
     }
 }
 
-/// A full cluster.
+/// Options of the memory test, which writes to a full cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Memory {
-    /// For how long clients write, minutes.
+    /// How long clients write, in minutes.
     #[arg(long, default_value_t = 2.0)]
     minutes: f64,
-    /// Data groups.
+    /// Number of data groups.
     #[arg(long, default_value_t = 3)]
     groups: u32,
-    /// What the maps and the log of each node may take, MiB.
+    /// Memory limit for the maps and log of each node, in MiB.
     #[arg(long, default_value_t = 256)]
     memory_max: u64,
-    /// Where a drawing of what the nodes took goes, as SVG.
+    /// Write a plot of the nodes' memory usage to this SVG file.
     #[arg(long)]
     plot: Option<PathBuf>,
 }
 
 impl Memory {
-    /// Runs it.
+    /// Runs the memory test.
     pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
-        let lasts = Duration::try_from_secs_f64(self.minutes * 60.0)?;
+        let duration = Duration::try_from_secs_f64(self.minutes * 60.0)?;
         let memory_max = self.memory_max << 20;
-        memory::Plan { lasts, groups: self.groups, memory_max, plot: self.plot }.run(out).await
+        memory::Plan { duration, groups: self.groups, memory_max, plot: self.plot }.run(out).await
     }
 }
 
-/// Rounds of everything at once.
+/// Nemesis rounds, which combine all kinds of faults.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Nemesis {
-    /// How long to go on, minutes; the round under way is finished.
+    /// How long to run, in minutes. The round in progress is completed.
     #[arg(long, default_value_t = 10.0, conflicts_with = "rounds")]
     minutes: f64,
     /// How many rounds to run.
     #[arg(long)]
     rounds: Option<u64>,
-    /// Where every choice comes from; drawn when not given.
+    /// Random seed. Default: a random one.
     #[arg(long)]
     seed: Option<u64>,
-    /// How long faults come in each round, s.
+    /// How long faults are injected in each round, in seconds.
     #[arg(long, default_value_t = 50)]
     seconds: u64,
-    /// What may happen, comma-separated; everything this machine can do when not given.
+    /// Faults to inject, comma-separated. Default: all that this machine supports.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<nemesis::plan::Kind>,
-    /// Where histories and faults of all rounds are kept, good ones too.
+    /// Directory for the histories and faults of all rounds, including passing ones.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Where logs, disks and histories are kept on failure; among the temporary files when not given.
+    /// Directory in which to keep logs, disks and histories on failure. Default: the temporary directory.
     #[arg(long)]
     keep: Option<PathBuf>,
-    /// A file to which each round is added; those in it are not run again.
+    /// Append each finished round to this file, and skip the rounds already in it.
     #[arg(long)]
     resume: Option<PathBuf>,
 }
 
 impl Nemesis {
-    /// Runs the rounds; whether all were good.
+    /// Runs the rounds. Returns an error unless all pass.
     pub(crate) async fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
-        nemesis::available().map_err(|why| anyhow!("no nemesis here: {why}"))?;
+        nemesis::available().map_err(|why| anyhow!("the nemesis cannot run on this machine: {why}"))?;
         let minutes = Duration::try_from_secs_f64(self.minutes * 60.0)?;
-        let campaign = nemesis::Campaign {
+        let campaign = nemesis::NemesisOptions {
             seed: self.seed.unwrap_or_else(rand::random),
             until: self.rounds.map_or(Until::Elapsed(minutes), Until::Rounds),
-            lasts: Duration::from_secs(self.seconds),
+            duration: Duration::from_secs(self.seconds),
             kinds: if self.faults.is_empty() { nemesis::kinds() } else { self.faults },
             out: self.out,
             keep: self.keep,
             resume: self.resume,
         };
         writeln!(out, "seed {}", campaign.seed)?;
-        ensure!(nemesis::run(&campaign, out).await?, "some rounds were not good");
+        ensure!(nemesis::run(&campaign, out).await?, "some rounds did not pass");
         Ok(())
     }
 }
 
-/// Runs disk scenarios, all when none is named; goes on after one that failed.
+/// Runs the named disk scenarios, or all if none is named. Continues after a failure.
 pub(crate) async fn scenarios(
     named: Vec<Scenario>,
     seed: Option<u64>,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    disk::available().map_err(|why| anyhow!("no faulty disks here: {why}"))?;
+    disk::available().map_err(|why| anyhow!("fault-injecting disks are not available: {why}"))?;
     let chosen = if named.is_empty() { Scenario::value_variants().to_vec() } else { named };
-    let seed = seed.unwrap_or_else(seed::chosen);
+    let seed = seed.unwrap_or_else(seed::from_env_or_random);
     let mut failed = Vec::new();
     for scenario in &chosen {
-        let began = Instant::now();
+        let started = Instant::now();
         let result = scenario.run(seed).await;
         let verdict = if result.is_ok() { "ok" } else { "FAILED" };
-        writeln!(out, "{scenario:?}: {verdict}, {:.1} s", began.elapsed().as_secs_f64())?;
+        writeln!(out, "{scenario:?}: {verdict}, {:.1} s", started.elapsed().as_secs_f64())?;
         if let Err(error) = result {
             writeln!(out, "  {error:#}")?;
             failed.push(*scenario);

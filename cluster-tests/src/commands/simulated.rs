@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use quorate_sim::profiles::Focus;
+use quorate_sim::profiles::Profile;
 use quorate_sim::sweep;
 use quorate_sim::sweep::Sweep;
 use quorate_checker::{edn, history};
@@ -12,52 +12,52 @@ use quorate_sim;
 /// Simulations.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sim {
-    /// The one to run.
+    /// Run this one seed.
     #[arg(long, required_unless_present = "seeds", conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Those to run: the first, two dots, the one behind the last.
+    /// Run a half-open range of seeds, such as 0..100.
     #[arg(long, value_parser = range)]
     seeds: Option<std::ops::Range<u64>>,
-    /// How long faults go on in each, simulated seconds; drawn from the seed when not given.
+    /// How long faults are injected per run, in simulated seconds. Default: derived from the seed.
     #[arg(long)]
     seconds: Option<u64>,
-    /// What plans are narrowed to.
+    /// Restrict the generated plans to one profile.
     #[arg(long, value_enum, default_value_t)]
-    focus: Focus,
-    /// Prints everything that happens.
+    profile: Profile,
+    /// Print a trace of all events.
     #[arg(long, conflicts_with = "seeds")]
     trace: bool,
-    /// Prints what came of it as one line of JSON.
+    /// Print the result as one line of JSON.
     #[arg(long, conflicts_with_all = ["seeds", "trace"])]
     json: bool,
-    /// How many run at once.
+    /// Number of simulations to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Notes in this file what is done, and goes on from there.
+    /// Record progress in this file, and resume from it.
     #[arg(long)]
     resume: Option<PathBuf>,
-    /// Where histories of failed seeds are kept; among the temporary files when not given.
+    /// Directory for the histories of failed seeds. Default: the temporary directory.
     #[arg(long)]
     keep: Option<PathBuf>,
 }
 
 impl Sim {
-    /// Runs them; whether nothing was wrong.
+    /// Runs the simulations and returns whether all passed.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
-        let options = quorate_sim::Options { seconds: self.seconds, focus: self.focus, print: self.trace };
+        let options = quorate_sim::Options { seconds: self.seconds, profile: self.profile, print: self.trace };
         let keep = self.keep.unwrap_or_else(std::env::temp_dir);
         if let Some(seed) = self.seed {
             let outcome = quorate_sim::run(seed, &options);
-            let good = outcome.violation.is_none();
-            if !good {
+            let passed = outcome.violation.is_none();
+            if !passed {
                 std::fs::create_dir_all(&keep)?;
-                history::write(&quorate_sim::history_of(seed, &keep), &outcome.history)?;
+                history::write(&quorate_sim::history_path(seed, &keep), &outcome.history)?;
                 let transactions = edn::transactions_to_text(&outcome.transactions);
-                std::fs::write(quorate_sim::transactions_of(seed, &keep), transactions)?;
+                std::fs::write(quorate_sim::transactions_path(seed, &keep), transactions)?;
             }
             if self.json {
                 writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
-                return Ok(good);
+                return Ok(passed);
             }
             let quorate_sim::Outcome { trace_hash, simulated_s, ref history, .. } = outcome;
             let operations = history.len();
@@ -66,43 +66,43 @@ impl Sim {
                 "seed {seed}: {simulated_s:.3} simulated s, {operations} operations, trace {trace_hash:016x}"
             )?;
             sweep::report(&outcome, &options, &keep, out)?;
-            return Ok(good);
+            return Ok(passed);
         }
         let seeds = self.seeds.unwrap_or_default();
-        let program = std::env::current_exe()?;
-        let sweep = Sweep { program, seeds, jobs: self.jobs, resume: self.resume, keep, options };
+        let binary = std::env::current_exe()?;
+        let sweep = Sweep { binary, seeds, jobs: self.jobs, resume: self.resume, keep, options };
         let summary = sweep.run(out)?;
         writeln!(out, "{summary}")?;
         Ok(summary.failed.is_empty())
     }
 }
 
-/// Seeded bugs.
+/// Mutation testing: checks that the simulator detects seeded bugs.
 #[cfg(feature = "mutants")]
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mutants {
-    /// Which, by name or number; all when none is named.
+    /// The mutants to run, by name or number. Default: all.
     mutants: Vec<quorate_base::mutants::Mutant>,
-    /// Seeds to try at the most for each; its stated bound when not given.
+    /// Maximum number of seeds per mutant. Default: the mutant's own limit.
     #[arg(long)]
     seeds: Option<u64>,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// How long faults go on in each, simulated seconds; drawn from the seed when not given.
+    /// How long faults are injected per run, in simulated seconds. Default: derived from the seed.
     #[arg(long)]
     seconds: Option<u64>,
-    /// How many run at once.
+    /// Number of simulations to run in parallel.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutants {
-    /// Hunts them; whether each was caught in time.
+    /// Runs the mutants and returns whether each was caught within its seed limit.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         let Self { mutants, seeds, first, seconds, jobs } = self;
-        quorate_sim::mutants::Score { mutants, seeds, first, seconds, jobs }.run(out)
+        quorate_sim::mutants::MutationTest { mutants, seeds, first, seconds, jobs }.run(out)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Exit codes of the command line, as scripts rely on them.
+//! CLI exit codes, which scripts rely on.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use quorate_harness::cluster::{Options, with_cluster};
 use quorate_harness::process::run;
 use quorate_harness::{binary, ports};
 
-/// Runs `quorate` against one endpoint: exit code and stdout.
+/// Runs `quorate` against one endpoint. Returns the exit code and stdout.
 async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
     let endpoint = format!("http://{endpoint}");
     let arguments = [arguments, &["--endpoint", &endpoint, "--timeout", "2s"]].concat();
@@ -15,7 +15,7 @@ async fn quorate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<(i3
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exit_codes_tell_what_happened() -> anyhow::Result<()> {
+async fn exit_codes_report_the_result() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let node = cluster.http(1)?;
         assert_eq!(quorate(node, &["get", "absent"]).await?.0, 3);
@@ -33,7 +33,7 @@ async fn exit_codes_tell_what_happened() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_quorum_the_code_says_what_became_of_the_write() -> anyhow::Result<()> {
+async fn exit_code_reports_write_outcome_without_quorum() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let last = cluster.http(3)?;
         cluster.kill(1)?;

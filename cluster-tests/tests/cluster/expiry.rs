@@ -1,4 +1,4 @@
-//! A deadline means the same through a leader's death and a restart of everything.
+//! Key expiry is unaffected by leader failure and by a full cluster restart.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,43 +11,43 @@ use quorate_harness::{admin, wait};
 
 use crate::support::{FAILOVER_MAX, get, set, set_eventually};
 
-/// Time to live of the keys; longer than what is done to the cluster meanwhile takes.
+/// TTL of the test keys. Longer than the injected faults last.
 const TTL: Duration = Duration::from_secs(6);
-/// How late a key may go: the tick interval (1 s) plus the failover, on a busy machine.
+/// Maximum expiry delay: the tick interval (1 s) plus a failover, on a busy machine.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deadline_survives_the_leaders_death() -> anyhow::Result<()> {
+async fn deadline_survives_leader_failure() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let mortal = Mortal::born(cluster.http(1)?).await?;
+        let expiring = ExpiringKey::create(cluster.http(1)?).await?;
         let group = admin::group_of(cluster, "probe").await?;
         let leader = admin::leader(cluster, group).await?;
         cluster.kill(leader)?;
         let node = cluster.endpoints()[0].1;
-        mortal.dies_in_time(node).await?;
+        expiring.expires_on_time(node).await?;
         cluster.restart(leader).await?;
-        mortal.stays_dead(cluster).await
+        expiring.stays_expired(cluster).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deadline_survives_a_restart_of_all() -> anyhow::Result<()> {
+async fn deadline_survives_full_restart() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let mortal = Mortal::born(cluster.http(1)?).await?;
+        let expiring = ExpiringKey::create(cluster.http(1)?).await?;
         cluster.kill_all()?;
         cluster.ids().into_iter().try_for_each(|id| cluster.start(id))?;
         cluster.ready().await?;
-        mortal.dies_in_time(cluster.http(2)?).await?;
+        expiring.expires_on_time(cluster.http(2)?).await?;
         cluster.kill_all()?;
         cluster.ids().into_iter().try_for_each(|id| cluster.start(id))?;
         cluster.ready().await?;
-        mortal.stays_dead(cluster).await
+        expiring.stays_expired(cluster).await
     })
     .await
 }
 
-/// Nobody's clock ran meanwhile: the time comes from the wall clock's gap, once.
+/// Group time does not advance during the outage, so the elapsed wall-clock time is added once at restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
@@ -55,7 +55,7 @@ async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
         let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
         for key in keys {
             let input = Input::Set { value: "goes".into(), ttl_ms: Some(TTL.as_millis() as u64) };
-            let set = Client::default().operate(cluster.http(1)?, key, &input).await;
+            let set = Client::default().execute(cluster.http(1)?, key, &input).await;
             ensure!(set.outcome == Outcome::Ok, "{set:?}");
         }
         cluster.kill_all()?;
@@ -64,7 +64,7 @@ async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
         cluster.ready().await?;
         for key in keys {
             let left = get(cluster.http(1)?, key, Consistency::Linearizable).await?;
-            ensure!(left.is_none(), "{key} outlived an outage longer than its time: {left:?}");
+            ensure!(left.is_none(), "{key} survived an outage longer than its TTL: {left:?}");
         }
         Ok(())
     })
@@ -72,11 +72,11 @@ async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn versions_grow_over_delete_expiry_and_restart() -> anyhow::Result<()> {
+async fn versions_increase_across_delete_expiry_and_restart() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let node = cluster.http(1)?;
         let mut versions = vec![set(node, "probe", "a").await?];
-        let deleted = Client::default().operate(node, "probe", &Input::Delete).await;
+        let deleted = Client::default().execute(node, "probe", &Input::Delete).await;
         versions.push(deleted.output.and_then(|o| o.version()).context("a delete without version")?);
         versions.push(set(node, "probe", "b").await?);
         let group = admin::group_of(cluster, "probe").await?;
@@ -92,39 +92,39 @@ async fn versions_grow_over_delete_expiry_and_restart() -> anyhow::Result<()> {
     .await
 }
 
-/// A key with a deadline, in the group of `probe`, and one without beside it.
-struct Mortal {
+/// A key with a TTL and one without, both in the group of `probe`.
+struct ExpiringKey {
     called: Instant,
     acknowledged: Instant,
 }
 
-const MORTAL: &str = "{probe}-mortal";
-const IMMORTAL: &str = "{probe}-immortal";
+const EXPIRING_KEY: &str = "{probe}-mortal";
+const PERSISTENT_KEY: &str = "{probe}-immortal";
 
-/// Keys as they stand in a path: braces are percent-encoded.
+/// Percent-encodes the braces of a key for use in a URL path.
 fn path(key: &str) -> String {
     key.replace('{', "%7B").replace('}', "%7D")
 }
 
-impl Mortal {
-    async fn born(node: SocketAddr) -> anyhow::Result<Self> {
-        set(node, &path(IMMORTAL), "stays").await?;
+impl ExpiringKey {
+    async fn create(node: SocketAddr) -> anyhow::Result<Self> {
+        set(node, &path(PERSISTENT_KEY), "stays").await?;
         let called = Instant::now();
         let input = Input::Set { value: "goes".into(), ttl_ms: Some(TTL.as_millis() as u64) };
-        let judged = Client::default().operate(node, &path(MORTAL), &input).await;
-        ensure!(judged.outcome == Outcome::Ok, "{}", judged.error);
+        let result = Client::default().execute(node, &path(EXPIRING_KEY), &input).await;
+        ensure!(result.outcome == Outcome::Ok, "{}", result.error);
         Ok(Self { called, acknowledged: Instant::now() })
     }
 
-    /// Reads until the key is gone: not before its time, and not long after.
-    async fn dies_in_time(&self, node: SocketAddr) -> anyhow::Result<()> {
+    /// Polls until the key is gone, and checks that it expired neither early nor much too late.
+    async fn expires_on_time(&self, node: SocketAddr) -> anyhow::Result<()> {
         let left = (self.acknowledged + TTL).saturating_duration_since(Instant::now());
-        wait::until("a read is answered", FAILOVER_MAX, async || {
-            get(node, &path(MORTAL), Consistency::Linearizable).await.ok()
+        wait::until("a read succeeds", FAILOVER_MAX, async || {
+            get(node, &path(EXPIRING_KEY), Consistency::Linearizable).await.ok()
         })
         .await?;
         wait::until("the key expires", left + LATE_MAX, async || {
-            let seen = get(node, &path(MORTAL), Consistency::Linearizable).await.ok()?;
+            let seen = get(node, &path(EXPIRING_KEY), Consistency::Linearizable).await.ok()?;
             seen.is_none().then_some(())
         })
         .await?;
@@ -133,13 +133,13 @@ impl Mortal {
         Ok(())
     }
 
-    /// Nobody shows it again, and its immortal neighbour is there.
-    async fn stays_dead(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    /// Checks on every node that the key stays expired and the persistent key still exists.
+    async fn stays_expired(&self, cluster: &Cluster) -> anyhow::Result<()> {
         for (id, node) in cluster.endpoints() {
-            for how in [Consistency::Linearizable, Consistency::Lease] {
-                let seen = get(node, &path(MORTAL), how).await?;
-                ensure!(seen.is_none(), "node {id} shows {seen:?} again by a {how:?} read");
-                let seen = get(node, &path(IMMORTAL), how).await?;
+            for consistency in [Consistency::Linearizable, Consistency::Lease] {
+                let seen = get(node, &path(EXPIRING_KEY), consistency).await?;
+                ensure!(seen.is_none(), "node {id} shows {seen:?} again by a {consistency:?} read");
+                let seen = get(node, &path(PERSISTENT_KEY), consistency).await?;
                 ensure!(seen.is_some_and(|seen| seen.value == "stays"), "node {id} lost the other key");
             }
         }

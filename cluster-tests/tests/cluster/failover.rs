@@ -1,9 +1,10 @@
-//! Nodes die or freeze while 16 clients write: nothing acknowledged is lost, writes go on, reads are not stale.
+//! Nodes are killed or paused while 16 clients write. No acknowledged write is lost, writes resume, and reads
+//! are never stale.
 
 use quorate_harness::admin;
 use quorate_harness::cluster::{Options, with_cluster};
 
-use crate::support::{FAILOVER_MAX, every_group_takes_writes, everything};
+use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_under_load_loses_nothing_and_catches_up() -> anyhow::Result<()> {
@@ -17,19 +18,19 @@ async fn leader_killed_under_load_with_8_groups() -> anyhow::Result<()> {
 
 async fn leader_killed(options: Options) -> anyhow::Result<()> {
     with_cluster(3, options, async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let group = admin::group_of(cluster, "probe").await?;
         let running = workload.start(cluster.endpoints());
-        running.acknowledges(200, FAILOVER_MAX).await?;
+        running.await_writes(200, FAILOVER_MAX).await?;
         let leader = admin::leader(cluster, group).await?;
         cluster.kill(leader)?;
-        // Some clients still ask the dead node, as clients do.
+        // Some clients keep sending requests to the dead node.
         every_group_takes_writes(cluster.endpoints()[0].1).await?;
-        running.acknowledges(300, FAILOVER_MAX).await?;
+        running.await_writes(300, FAILOVER_MAX).await?;
         cluster.restart(leader).await?;
-        running.acknowledges(200, FAILOVER_MAX).await?;
-        running.judge(cluster, keys).await?;
+        running.await_writes(200, FAILOVER_MAX).await?;
+        running.stop_and_check(cluster, keys).await?;
         admin::all_converged(cluster, &cluster.ids()).await
     })
     .await
@@ -38,18 +39,18 @@ async fn leader_killed(options: Options) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_killed_at_once_under_load_lose_nothing() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
         for _ in 0..2 {
-            running.acknowledges(300, FAILOVER_MAX).await?;
+            running.await_writes(300, FAILOVER_MAX).await?;
             cluster.kill_all()?;
             cluster.ids().into_iter().try_for_each(|id| cluster.start(id))?;
             cluster.ready().await?;
             every_group_takes_writes(cluster.endpoints()[0].1).await?;
         }
-        running.acknowledges(200, FAILOVER_MAX).await?;
-        running.judge(cluster, keys).await?;
+        running.await_writes(200, FAILOVER_MAX).await?;
+        running.stop_and_check(cluster, keys).await?;
         admin::all_converged(cluster, &cluster.ids()).await
     })
     .await
@@ -58,42 +59,42 @@ async fn all_killed_at_once_under_load_lose_nothing() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_paused_through_an_election_serves_nothing_stale() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let group = admin::group_of(cluster, "probe").await?;
-        let everyone = cluster.endpoints();
-        let running = workload.start(everyone.clone());
-        running.acknowledges(200, FAILOVER_MAX).await?;
+        let all_nodes = cluster.endpoints();
+        let running = workload.start(all_nodes.clone());
+        running.await_writes(200, FAILOVER_MAX).await?;
         let leader = admin::leader(cluster, group).await?;
         cluster.pause(leader)?;
-        // Requests already at the paused node are answered once it wakes, when its lease is long over.
-        let others: Vec<_> = everyone.iter().copied().filter(|(id, _)| *id != leader).collect();
+        // Requests queued at the paused node are handled when it resumes, long after its lease has expired.
+        let others: Vec<_> = all_nodes.iter().copied().filter(|(id, _)| *id != leader).collect();
         running.use_nodes(others.clone());
         every_group_takes_writes(others[0].1).await?;
-        running.acknowledges(300, FAILOVER_MAX).await?;
+        running.await_writes(300, FAILOVER_MAX).await?;
         cluster.resume(leader)?;
-        running.use_nodes(everyone);
-        running.acknowledges(200, FAILOVER_MAX).await?;
-        running.judge(cluster, keys).await?;
+        running.use_nodes(all_nodes);
+        running.await_writes(200, FAILOVER_MAX).await?;
+        running.stop_and_check(cluster, keys).await?;
         Ok(())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopped_and_started_one_after_the_other() -> anyhow::Result<()> {
+async fn rolling_restart_loses_nothing() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
         for id in cluster.ids() {
             cluster.terminate(id).await?;
             every_group_takes_writes(cluster.endpoints()[0].1).await?;
-            running.acknowledges(100, FAILOVER_MAX).await?;
+            running.await_writes(100, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }
-        running.acknowledges(100, FAILOVER_MAX).await?;
-        running.judge(cluster, keys).await?;
+        running.await_writes(100, FAILOVER_MAX).await?;
+        running.stop_and_check(cluster, keys).await?;
         admin::all_converged(cluster, &cluster.ids()).await
     })
     .await

@@ -1,6 +1,6 @@
-//! Tests of Quorate with real processes: faults, members, deadlines, the command line.
+//! Integration tests with real processes: faults, membership, expiry and the CLI.
 //!
-//! One at a time (`cluster_tests::cluster::turn`). How to run one and read a failure: `cluster-tests/README.md`.
+//! The tests run one at a time. `cluster-tests/README.md` explains how to run one and interpret a failure.
 
 mod addresses;
 mod cli;

@@ -1,19 +1,19 @@
-//! One short round of everything at once. The long form is `cluster-tests nemesis`.
+//! One short nemesis round with all fault types. For a long run, use `cluster-tests nemesis`.
 
 use std::io::{Write, stderr};
 use std::time::Duration;
 
 use quorate_harness::nemesis;
 
-/// How long faults come.
+/// Duration of fault injection.
 const SHORT: Duration = Duration::from_secs(12);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_short_round_of_everything_at_once() -> anyhow::Result<()> {
+async fn short_nemesis_round_passes() -> anyhow::Result<()> {
     if let Err(why) = nemesis::available() {
-        // Not through the test's captured output: whoever runs the tests should see it.
+        // Bypass the test harness's output capture so that the skip is visible.
         writeln!(stderr(), "LEFT OUT: a nemesis round: {why}")?;
         return Ok(());
     }
-    nemesis::one(rand::random(), SHORT).await.map(|_| ())
+    nemesis::run_one(rand::random(), SHORT).await.map(|_| ())
 }

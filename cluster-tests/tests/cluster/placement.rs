@@ -1,4 +1,4 @@
-//! Replicas and leaderships move by themselves: when a node comes back, is lost, or is being emptied.
+//! Automatic rebalancing of replicas and leaders when a node returns, is lost, or is drained.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,34 +8,35 @@ use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_harness::process::run;
 use quorate_harness::{admin, binary, wait};
 
-use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, everything};
+use crate::support::{FAILOVER_MAX, HEALED_WITHIN, every_group_takes_writes, mixed_workload};
 
 /// Longer than any test.
 const NEVER_MS: u64 = 3_600_000;
-/// Within this, leaders are spread after a node came back: ten seconds, and what the machine shares with other tests.
+/// Maximum time for leaders to be rebalanced after a node returns: ten seconds, plus slack for concurrent
+/// tests.
 const SPREAD_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_spread_again_when_a_node_comes_back() -> anyhow::Result<()> {
+async fn leaders_are_rebalanced_when_a_node_returns() -> anyhow::Result<()> {
     let options = Options { groups: Some(6), replace_after: Some(NEVER_MS), ..Options::default() };
     with_cluster(3, options, async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
         cluster.kill(1)?;
         every_group_takes_writes(cluster.http(2)?).await?;
-        running.acknowledges(100, FAILOVER_MAX).await?;
+        running.await_writes(100, FAILOVER_MAX).await?;
         wait::until("the others lead all", SPREAD_WITHIN, async || {
-            let led = led(cluster).await?;
+            let led = leader_counts(cluster).await?;
             (led.values().sum::<usize>() == 6 && !led.contains_key(&1)).then_some(())
         })
         .await?;
         cluster.restart(1).await?;
         wait::until("each node leads two groups", SPREAD_WITHIN, async || {
-            led(cluster).await?.into_values().eq([2, 2, 2]).then_some(())
+            leader_counts(cluster).await?.into_values().eq([2, 2, 2]).then_some(())
         })
         .await?;
-        running.judge(cluster, keys).await?;
+        running.stop_and_check(cluster, keys).await?;
         Ok(())
     })
     .await
@@ -44,10 +45,10 @@ async fn leaders_spread_again_when_a_node_comes_back() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
     with_cluster(4, Options { replace_after: Some(2000), ..Options::default() }, async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
-        running.acknowledges(100, FAILOVER_MAX).await?;
+        running.await_writes(100, FAILOVER_MAX).await?;
         cluster.kill(2)?;
         let at = cluster.http(1)?;
         wait::until("every group has three replicas without node 2", HEALED_WITHIN, async || {
@@ -55,22 +56,22 @@ async fn a_lost_node_is_replaced_under_load() -> anyhow::Result<()> {
             groups.iter().all(|group| group.voters.len() == 3 && !group.voters.contains(&2)).then_some(())
         })
         .await?;
-        running.acknowledges(100, FAILOVER_MAX).await?;
-        running.judge(cluster, keys).await?;
+        running.await_writes(100, FAILOVER_MAX).await?;
+        running.stop_and_check(cluster, keys).await?;
         Ok(())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_command_spreads_a_cluster_and_one_makes_it_smaller() -> anyhow::Result<()> {
+async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let at = cluster.http(1)?;
-        let quorate = async |words: &str| {
-            let words = format!("--endpoint {at} {words}");
+        let quorate = async |args: &str| {
+            let args = format!("--endpoint {at} {args}");
             let (code, stdout, stderr) =
-                run(binary::quorate()?, &words.split(' ').collect::<Vec<_>>()).await?;
-            ensure!(code == 0, "{words}: {code} {stderr}");
+                run(binary::quorate()?, &args.split(' ').collect::<Vec<_>>()).await?;
+            ensure!(code == 0, "{args}: {code} {stderr}");
             Ok(stdout)
         };
         let new = [cluster.add_node().await?, cluster.add_node().await?];
@@ -87,9 +88,9 @@ async fn one_command_spreads_a_cluster_and_one_makes_it_smaller() -> anyhow::Res
         assert!(new.iter().all(|node| groups.iter().any(|group| group.voters.contains(node))), "{groups:?}");
         assert!(quorate("operation list").await?.contains("shares, this node"), "each step says why");
 
-        // Node 1 is the one that is asked.
-        let said = quorate("member remove 1 5 --drain --yes").await?;
-        assert!(said.starts_with("node 1 is empty\nnode 5 is empty\n"), "{said}");
+        // Node 1 also serves the CLI's requests.
+        let output = quorate("member remove 1 5 --drain --yes").await?;
+        assert!(output.starts_with("node 1 is empty\nnode 5 is empty\n"), "{output}");
         wait::until("every group is on the nodes that stay", HEALED_WITHIN, async || {
             let groups = admin::cluster(cluster.http(2).ok()?).await.ok()?.groups;
             groups.iter().all(|group| group.voters == [2, 3, 4]).then_some(())
@@ -99,8 +100,8 @@ async fn one_command_spreads_a_cluster_and_one_makes_it_smaller() -> anyhow::Res
     .await
 }
 
-/// The number of data groups that each node leads, of the nodes that lead any.
-async fn led(cluster: &Cluster) -> Option<BTreeMap<u64, usize>> {
+/// Returns the number of data groups led by each node. Nodes that lead none are omitted.
+async fn leader_counts(cluster: &Cluster) -> Option<BTreeMap<u64, usize>> {
     let (_, node) = *cluster.endpoints().first()?;
     let mut led = BTreeMap::new();
     for group in admin::cluster(node).await.ok()?.groups.iter().filter(|group| group.id != 0) {

@@ -1,4 +1,4 @@
-//! Workers take numbers from a queue while leaders die.
+//! Workers consume a queue while leaders are killed.
 
 use quorate_harness::admin;
 use quorate_harness::cluster::{Options, with_cluster};
@@ -8,26 +8,26 @@ use quorate_harness::workload::Protocol;
 
 use crate::support::FAILOVER_MAX;
 
-/// Numbers taken between two faults.
+/// Number of items consumed between two faults.
 const NUMBERS: u64 = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_a_number_twice_and_none_is_lost_while_leaders_die() -> anyhow::Result<()> {
+async fn queue_items_are_neither_duplicated_nor_lost_on_failover() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         // This writes the key, which is in the slot of the queue.
         let group = admin::group_of(cluster, "{queue}").await?;
-        let clients = QueueClients::start(&cluster.speaking(Protocol::Resp), 4);
+        let clients = QueueClients::start(&cluster.endpoints_for(Protocol::Resp), 4);
         for _ in 0..2 {
-            clients.take(NUMBERS, FAILOVER_MAX).await?;
+            clients.await_pops(NUMBERS, FAILOVER_MAX).await?;
             let leader = admin::leader(cluster, group).await?;
             cluster.kill(leader)?;
-            clients.take(NUMBERS, FAILOVER_MAX).await?;
+            clients.await_pops(NUMBERS, FAILOVER_MAX).await?;
             cluster.restart(leader).await?;
         }
-        let history = clients.judge(cluster.speaking(Protocol::Resp)[0].1).await?;
+        let history = clients.stop_and_check(cluster.endpoints_for(Protocol::Resp)[0].1).await?;
         assert!(
             history.pushed.values().any(|outcome| *outcome != Outcome::Ok),
-            "a leader that died was noticed"
+            "expected some operation to fail when the leader was killed"
         );
         Ok(())
     })

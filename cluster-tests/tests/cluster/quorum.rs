@@ -1,4 +1,5 @@
-//! A node without quorum says so, tells the outcome of every write, and serves local reads with their staleness.
+//! A node without a quorum reports that, states the outcome of every write, and serves local reads with their
+//! staleness.
 
 use std::time::Duration;
 
@@ -11,16 +12,16 @@ use serde_json::{Value, json};
 
 use crate::support::{FAILOVER_MAX, HEALED_WITHIN, get, set, set_eventually};
 
-/// Within this a node notices that it is alone.
+/// Maximum time for a node to detect that it has lost the quorum.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_without_quorum_refuses_what_it_cannot_know() -> anyhow::Result<()> {
+async fn node_without_quorum_serves_only_local_reads() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let last = cluster.http(3)?;
         set(cluster.http(1)?, "probe", "before").await?;
-        // Its replica has heard from a leader that it is up to date: from then on it can bound its age.
-        wait::until("a local read with a bound", FAILOVER_MAX, async || {
+        // The replica can bound its staleness only after a leader has confirmed that it is up to date.
+        wait::until("a local read with max_staleness succeeds", FAILOVER_MAX, async || {
             let path = "/v1/kv/default/probe?consistency=local&max_staleness=24h";
             let read = admin::call(last, Method::GET, path, Value::Null).await.ok()?;
             (read.status.as_u16() == 200).then_some(())
@@ -45,7 +46,7 @@ async fn node_without_quorum_refuses_what_it_cannot_know() -> anyhow::Result<()>
         assert!(local.number("x-quorate-staleness-ms").is_some(), "{local:?}");
 
         assert_eq!(admin::call(last, Method::GET, "/livez", Value::Null).await?.status.as_u16(), 200);
-        wait::until("readyz says no", NOTICE_MAX, async || {
+        wait::until("/readyz returns 503", NOTICE_MAX, async || {
             let ready = admin::call(last, Method::GET, "/readyz", Value::Null).await.ok()?;
             (ready.status.as_u16() == 503).then_some(())
         })
@@ -66,14 +67,14 @@ async fn node_without_quorum_refuses_what_it_cannot_know() -> anyhow::Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn local_reads_keep_their_staleness_bound() -> anyhow::Result<()> {
+async fn local_reads_respect_max_staleness() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let last = cluster.http(3)?;
         set_eventually(last, "probe", "before").await?;
         cluster.kill(1)?;
         cluster.kill(2)?;
         let path = "/v1/kv/default/probe?consistency=local&max_staleness=100ms";
-        // Alone, the replica's staleness grows until it passes what the reader allows.
+        // Without a quorum, the replica's staleness grows until it exceeds `max_staleness`.
         wait::until("a bounded local read is refused", FAILOVER_MAX, async || {
             let read = admin::call(last, Method::GET, path, Value::Null).await.ok()?;
             (read.status.as_u16() == 503 && read.problem() == "too-stale").then_some(())
@@ -83,9 +84,10 @@ async fn local_reads_keep_their_staleness_bound() -> anyhow::Result<()> {
     .await
 }
 
-/// Two of three nodes are lost for good. The third one goes on with all that it has, and the lost ones stay out if they come back.
+/// Two of three nodes are lost permanently. The survivor continues with its own data, and the lost nodes
+/// cannot rejoin.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_that_is_left_becomes_a_cluster_of_its_own() -> anyhow::Result<()> {
+async fn surviving_node_forms_a_new_cluster() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();
         for key in &keys {
@@ -107,8 +109,8 @@ async fn one_node_that_is_left_becomes_a_cluster_of_its_own() -> anyhow::Result<
             assert_eq!(seen.map(|seen| seen.value).as_deref(), Some("kept"), "{key}");
         }
         let version = set(last, "key:0", "changed").await?;
-        assert!(version > lost_version, "version {version} was given to a write that is lost");
-        // The others are a majority of the old cluster, and know nothing of the new one.
+        assert!(version > lost_version, "version {version} was already used by a lost write");
+        // The other two form a majority of the old cluster and are unaware of the new one.
         cluster.start(1)?;
         cluster.start(2)?;
         let old = cluster.http(1)?;
@@ -124,9 +126,9 @@ async fn one_node_that_is_left_becomes_a_cluster_of_its_own() -> anyhow::Result<
     .await
 }
 
-/// The runbook's drill to its end. Of four nodes each lacks one group.
+/// Runs the runbook's full recovery procedure. Each of the four nodes lacks a replica of one group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_group_starts_empty_and_new_nodes_make_the_cluster_whole() -> anyhow::Result<()> {
+async fn lost_group_restarts_empty_and_new_nodes_restore_replication() -> anyhow::Result<()> {
     with_cluster(4, Options { replace_after: Some(60_000), ..Options::default() }, async |cluster| {
         let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();
         let mut newest = 0;
@@ -138,25 +140,25 @@ async fn a_lost_group_starts_empty_and_new_nodes_make_the_cluster_whole() -> any
         assert_eq!(lost, ["Group 4 will restart empty: this node has no replica."]);
         let last = cluster.http(3)?;
         for key in &keys {
-            assert!(set_eventually(last, key, "after").await? > newest, "{key} got a version from before");
+            assert!(set_eventually(last, key, "after").await? > newest, "{key} reused an old version");
         }
-        let whole = [3, cluster.add_node().await?, cluster.add_node().await?];
+        let voters = [3, cluster.add_node().await?, cluster.add_node().await?];
         wait::until("every group has three voters", HEALED_WITHIN, async || {
             let groups = admin::cluster(last).await.ok()?.groups;
             let ids = groups.iter().map(|group| group.id);
-            (ids.eq([0, 1, 2, 3, 5]) && groups.iter().all(|group| group.voters == whole)).then_some(())
+            (ids.eq([0, 1, 2, 3, 5]) && groups.iter().all(|group| group.voters == voters)).then_some(())
         })
         .await?;
-        admin::all_converged(cluster, &whole).await
+        admin::all_converged(cluster, &voters).await
     })
     .await
 }
 
-/// Kills all nodes, and starts one as a cluster of its own. Returns the output of the repair.
+/// Kills all nodes and restarts one as a single-node cluster. Returns the output of `quorate repair`.
 async fn force_new_quorum(cluster: &mut Cluster, node: u64) -> anyhow::Result<String> {
     cluster.kill_all()?;
-    let folder = cluster.data(node).display().to_string();
-    let repair = ["repair", "--data-dir", &folder, "--force-new-quorum", "--yes"];
+    let dir = cluster.data_dir(node).display().to_string();
+    let repair = ["repair", "--data-dir", &dir, "--force-new-quorum", "--yes"];
     let (code, stdout, stderr) = run(binary::quorate()?, &repair).await?;
     assert!(code == 0 && stdout.contains("LAST WRITE"), "{code}: {stdout}{stderr}");
     cluster.restart(node).await.map(|()| stdout)

@@ -1,6 +1,6 @@
-//! What clients of the Redis protocol see, judged like what others see: while leaders die, on both ports.
+//! Consistency checks for Redis clients on both RESP ports, while leaders are killed.
 
-use quorate_harness::client::Resp;
+use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options, with_cluster};
 use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::lists::ListClients;
@@ -14,13 +14,13 @@ use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers};
 const WRITES: u64 = 300;
 /// Transactions that succeed between two faults.
 const TRANSACTIONS: u64 = 60;
-/// Clients whose operations are transactions.
+/// Number of clients that run transactions.
 const LIST_CLIENTS: u64 = 6;
-/// Keys enough to have some in each of five groups.
+/// Enough keys to cover each of five groups.
 const KEYS: usize = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registers_are_linearizable_over_the_plain_port_while_nodes_die() -> anyhow::Result<()> {
+async fn registers_are_linearizable_over_the_standalone_port_while_nodes_die() -> anyhow::Result<()> {
     registers_are_linearizable(Protocol::Resp).await
 }
 
@@ -32,25 +32,25 @@ async fn registers_are_linearizable_over_the_cluster_port_while_nodes_die() -> a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let lists = ListClients::start(&cluster.speaking(Protocol::Resp), LIST_CLIENTS, rand::random());
+        let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, rand::random());
         for id in cluster.ids() {
-            lists.succeed(TRANSACTIONS, FAILOVER_MAX).await?;
+            lists.await_successes(TRANSACTIONS, FAILOVER_MAX).await?;
             cluster.kill(id)?;
             every_group_takes_writes(cluster.endpoints()[0].1).await?;
-            lists.succeed(TRANSACTIONS, FAILOVER_MAX).await?;
+            lists.await_successes(TRANSACTIONS, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }
-        let history = lists.judge(cluster.folder()).await?;
-        assert!(history.iter().any(|txn| txn.outcome != Outcome::Ok), "a node that died was noticed");
+        let history = lists.stop_and_check(cluster.dir()).await?;
+        assert!(history.iter().any(|txn| txn.outcome != Outcome::Ok), "expected some transaction to fail when a node was killed");
         Ok(())
     })
     .await
 }
 
-/// Found by the nemesis (round 1827213989574710647): of five nodes none holds every group, and of the others' leaders
-/// nobody had told them.
+/// Regression test for nemesis round 1827213989574710647: with five nodes, no node has a replica of every
+/// group, and nodes did not learn the leaders of the other groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_of_five_serves_every_key_or_knows_who_does() -> anyhow::Result<()> {
+async fn each_of_five_nodes_serves_or_redirects_every_key() -> anyhow::Result<()> {
     with_cluster(5, Options::default(), async |cluster| {
         for protocol in [Protocol::Resp, Protocol::RespCluster] {
             serve_every_key(cluster, protocol).await?;
@@ -64,16 +64,16 @@ async fn every_node_of_five_serves_every_key_or_knows_who_does() -> anyhow::Resu
     .await
 }
 
-/// Writes keys of every group by way of every running node.
+/// Writes keys of every group through every running node.
 async fn serve_every_key(cluster: &Cluster, protocol: Protocol) -> anyhow::Result<()> {
-    for (id, node) in cluster.speaking(protocol) {
-        let mut client = Resp::default();
+    for (id, node) in cluster.endpoints_for(protocol) {
+        let mut client = RespClient::default();
         for key in 0..KEYS {
-            let what = format!("key {key} is written by way of node {id}");
+            let what = format!("key {key} is written through node {id}");
             let set = Input::Set { value: id.to_string(), ttl_ms: None };
             wait::until(&what, FAILOVER_MAX, async || {
-                let judged = client.operate(node, &format!("key-{key}"), &set).await;
-                (judged.outcome == Outcome::Ok).then_some(())
+                let result = client.execute(node, &format!("key-{key}"), &set).await;
+                (result.outcome == Outcome::Ok).then_some(())
             })
             .await?;
         }
@@ -85,21 +85,21 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = Workload { protocol, ..registers() };
         let keys = workload.keys;
-        let running = workload.start(cluster.speaking(protocol));
+        let running = workload.start(cluster.endpoints_for(protocol));
         for id in cluster.ids() {
-            running.acknowledges(WRITES, FAILOVER_MAX).await?;
+            running.await_writes(WRITES, FAILOVER_MAX).await?;
             cluster.kill(id)?;
             every_group_takes_writes(cluster.endpoints()[0].1).await?;
-            running.acknowledges(WRITES, FAILOVER_MAX).await?;
+            running.await_writes(WRITES, FAILOVER_MAX).await?;
             cluster.restart(id).await?;
         }
-        // Cluster clients have to follow `MOVED` to the one node that leads then.
+        // Cluster clients must follow `MOVED` to the only remaining leader.
         admin::move_slots(cluster.http(1)?, (0, SLOTS - 1), 1).await?;
-        running.acknowledges(WRITES / 3, FAILOVER_MAX).await?;
-        let history = running.judge(cluster, keys).await?;
+        running.await_writes(WRITES / 3, FAILOVER_MAX).await?;
+        let history = running.stop_and_check(cluster, keys).await?;
         let read = history.iter().filter(|op| matches!(op.output, Some(Output::Read(Some(_)))));
         assert!(read.count() > 0, "reads see what was written");
-        assert!(history.iter().any(|op| op.outcome != Outcome::Ok), "a node that died was noticed");
+        assert!(history.iter().any(|op| op.outcome != Outcome::Ok), "expected some operation to fail when a node was killed");
         Ok(())
     })
     .await

@@ -1,4 +1,4 @@
-//! What several tests need.
+//! Shared test helpers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use quorate_harness::workload::{Mix, Workload};
 use futures_util::future::try_join_all;
 use quorate_base::slot::slot_of;
 
-/// Within this, writes must go on after a node died: election, and a machine shared with all the clients.
+/// Maximum time until writes resume after a node dies: an election, on a machine shared with all clients.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
-/// Within this, every group has its replicas again.
+/// Maximum time until every group is fully replicated again.
 pub(crate) const HEALED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Sets a key; its version. The write must be acknowledged.
+/// Sets a key and returns its version. Fails unless the write is acknowledged.
 pub(crate) async fn set(node: SocketAddr, key: &str, value: &str) -> anyhow::Result<u64> {
-    let judged = Client::default().operate(node, key, &plain(value)).await;
-    ensure!(judged.outcome == Outcome::Ok, "set {key} at {node}: {:?} {}", judged.outcome, judged.error);
-    judged.output.and_then(|output| output.version()).context("an acknowledged write without version")
+    let result = Client::default().execute(node, key, &set_input(value)).await;
+    ensure!(result.outcome == Outcome::Ok, "set {key} at {node}: {:?} {}", result.outcome, result.error);
+    result.output.and_then(|output| output.version()).context("an acknowledged write without version")
 }
 
-/// The same, tried again until it is acknowledged: each try is another write of the same value.
+/// Like `set`, but retries until the write is acknowledged. Each attempt is a separate write of the same
+/// value.
 pub(crate) async fn set_eventually(node: SocketAddr, key: &str, value: &str) -> anyhow::Result<u64> {
     wait::until("a write is acknowledged", FAILOVER_MAX, async || set(node, key, value).await.ok()).await
 }
@@ -40,29 +41,29 @@ pub(crate) async fn every_group_takes_writes(node: SocketAddr) -> anyhow::Result
     try_join_all(writes).await.map(drop)
 }
 
-/// Reads a key; the read must be answered.
-pub(crate) async fn get(node: SocketAddr, key: &str, how: Consistency) -> anyhow::Result<Option<Seen>> {
-    let judged = Client::default().operate(node, key, &Input::Get(how)).await;
-    match judged.output {
+/// Reads a key. Fails if the read does.
+pub(crate) async fn get(node: SocketAddr, key: &str, consistency: Consistency) -> anyhow::Result<Option<Seen>> {
+    let result = Client::default().execute(node, key, &Input::Get(consistency)).await;
+    match result.output {
         Some(Output::Read(seen)) => Ok(seen),
-        other => anyhow::bail!("get {key} at {node}: {other:?} {}", judged.error),
+        other => anyhow::bail!("get {key} at {node}: {other:?} {}", result.error),
     }
 }
 
-/// A set without a deadline.
-pub(crate) fn plain(value: &str) -> Input {
+/// Builds a set operation without a TTL.
+pub(crate) fn set_input(value: &str) -> Input {
     Input::Set { value: value.to_owned(), ttl_ms: None }
 }
 
-/// Operations in a second: enough that many are under way at any moment, and leaves processors to the tests beside.
+/// Operations per second: enough to keep many in flight, while leaving CPU for concurrent tests.
 const RATE: f64 = 500.0;
 
-/// Clients that set, read and delete.
+/// A workload of sets, reads and deletes.
 pub(crate) fn registers() -> Workload {
     Workload { rate: Some(RATE), ..Workload::default() }
 }
 
-/// Every kind of work at once.
-pub(crate) fn everything() -> Workload {
+/// A workload that mixes all operation types.
+pub(crate) fn mixed_workload() -> Workload {
     Workload { mix: Mix::all(), ..registers() }
 }

@@ -1,5 +1,5 @@
-//! Encrypted from end to end, from the command line alone: certificates by `quorate tls`, nodes that show them to each
-//! other, clients that believe them; and what holds without holds with them.
+//! End-to-end TLS using only the CLI: `quorate tls` issues the certificates, nodes authenticate each other
+//! and clients verify them. The cluster's guarantees must also hold with TLS.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,70 +7,70 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
-use quorate_harness::cluster::{READY_TIMEOUT, turn};
+use quorate_harness::cluster::{READY_TIMEOUT, acquire_permit};
 use quorate_harness::process::{Launch, Process, run};
 use quorate_harness::{binary, ports, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
 const NODES: usize = 3;
-/// Clients that write at the same time.
+/// Number of concurrent writers.
 const WRITERS: usize = 4;
 /// Exit codes of `quorate`.
 const DONE: i32 = 0;
 const NOT_FOUND: i32 = 3;
 
-/// Three nodes, each a process with a certificate of its own.
-struct Secured {
-    // Before the folder: they run in it.
+/// Three node processes, each with its own certificate.
+struct TlsCluster {
+    // Declared before the directory so that the processes are dropped first.
     running: Vec<Option<Process>>,
     http: Vec<SocketAddr>,
     launches: Vec<Launch>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-/// `quorate` as a client of these nodes.
+/// The `quorate` CLI, configured as a client of these nodes.
 #[derive(Clone)]
 struct Cli {
-    program: PathBuf,
+    binary_path: PathBuf,
     endpoints: String,
     ca: String,
 }
 
 impl Cli {
-    /// Runs a command: exit code, and what it printed.
+    /// Runs a command. Returns its exit code and stdout.
     async fn run(&self, arguments: &[&str]) -> anyhow::Result<(i32, String)> {
-        let own = ["--endpoint", &self.endpoints, "--ca-file", &self.ca, "--timeout", "2s"];
-        let (code, stdout, _) = run(self.program.clone(), &[&own, arguments].concat()).await?;
+        let common = ["--endpoint", &self.endpoints, "--ca-file", &self.ca, "--timeout", "2s"];
+        let (code, stdout, _) = run(self.binary_path.clone(), &[&common, arguments].concat()).await?;
         Ok((code, stdout.trim_end().to_owned()))
     }
 }
 
-impl Secured {
+impl TlsCluster {
     async fn start() -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let certs = folder.path().join("certs");
+        let dir = tempfile::tempdir()?;
+        let certs = dir.path().join("certs");
         let (code, _, stderr) = run(binary::quorate()?, &["tls", "init", text(&certs)?]).await?;
         ensure!(code == DONE, "tls init: {stderr}");
-        let mut secured = Self { running: Vec::new(), http: Vec::new(), launches: Vec::new(), folder };
+        let mut cluster = Self { running: Vec::new(), http: Vec::new(), launches: Vec::new(), dir };
         let peers: Vec<SocketAddr> = (0..NODES).map(|_| ports::free()).collect::<anyhow::Result<_>>()?;
         for id in 1..=NODES {
-            secured.plan(id, &peers, &certs)?;
+            cluster.add_launch(id, &peers, &certs)?;
         }
-        for at in 0..NODES {
-            secured.running.push(None);
-            secured.revive(at)?;
+        for index in 0..NODES {
+            cluster.running.push(None);
+            cluster.start_node(index)?;
         }
-        secured.ready().await?;
-        Ok(secured)
+        cluster.ready().await?;
+        Ok(cluster)
     }
 
-    fn plan(&mut self, id: usize, peers: &[SocketAddr], certs: &Path) -> anyhow::Result<()> {
+    fn add_launch(&mut self, id: usize, peers: &[SocketAddr], certs: &Path) -> anyhow::Result<()> {
         let http = ports::free()?;
         let seeds: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
         let pairs = [
             ("--id", id.to_string()),
-            ("--data-dir", self.folder.path().join(format!("data-{id}")).display().to_string()),
+            ("--data-dir", self.dir.path().join(format!("data-{id}")).display().to_string()),
             ("--http", http.to_string()),
             ("--peer", peers[id - 1].to_string()),
             ("--resp", ports::free()?.to_string()),
@@ -89,20 +89,20 @@ impl Secured {
         Ok(())
     }
 
-    fn revive(&mut self, at: usize) -> anyhow::Result<()> {
-        let log = self.folder.path().join(format!("node-{}.log", at + 1));
-        self.running[at] = Some(Process::start(&self.launches[at], &log)?);
+    fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
+        let log = self.dir.path().join(format!("node-{}.log", index + 1));
+        self.running[index] = Some(Process::start(&self.launches[index], &log)?);
         Ok(())
     }
 
-    fn kill(&mut self, at: usize) -> anyhow::Result<()> {
-        self.running[at].take().context("it does not run")?.kill()
+    fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        self.running[index].take().context("the node is not running")?.kill()
     }
 
-    /// Waits until every node serves: what is not there is said to be missing.
+    /// Waits until every node serves reads, by reading a missing key.
     async fn ready(&self) -> anyhow::Result<()> {
-        for at in 0..NODES {
-            let cli = self.cli(&[at])?;
+        for index in 0..NODES {
+            let cli = self.cli(&[index])?;
             wait::until("a node serves", READY_TIMEOUT, async || {
                 let code = cli.run(&["get", "absent"]).await.ok()?.0;
                 (code == NOT_FOUND).then_some(())
@@ -113,12 +113,12 @@ impl Secured {
     }
 
     fn cli(&self, nodes: &[usize]) -> anyhow::Result<Cli> {
-        let endpoints: Vec<String> = nodes.iter().map(|at| format!("https://{}", self.http[*at])).collect();
-        let ca = text(&self.folder.path().join("certs/ca.pem"))?.to_owned();
-        Ok(Cli { program: binary::quorate()?, endpoints: endpoints.join(","), ca })
+        let endpoints: Vec<String> = nodes.iter().map(|index| format!("https://{}", self.http[*index])).collect();
+        let ca = text(&self.dir.path().join("certs/ca.pem"))?.to_owned();
+        Ok(Cli { binary_path: binary::quorate()?, endpoints: endpoints.join(","), ca })
     }
 
-    /// The place of the node that leads a group.
+    /// Returns the index of the node that leads a group.
     async fn leader(&self, group: u64) -> anyhow::Result<usize> {
         let (_, status) = self.cli(&[0, 1, 2])?.run(&["--output", "json", "status"]).await?;
         let status: Value = serde_json::from_str(&status)?;
@@ -129,10 +129,10 @@ impl Secured {
 }
 
 fn text(path: &Path) -> anyhow::Result<&str> {
-    path.to_str().context("a path that is no text")
+    path.to_str().context("the path is not valid UTF-8")
 }
 
-/// Keys of which the write was acknowledged; each holds its own name.
+/// Keys whose write was acknowledged. The value of each key is its name.
 type Acknowledged = Arc<Mutex<Vec<String>>>;
 
 async fn write(cli: Cli, name: String, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
@@ -158,39 +158,39 @@ async fn grows_by(acknowledged: &Acknowledged, more: usize) -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_tls_everywhere_a_killed_leader_loses_nothing() -> anyhow::Result<()> {
-    let _turn = turn().await?;
-    let mut secured = Secured::start().await?;
+async fn killed_leader_loses_nothing_with_tls() -> anyhow::Result<()> {
+    let _permit = acquire_permit().await?;
+    let mut cluster = TlsCluster::start().await?;
     let (acknowledged, stop) = (Acknowledged::default(), Arc::new(AtomicBool::new(false)));
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let cli = secured.cli(&[writer % NODES, (writer + 1) % NODES, (writer + 2) % NODES])?;
+            let cli = cluster.cli(&[writer % NODES, (writer + 1) % NODES, (writer + 2) % NODES])?;
             Ok(tokio::spawn(write(cli, format!("w{writer}"), acknowledged.clone(), stop.clone())))
         })
         .collect::<anyhow::Result<_>>()?;
     grows_by(&acknowledged, 40).await?;
-    let leader = secured.leader(1).await?;
-    secured.kill(leader)?;
+    let leader = cluster.leader(1).await?;
+    cluster.kill(leader)?;
     grows_by(&acknowledged, 40).await?;
-    secured.revive(leader)?;
-    secured.ready().await?;
+    cluster.start_node(leader)?;
+    cluster.ready().await?;
     grows_by(&acknowledged, 10).await?;
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await?;
     }
     let keys = acknowledged.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
-    for (at, key) in keys.iter().enumerate() {
-        let read = secured.cli(&[at % NODES])?.run(&["--output", "raw", "get", key]).await?;
+    for (index, key) in keys.iter().enumerate() {
+        let read = cluster.cli(&[index % NODES])?.run(&["--output", "raw", "get", key]).await?;
         ensure!(read == (DONE, key.clone()), "{key}: {read:?}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_that_would_be_open_to_others_is_refused() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let serve = ["serve", "--id", "1", "--http", "0.0.0.0:0", "--data-dir", text(folder.path())?];
+async fn insecure_public_listener_is_refused() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let serve = ["serve", "--id", "1", "--http", "0.0.0.0:0", "--data-dir", text(dir.path())?];
     let (code, _, stderr) = run(binary::quorate()?, &serve).await?;
     ensure!(code == 2 && stderr.contains("--allow-insecure") && stderr.contains("--tls-cert"), "{stderr}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Every kind of work at once, on a cluster to which nothing is done: every answer is known, and right.
+//! All workloads on a fault-free cluster: every outcome must be known and correct.
 
 use std::collections::BTreeSet;
 
@@ -6,21 +6,21 @@ use quorate_harness::cluster::{Options, with_cluster};
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::workload::{Kind, Mix};
 
-use crate::support::{FAILOVER_MAX, everything};
+use crate::support::{FAILOVER_MAX, mixed_workload};
 
-/// Writes after which every kind has had its turn many times.
+/// Enough writes for every workload to run many times.
 const WRITES: u64 = 4000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_workload_is_right_without_faults() -> anyhow::Result<()> {
+async fn all_workloads_pass_without_faults() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
-        let workload = everything();
+        let workload = mixed_workload();
         let keys = workload.keys;
         let running = workload.start(cluster.endpoints());
-        running.acknowledges(WRITES, FAILOVER_MAX).await?;
-        let history = running.judge(cluster, keys).await?;
+        running.await_writes(WRITES, FAILOVER_MAX).await?;
+        let history = running.stop_and_check(cluster, keys).await?;
         let unknown = history.iter().filter(|op| op.outcome == Outcome::Unknown).count();
-        assert_eq!(unknown, 0, "nothing was done to the cluster, so every outcome is known");
+        assert_eq!(unknown, 0, "without faults, every outcome must be known");
         let worked: BTreeSet<Kind> = history.iter().filter_map(|op| Kind::of(&op.key)).collect();
         assert_eq!(worked, Mix::all().kinds().collect());
         let mut local = history.iter().filter(|op| op.input == Input::Get(Consistency::Local));

@@ -1,13 +1,13 @@
-//! Gives freed memory back to the system.
+//! Memory allocator tuning: returns freed memory to the operating system and limits fragmentation.
 //!
-//! glibc's allocator keeps free memory that lies below a block still in use: after a flush had freed 150 MB,
-//! none of it went back. While keys of all sizes made room for others, a node of 256 MiB came to take 590. It looks
-//! for whole free pages only on request. Meanwhile other allocations wait, for a seventh of a millisecond per MiB. So
-//! code that frees much memory does it in parts.
+//! glibc retains free memory that lies below a block still in use. After a flush freed 150 MB, none of it was
+//! released, and under eviction with mixed key sizes a 256 MiB node grew to 590 MiB. glibc releases free
+//! pages only on request (`malloc_trim`), which blocks other allocations for about 0.14 ms per MiB, so large
+//! amounts are freed incrementally.
 //!
-//! By itself glibc comes to allocate blocks of up to 32 MiB among the small ones, once it has seen such blocks
-//! freed. Values of a MiB that come and go then leave gaps everywhere: nodes of 256 MiB took 440 to 530, and now
-//! take 370. Other C libraries are left alone.
+//! glibc also raises its mmap threshold dynamically, up to 32 MiB, which puts large blocks on the heap among
+//! the small ones. Churn of 1 MiB values then fragments the heap: 256 MiB nodes used 440 to 530 MiB, against
+//! 370 with a fixed threshold. Other C libraries are not tuned.
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod small;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub use self::pool::Allocator;
-use quorate_base::blocking::in_place;
+use quorate_base::blocking::runs_inline;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code, reason = "there is no other way to call it")]
@@ -37,7 +37,7 @@ mod glibc {
         /// `mallopt(3)`.
         pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         /// `malloc_trim(3)`.
-        pub(super) safe fn malloc_trim(kept_at_the_end: usize) -> c_int;
+        pub(super) safe fn malloc_trim(pad: usize) -> c_int;
         pub(super) safe fn malloc(bytes: usize) -> *mut u8;
         pub(super) safe fn calloc(count: usize, bytes: usize) -> *mut u8;
         pub(super) fn realloc(block: *mut u8, bytes: usize) -> *mut u8;
@@ -46,16 +46,18 @@ mod glibc {
     }
 }
 
-/// The size in bytes from which a block gets pages of its own, which go back to the system when it is freed.
+/// The mmap threshold in bytes. Blocks of this size get their own pages, which are released when they are
+/// freed.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const LARGE_BLOCK_BYTES: usize = 128 << 10;
-/// The free bytes at the end of a heap that are kept, and those that it grows by. With less, buffers that come and go
-/// cost a quarter more processor time for each value of 100 KB.
+/// The trim threshold and top pad: the free bytes retained at the end of a heap, and the amount by which it
+/// grows. With less, buffer churn costs 25% more CPU time per 100 KB value.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const HEAP_END_BYTES: (std::ffi::c_int, std::ffi::c_int) = (8 << 20, 1 << 20);
 
-/// Keeps large blocks apart from the small ones, from now on. A server calls this before it allocates much.
-pub fn keep_large_blocks_apart() {
+/// Fixes glibc's mmap and trim thresholds, to keep large blocks off the heap. A server calls this early at
+/// startup.
+pub fn configure_malloc() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (parameter, value) in [
         (glibc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES as std::ffi::c_int),
@@ -66,24 +68,24 @@ pub fn keep_large_blocks_apart() {
     }
 }
 
-/// Frees the small blocks that [`Allocator`] keeps for this thread, and the large ones unless one was needed since the last call.
-/// A server calls this now and then.
-pub fn free_spare_blocks() {
+/// Frees the small blocks that [`Allocator`] caches for this thread, and the pooled large blocks unless one
+/// was reused since the last call. A server calls this periodically.
+pub fn free_cached_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        small::free_kept();
+        small::free_cached();
         pool::free_unused();
     }
 }
 
-/// Lets one thread at a time free much memory. So others wait for the allocator no longer than one part
-/// takes.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serialises large releases of memory, so that other threads wait for the allocator for at most one
+/// increment.
+static TRIM_LOCK: Mutex<()> = Mutex::new(());
 
-/// Returns the memory that the process takes from the system, in bytes. Returns `None` if the system does not tell, and
-/// in a simulated world, where it is chance.
+/// Returns the process's resident set size in bytes. Returns `None` if it is unavailable, and in a
+/// simulation, where it would be nondeterministic.
 pub fn resident_bytes() -> Option<u64> {
-    if in_place() {
+    if runs_inline() {
         return None;
     }
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
@@ -92,19 +94,19 @@ pub fn resident_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// Gives all free memory back to the system. Other allocations wait meanwhile, as described above.
-pub fn give_back() {
-    give_back_parts(|| false);
+/// Returns all free memory to the operating system. Other allocations block meanwhile.
+pub fn trim() {
+    trim_incrementally(|| false);
 }
 
-/// Calls `free` until it returns `false`, and gives memory back to the system after each call.
-pub fn give_back_parts(mut free: impl FnMut() -> bool) {
-    let _turn = TURN.lock();
+/// Calls `free` until it returns `false`, and returns memory to the operating system after each call.
+pub fn trim_incrementally(mut free: impl FnMut() -> bool) {
+    let _guard = TRIM_LOCK.lock();
     loop {
         let more = free();
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         {
-            small::free_kept();
+            small::free_cached();
             glibc::malloc_trim(0);
         }
         if !more {

@@ -1,7 +1,8 @@
-//! An allocator that uses large blocks again, and [`small`] ones. Everything else is glibc's.
+//! The global allocator: glibc's `malloc`, with a pool of large blocks and a cache of [`small`] ones.
 //!
-//! A large block has pages of its own, so the system maps and clears them for each buffer that comes and goes. That took a
-//! third of the processor time of a restore. Here a few freed blocks wait for the next request of about their size.
+//! A large block has its own pages, so the kernel maps and zeroes them for every short-lived buffer. That
+//! cost a third of the CPU time of a restore. The pool keeps a few freed blocks for later requests of a
+//! similar size.
 
 #![allow(unsafe_code, reason = "an allocator cannot be written without")]
 
@@ -11,65 +12,67 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::{LARGE_BLOCK_BYTES, glibc, small};
 
-/// Most blocks that wait, and most bytes in all of them.
+/// The maximum number of pooled blocks, and their maximum total size.
 const BLOCKS_MAX: usize = 32;
 const BYTES_MAX: usize = 24 << 20;
-/// A larger block goes back at once.
+/// Larger blocks are never pooled.
 const BLOCK_BYTES_MAX: usize = 4 << 20;
-/// A block is made smaller if it exceeds the request by more than one part in this many. It may hold a value for long.
-const SLACK_PARTS: usize = 32;
+/// A reused block is shrunk if it exceeds the request by more than 1/N, because it may store a long-lived
+/// value.
+const SLACK_DIVISOR: usize = 32;
 /// The alignment that `malloc` gives every block.
 const MALLOC_ALIGN: usize = 2 * size_of::<usize>();
 
-/// The allocator of the program.
+/// Quorate's global allocator.
 #[derive(Debug)]
 pub struct Allocator;
 
-/// A block from `malloc` that nobody uses.
+/// An unused block from `malloc`.
 #[derive(Clone, Copy)]
-struct SpareBlock {
+struct PooledBlock {
     start: *mut u8,
     bytes: usize,
 }
 
-// SAFETY: nothing else refers to a spare block, and any thread may free it.
-unsafe impl Send for SpareBlock {}
+// SAFETY: nothing else refers to a pooled block, and any thread may free it.
+unsafe impl Send for PooledBlock {}
 
-/// The spare blocks, the oldest first.
-struct SpareBlocks {
-    blocks: [SpareBlock; BLOCKS_MAX],
+/// The pooled blocks, oldest first.
+struct BlockPool {
+    blocks: [PooledBlock; BLOCKS_MAX],
     count: usize,
-    /// Whether one was taken since [`free_unused`] last looked.
-    are_used: bool,
+    /// Whether a block was reused since the last call of [`free_unused`].
+    recently_used: bool,
 }
 
 /// This is the standard library's lock, because parking_lot's may allocate.
-static SPARE: Mutex<SpareBlocks> = Mutex::new(SpareBlocks::NONE);
+static POOL: Mutex<BlockPool> = Mutex::new(BlockPool::NONE);
 
-fn spare() -> MutexGuard<'static, SpareBlocks> {
-    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_pool() -> MutexGuard<'static, BlockPool> {
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl SpareBlocks {
+impl BlockPool {
     const NONE: Self = Self {
-        blocks: [SpareBlock { start: ptr::null_mut(), bytes: 0 }; BLOCKS_MAX],
+        blocks: [PooledBlock { start: ptr::null_mut(), bytes: 0 }; BLOCKS_MAX],
         count: 0,
-        are_used: false,
+        recently_used: false,
     };
 
     /// Takes the newest of the blocks that are nearest to this size, unless it is over a quarter larger or smaller.
-    fn take(&mut self, bytes: usize) -> Option<SpareBlock> {
+    fn take(&mut self, bytes: usize) -> Option<PooledBlock> {
         let distance = |at: &usize| match self.blocks[*at].bytes {
             has if fits(has, bytes) => 0,
             has => has.abs_diff(bytes),
         };
         let at = (0..self.count).rev().min_by_key(distance).filter(|at| distance(at) <= bytes / 4)?;
-        self.are_used = true;
+        self.recently_used = true;
         Some(self.remove(at))
     }
 
-    /// Adds a block. If there is no room for it, returns the oldest one instead, and the caller tries again.
-    fn add(&mut self, block: SpareBlock) -> Option<SpareBlock> {
+    /// Adds a block. If the pool is full, evicts and returns the oldest block instead, and the caller
+    /// retries.
+    fn add(&mut self, block: PooledBlock) -> Option<PooledBlock> {
         let bytes: usize = self.blocks[..self.count].iter().map(|block| block.bytes).sum();
         if self.count == BLOCKS_MAX || bytes + block.bytes > BYTES_MAX {
             return Some(self.remove(0));
@@ -79,7 +82,7 @@ impl SpareBlocks {
         None
     }
 
-    fn remove(&mut self, at: usize) -> SpareBlock {
+    fn remove(&mut self, at: usize) -> PooledBlock {
         let block = self.blocks[at];
         self.blocks.copy_within(at + 1..self.count, at);
         self.count -= 1;
@@ -87,8 +90,8 @@ impl SpareBlocks {
     }
 }
 
-fn fits(has: usize, wanted: usize) -> bool {
-    (wanted..=wanted + wanted / SLACK_PARTS).contains(&has)
+fn fits(has: usize, requested: usize) -> bool {
+    (requested..=requested + requested / SLACK_DIVISOR).contains(&has)
 }
 
 /// Returns whether blocks of this size are used again.
@@ -96,10 +99,10 @@ fn is_reused(bytes: usize) -> bool {
     (LARGE_BLOCK_BYTES..=BLOCK_BYTES_MAX).contains(&bytes)
 }
 
-/// Returns a spare block with room for `bytes`, if there is one.
+/// Returns a pooled block of at least `bytes`, if there is a suitable one.
 #[cold]
 fn reuse(bytes: usize) -> Option<*mut u8> {
-    let block = spare().take(bytes)?;
+    let block = lock_pool().take(bytes)?;
     if fits(block.bytes, bytes) {
         return Some(block.start);
     }
@@ -113,37 +116,38 @@ fn reuse(bytes: usize) -> Option<*mut u8> {
     }
 }
 
-/// Makes a block a spare one.
+/// Adds a block to the pool.
 ///
 /// # Safety
-/// It must be from `malloc`, and nobody may use it any more.
+/// The block must be from `malloc`, and not be used afterwards.
 #[cold]
-unsafe fn keep(start: *mut u8) {
-    // SAFETY: the caller promises it for this block, and the spare ones came the same way.
+unsafe fn return_to_pool(start: *mut u8) {
+    // SAFETY: the caller guarantees it for this block, as earlier callers did for the pooled ones.
     unsafe {
-        let block = SpareBlock { start, bytes: glibc::malloc_usable_size(start) };
-        // The closure gives the lock back before a block is freed.
-        let add = || spare().add(block);
+        let block = PooledBlock { start, bytes: glibc::malloc_usable_size(start) };
+        // The closure releases the lock before a block is freed.
+        let add = || lock_pool().add(block);
         while let Some(oldest) = add() {
             glibc::free(oldest.start);
         }
     }
 }
 
-/// Frees all spare blocks, unless one was taken since the last call.
+/// Frees all pooled blocks, unless one was reused since the last call.
 pub(crate) fn free_unused() {
-    let mut spare = spare();
-    if std::mem::take(&mut spare.are_used) {
+    let mut pool = lock_pool();
+    if std::mem::take(&mut pool.recently_used) {
         return;
     }
-    let SpareBlocks { blocks, count, .. } = std::mem::replace(&mut *spare, SpareBlocks::NONE);
-    drop(spare);
+    let BlockPool { blocks, count, .. } = std::mem::replace(&mut *pool, BlockPool::NONE);
+    drop(pool);
     // SAFETY: they are from `malloc`, and nothing else refers to them.
     blocks[..count].iter().for_each(|block| unsafe { glibc::free(block.start) });
 }
 
-// SAFETY: blocks that need more alignment than `malloc` gives are `System`'s from beginning to end. All others are from
-// `malloc`, have at least the size asked for as `small` rounds it, and are either in use or spare, never both.
+// SAFETY: blocks that need more alignment than `malloc` provides are handled entirely by `System`. All others
+// are from `malloc`, have at least the requested size as rounded by `small`, and are either in use or pooled,
+// never both.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -178,7 +182,7 @@ unsafe impl GlobalAlloc for Allocator {
             } else if layout.size() <= small::BYTES_MAX {
                 small::free(start, layout.size());
             } else if is_reused(layout.size()) {
-                keep(start);
+                return_to_pool(start);
             } else {
                 glibc::free(start);
             }
@@ -194,7 +198,7 @@ unsafe impl GlobalAlloc for Allocator {
             if is_reused(bytes) && fits(glibc::malloc_usable_size(start), bytes) {
                 return start;
             }
-            // To copy is cheaper than to get new pages, or to take glibc's lock.
+            // Copying is cheaper than mapping new pages or taking glibc's lock.
             let larger = match bytes {
                 _ if bytes <= small::rounded(layout.size()) => None,
                 ..=small::BYTES_MAX => Some(small::allocate(bytes)),
@@ -216,26 +220,26 @@ mod tests {
 
     use super::*;
 
-    fn block(bytes: usize) -> SpareBlock {
-        SpareBlock { start: ptr::null_mut(), bytes }
+    fn block(bytes: usize) -> PooledBlock {
+        PooledBlock { start: ptr::null_mut(), bytes }
     }
 
     #[test]
     fn the_nearest_block_is_taken_unless_it_is_far_off() {
-        let mut spare = SpareBlocks::NONE;
-        assert!([1000, 1990, 2040, 4000].into_iter().all(|bytes| spare.add(block(bytes)).is_none()));
-        let taken = [2000, 2000, 2000, 3500].map(|bytes| spare.take(bytes).map(|block| block.bytes));
+        let mut pool = BlockPool::NONE;
+        assert!([1000, 1990, 2040, 4000].into_iter().all(|bytes| pool.add(block(bytes)).is_none()));
+        let taken = [2000, 2000, 2000, 3500].map(|bytes| pool.take(bytes).map(|block| block.bytes));
         assert_eq!(taken, [Some(2040), Some(1990), None, Some(4000)]);
     }
 
     #[test]
-    fn the_oldest_block_makes_room() {
-        for (bytes, room) in [(LARGE_BLOCK_BYTES, BLOCKS_MAX), (BLOCK_BYTES_MAX, BYTES_MAX / BLOCK_BYTES_MAX)]
+    fn full_pool_evicts_the_oldest_block() {
+        for (bytes, capacity) in [(LARGE_BLOCK_BYTES, BLOCKS_MAX), (BLOCK_BYTES_MAX, BYTES_MAX / BLOCK_BYTES_MAX)]
         {
-            let mut spare = SpareBlocks::NONE;
-            assert!((0..room).all(|older| spare.add(block(bytes - older)).is_none()));
-            assert_eq!(spare.add(block(bytes)).map(|oldest| oldest.bytes), Some(bytes));
-            assert!(spare.add(block(bytes)).is_none());
+            let mut pool = BlockPool::NONE;
+            assert!((0..capacity).all(|older| pool.add(block(bytes - older)).is_none()));
+            assert_eq!(pool.add(block(bytes)).map(|oldest| oldest.bytes), Some(bytes));
+            assert!(pool.add(block(bytes)).is_none());
         }
     }
 
@@ -255,11 +259,11 @@ mod tests {
         fn blocks_keep_their_bytes_and_never_overlap(
             steps in prop::collection::vec((0..4_usize, sizes(), 0..8_u32), 1..100),
         ) {
-            let mut held: [Option<(*mut u8, Layout)>; 4] = [None; 4];
+            let mut blocks: [Option<(*mut u8, Layout)>; 4] = [None; 4];
             for (at, bytes, choice) in steps {
                 let layout = Layout::from_size_align(bytes, 1 << choice).unwrap();
-                held[at] = unsafe {
-                    match held[at] {
+                blocks[at] = unsafe {
+                    match blocks[at] {
                         None => {
                             let start = Allocator.alloc_zeroed(layout);
                             prop_assert!(is_all(start, bytes, 0) && start.addr().is_multiple_of(layout.align()));
@@ -277,14 +281,14 @@ mod tests {
                         }
                     }
                 };
-                if let Some((start, layout)) = held[at] {
+                if let Some((start, layout)) = blocks[at] {
                     let needed = if layout.align() > MALLOC_ALIGN { bytes } else { small::rounded(bytes) };
                     let usable = unsafe { glibc::malloc_usable_size(start) };
                     prop_assert!(usable >= needed);
                     unsafe { start.write_bytes(at as u8 + 1, bytes) };
                 }
             }
-            held.into_iter().flatten().for_each(|(start, layout)| unsafe { Allocator.dealloc(start, layout) });
+            blocks.into_iter().flatten().for_each(|(start, layout)| unsafe { Allocator.dealloc(start, layout) });
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Runs work outside the async tasks, if it takes long or waits for the disk.
+//! Runs slow or disk-bound work off the async executor.
 //!
-//! The work goes to tokio's threads for blocking work. A simulated world has no such threads: there the
-//! calling thread does the work, so that the outcome depends on no other thread. A caller that waits for the
-//! work yields once after it.
+//! The work goes to tokio's blocking thread pool. In a simulated world it runs inline on the calling thread,
+//! so that the outcome is deterministic, and a caller that awaits it yields once afterwards.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -15,23 +14,23 @@ const SIMULATED_CORES: usize = 2;
 
 /// Returns whether the calling thread does blocking work itself: only in a simulated world.
 #[cfg(any(test, feature = "simulation"))]
-pub fn in_place() -> bool {
+pub fn runs_inline() -> bool {
     crate::simulation::world().is_some()
 }
 
 /// Returns whether the calling thread does blocking work itself: never in this build.
 #[cfg(not(any(test, feature = "simulation")))]
-pub const fn in_place() -> bool {
+pub const fn runs_inline() -> bool {
     false
 }
 
-/// Does `work` and waits for it. Once this future was polled, the work runs to its end even if the caller
-/// goes away.
+/// Runs `work` and waits for it. Once this future has been polled, the work completes even if the future is
+/// dropped.
 ///
 /// # Errors
-/// Fails if the work panicked, or if the runtime shut down before it began.
+/// If the work panicked, or if the runtime shut down before it started.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    if in_place() {
+    if runs_inline() {
         let done = work();
         yield_now().await;
         return Ok(done);
@@ -40,8 +39,8 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 }
 
 /// Starts `work` without waiting for it. In a simulated world it is a task of its own.
-pub fn begin(work: impl FnOnce() + Send + 'static) {
-    if in_place() {
+pub fn spawn(work: impl FnOnce() + Send + 'static) {
+    if runs_inline() {
         drop(tokio::spawn(async move { work() }));
     } else {
         drop(spawn_blocking(work));
@@ -50,30 +49,30 @@ pub fn begin(work: impl FnOnce() + Send + 'static) {
 
 /// Frees `value` in the background, because that may take long.
 pub fn free(value: impl Send + 'static) {
-    begin(move || drop(value));
+    spawn(move || drop(value));
 }
 
-/// Does `work` for all pieces at the same time, and returns the results in order. The calling thread does the
-/// first piece, and each other piece gets its own thread. In a simulated world the calling thread does all of
-/// them in turn.
-pub fn side_by_side<T: Send, R: Send>(pieces: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
+/// Runs `work` on all pieces in parallel, and returns the results in order. The calling thread handles the
+/// first piece, and each other piece gets its own thread. In a simulated world, all run sequentially on the
+/// calling thread.
+pub fn parallel_map<T: Send, R: Send>(pieces: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let mut pieces = pieces.into_iter();
-    if in_place() || pieces.len() < 2 {
+    if runs_inline() || pieces.len() < 2 {
         return pieces.map(work).collect();
     }
     thread::scope(|scope| {
         let (work, first) = (&work, pieces.next());
         let others: Vec<_> = pieces.map(|piece| scope.spawn(move || work(piece))).collect();
-        let ended =
+        let results =
             others.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        first.map(work).into_iter().chain(ended).collect()
+        first.map(work).into_iter().chain(results).collect()
     })
 }
 
-/// Returns how many pieces of work that keep a core busy should run at once.
+/// Returns how many CPU-bound jobs should run in parallel.
 pub fn cores() -> usize {
     #[cfg(any(test, feature = "simulation"))]
-    if in_place() {
+    if runs_inline() {
         return SIMULATED_CORES;
     }
     thread::available_parallelism().map_or(1, usize::from)
@@ -87,7 +86,7 @@ mod tests {
     use crate::simulation::{Fixed, enter};
 
     #[tokio::test]
-    async fn work_leaves_this_thread_but_in_a_world() {
+    async fn work_runs_inline_only_in_a_simulation() {
         let here = thread::current().id();
         assert_ne!(run(move || thread::current().id()).await.unwrap(), here);
         let _world = enter(Rc::new(Fixed(0)));
@@ -96,20 +95,20 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_done_side_by_side_and_stay_in_order() {
+    fn parallel_map_runs_concurrently_and_keeps_order() {
         let barrier = std::sync::Barrier::new(3);
-        let done = side_by_side(vec![1, 2, 3], |piece| {
+        let done = parallel_map(vec![1, 2, 3], |piece| {
             barrier.wait();
             piece * 2
         });
         assert_eq!(done, [2, 4, 6]);
         let _world = enter(Rc::new(Fixed(0)));
         let here = thread::current().id();
-        assert_eq!(side_by_side(vec![(); 3], |()| thread::current().id()), [here; 3]);
+        assert_eq!(parallel_map(vec![(); 3], |()| thread::current().id()), [here; 3]);
     }
 
     #[tokio::test]
     async fn a_panic_of_the_work_is_an_error() {
-        assert!(run(|| panic!("a panic that a test asked for")).await.unwrap_err().is_panic());
+        assert!(run(|| panic!("injected panic")).await.unwrap_err().is_panic());
     }
 }

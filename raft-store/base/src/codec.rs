@@ -1,4 +1,4 @@
-//! The byte encoding of everything that is stored or sent.
+//! Binary encoding primitives for everything that is persisted or sent over the network.
 //!
 //! Fixed-width integers are little-endian, lengths and counts are LEB128 varints, and an option begins with a
 //! flag byte. Decoding never panics, never allocates more than the input holds, and never copies: byte
@@ -6,33 +6,33 @@
 
 use bytes::{Buf, Bytes};
 
-/// The reason why bytes could not be decoded.
+/// An error from decoding bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended too early.
-    #[error("the input ends too early: {need} bytes needed, {have} there")]
-    Short {
+    #[error("unexpected end of input: {need} bytes needed, {have} available")]
+    UnexpectedEnd {
         /// Bytes needed.
         need: usize,
         /// Bytes left.
         have: usize,
     },
-    /// A tag, flag or version that this program does not know.
+    /// An unknown tag, flag or format version.
     #[error("unknown {what}: {value}")]
     Unknown {
-        /// The kind of thing that was read.
+        /// The name of the field that was being decoded.
         what: &'static str,
         /// The unknown value.
         value: u64,
     },
-    /// A value outside its bounds.
+    /// A value outside its valid range.
     #[error("invalid {0}")]
     Invalid(&'static str),
     /// A value that would be larger than this limit, in bytes, once it is decoded.
     #[error("the decoded value exceeds the limit of {0} bytes; split it into smaller values")]
     TooLarge(usize),
     /// Bytes left over at the end.
-    #[error("{0} bytes left over")]
+    #[error("{0} trailing bytes after the end of the value")]
     Trailing(usize),
 }
 
@@ -51,7 +51,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a length and the bytes.
+/// Appends `bytes` with a varint length prefix.
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -67,7 +67,7 @@ pub fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// Appends one byte that says whether a value follows, and the value.
+/// Appends a presence flag byte, followed by the value if there is one.
 pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
     out.push(u8::from(value.is_some()));
     if let Some(value) = value {
@@ -75,7 +75,7 @@ pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut 
     }
 }
 
-/// Reads what the `put_…` functions wrote.
+/// Decodes the output of the `put_…` functions.
 #[derive(Debug, Clone)]
 pub struct Decoder {
     rest: Bytes,
@@ -87,37 +87,37 @@ impl Decoder {
         Self { rest: input }
     }
 
-    /// Returns the number of bytes that are not read yet.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// Fails unless everything was read.
+    /// Fails if unread bytes remain.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.rest.len())) }
     }
 
     /// Returns the next `len` bytes, which share the input's buffer.
     pub fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        self.need(len)?;
+        self.ensure_remaining(len)?;
         Ok(self.rest.split_to(len))
     }
 
     /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.need(1)?;
+        self.ensure_remaining(1)?;
         Ok(self.rest.get_u8())
     }
 
     /// Reads four little-endian bytes.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.need(4)?;
+        self.ensure_remaining(4)?;
         Ok(self.rest.get_u32_le())
     }
 
     /// Reads eight little-endian bytes.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.need(8)?;
+        self.ensure_remaining(8)?;
         Ok(self.rest.get_u64_le())
     }
 
@@ -142,15 +142,15 @@ impl Decoder {
         Err(DecodeError::Invalid("varint"))
     }
 
-    /// Reads a count of items that take at least one byte each. The input must be long enough for them, so
-    /// the count also bounds what a caller may allocate.
+    /// Reads the number of items in a sequence whose items take at least one byte each. Fails if the
+    /// remaining input is too short for that many, so the caller can safely allocate for the count.
     pub fn count(&mut self) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Invalid("count"))?;
-        self.need(count)?;
+        self.ensure_remaining(count)?;
         Ok(count)
     }
 
-    /// Reads a length and as many bytes.
+    /// Reads a length-prefixed byte string.
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Invalid("length"))?;
         self.take(len)
@@ -165,7 +165,7 @@ impl Decoder {
         }
     }
 
-    /// Reads what [`put_option`] wrote.
+    /// Reads an option encoded by [`put_option`].
     pub fn option<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
@@ -173,9 +173,9 @@ impl Decoder {
         if self.bool()? { read(self).map(Some) } else { Ok(None) }
     }
 
-    fn need(&self, need: usize) -> Result<(), DecodeError> {
+    fn ensure_remaining(&self, need: usize) -> Result<(), DecodeError> {
         let have = self.rest.len();
-        if have < need { Err(DecodeError::Short { need, have }) } else { Ok(()) }
+        if have < need { Err(DecodeError::UnexpectedEnd { need, have }) } else { Ok(()) }
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_round_trip_at_their_edges() {
+    fn varints_round_trip_at_boundaries() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_of_more_than_64_bits_is_refused() {
+    fn varint_over_64_bits_is_rejected() {
         let too_long = Bytes::from_static(&[0xff; 11]);
         assert_eq!(Decoder::new(too_long).varint(), Err(DecodeError::Invalid("varint")));
     }
 
     #[test]
-    fn a_count_cannot_promise_more_than_the_input_holds() {
+    fn count_larger_than_input_is_rejected() {
         let mut out = Vec::new();
         put_varint(&mut out, 1 << 40);
         assert!(Decoder::new(out.into()).count().is_err());

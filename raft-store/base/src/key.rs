@@ -1,36 +1,36 @@
-//! A key as the store knows it: two bytes of namespace, then the user's bytes.
+//! Stored keys: a two-byte namespace ID followed by the user's key.
 
 use bytes::Bytes;
 
 use crate::limits::KEY_BYTES_MAX;
 use crate::slot::{Slot, slot_of, tag_of};
 
-/// Number of a namespace; 0 is `default`.
+/// A namespace ID; 0 is `default`.
 pub type NamespaceId = u16;
 
 /// The namespace that always exists.
 pub const DEFAULT_NAMESPACE: NamespaceId = 0;
 
-/// The number of namespaces that are known by their number alone, 0 being the default one. They are the
-/// databases of the Redis protocol. Each exists as soon as it is used.
+/// The number of numbered namespaces, which are the Redis databases. Number 0 is the default namespace. Each
+/// exists as soon as it is used.
 pub const NUMBERED_NAMESPACES: NamespaceId = 1024;
 
-/// The bit that tells the namespaces with the turns to fetch missing keys from those with the keys. No other namespace has it.
-pub const FILL_TURNS: NamespaceId = 1 << 15;
-/// The bit that tells the namespaces with the answers to requests that may be sent again. All namespaces from this number on are the
-/// server's own.
-pub const ANSWERS: NamespaceId = 1 << 14;
+/// The bit that marks an internal namespace of fill leases for read-through. No other namespace has it.
+pub const FILL_LEASES: NamespaceId = 1 << 15;
+/// The bit that marks an internal namespace of stored replies to idempotent requests. All namespace IDs from
+/// this value up are reserved for the server.
+pub const IDEMPOTENCY_RECORDS: NamespaceId = 1 << 14;
 
 pub const NAMESPACE_BYTES: usize = size_of::<NamespaceId>();
 
-/// The reason why a key was refused.
+/// The reason why a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The key is empty.
-    #[error("a key has at least one byte")]
+    #[error("a key must not be empty")]
     Empty,
     /// The key has more than [`KEY_BYTES_MAX`] bytes.
-    #[error("a key has at most {KEY_BYTES_MAX} bytes, this one has {0}")]
+    #[error("key of {0} bytes exceeds the limit of {KEY_BYTES_MAX} bytes")]
     TooLong(usize),
     /// Stored or received bytes are too short to hold a namespace.
     #[error("stored key without a namespace")]
@@ -57,7 +57,7 @@ impl Key {
         Ok(Self(bytes))
     }
 
-    /// Returns the user's bytes from what [`Key::as_bytes`] returned, if their length is within its bounds.
+    /// Extracts the user key from the output of [`Key::as_bytes`], validating its length.
     pub(crate) fn user_key_of(stored: &[u8]) -> Result<&[u8], KeyError> {
         match stored.get(NAMESPACE_BYTES..) {
             None | Some([]) => Err(KeyError::Malformed),
@@ -66,19 +66,20 @@ impl Key {
         }
     }
 
-    /// Returns the key under which it stands who has the turn to fetch this one. Both have the same slot.
-    pub fn fill_turn(&self) -> Self {
-        let namespace = self.namespace() | FILL_TURNS;
+    /// Returns the internal key that stores this key's fill lease. Both are in the same slot.
+    pub fn fill_lease(&self) -> Self {
+        let namespace = self.namespace() | FILL_LEASES;
         Self([&namespace.to_be_bytes(), self.user_key()].concat().into())
     }
 
-    /// Returns the key under which the answer to a request about this one is kept. Both have the same slot.
-    pub fn answer(&self, request: &[u8]) -> Self {
-        let namespace = self.namespace() | ANSWERS;
+    /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
+    /// same slot.
+    pub fn idempotency_record(&self, request: &[u8]) -> Self {
+        let namespace = self.namespace() | IDEMPOTENCY_RECORDS;
         Self([&namespace.to_be_bytes()[..], b"{", &tag_of(self.slot()), b"}", request].concat().into())
     }
 
-    /// Returns the namespace and the user's bytes together, as stored.
+    /// Returns the stored form: the namespace ID followed by the user key.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_hold_for_new_and_for_stored_keys() {
+    fn key_length_is_validated_for_new_and_stored_keys() {
         assert_eq!(Key::new(0, b""), Err(KeyError::Empty));
         assert_eq!(Key::new(0, &[b'k'; KEY_BYTES_MAX + 1]), Err(KeyError::TooLong(KEY_BYTES_MAX + 1)));
         for short in [&b""[..], b"\0", b"\0\0"] {
@@ -137,15 +138,15 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_in_the_slot_of_its_key() {
+    fn idempotency_record_shares_slot_with_key() {
         for name in [&b"a"[..], b"{t}b", b"}{", b"{}x"] {
             let key = Key::new(3, name).unwrap();
-            assert_eq!(key.answer(b"id").slot(), key.slot());
+            assert_eq!(key.idempotency_record(b"id").slot(), key.slot());
         }
     }
 
     #[test]
-    fn a_namespace_does_not_move_a_key() {
+    fn slot_is_independent_of_namespace() {
         let (a, b) = (Key::new(1, b"foo").unwrap(), Key::new(0x0102, b"foo").unwrap());
         assert_eq!((a.slot(), a.user_key()), (b.slot(), b.user_key()));
         assert_eq!(b.namespace(), 0x0102);

@@ -1,15 +1,14 @@
-//! Quorate's store: the state that one Raft group replicates, and the code that keeps it on disk.
+//! Quorate's storage layer: the state that one Raft group replicates, and the code that persists it.
 //!
-//! It has two halves, which are kept apart:
-//! - the **pure core** ([`quorate_state::command`], [`quorate_state::map`], [`quorate_state::snapshot`]): the commands, the TTL map, group time and the
-//!   snapshot codec. It has no clock, no randomness and no I/O: the same log gives the same bytes on every
+//! It has two separate halves:
+//! - The **pure core** ([`command`], [`map`], [`snapshot`]): the commands, the TTL map, group time and the
+//!   snapshot codec. It has no clock, randomness or I/O, so the same log produces the same bytes on every
 //!   replica.
-//! - the **disk** ([`quorate_wal`], [`quorate_snapshots`]), and the thin adapters that give both halves to openraft
-//!   ([`raft_store`]).
+//! - **Persistence** ([`wal`], [`snapshot_store`]), and the thin adapters that connect both halves to
+//!   openraft ([`raft`]).
 //!
-//! This crate has no socket and never reads a clock (`clippy.toml` enforces it). In the module `simulation`,
-//! a simulator provides what would otherwise come from the system. Only tests and the feature of that name
-//! compile it.
+//! This crate opens no socket and never reads a clock (`clippy.toml` enforces it). The `simulation` module,
+//! compiled only for tests and the feature of that name, lets a simulator replace the operating system.
 
 pub mod mutants;
 
@@ -23,7 +22,7 @@ pub mod power_loss;
 pub mod simulation;
 pub mod slot;
 
-/// Number of one Raft group; 0 is the meta group.
+/// The id of a Raft group. Group 0 is the meta group.
 pub type GroupId = u32;
-/// The number of one node. After the node's disk was wiped, its number is never used again.
+/// The id of a node. It is never reused after the node's disk is wiped.
 pub type NodeId = u64;

@@ -1,5 +1,5 @@
-//! The simulated power supply that all disks of a machine share, and the random numbers that decide what a
-//! power loss leaves.
+//! Power-loss simulation: the power supply shared by a machine's disks, and the random generator that decides
+//! which unsynced writes survive.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use parking_lot::Mutex;
 
 /// A small random number generator for tests (xorshift64*, Vigna 2016).
 #[derive(Debug, Clone)]
-pub struct Chance(pub u64);
+pub struct TestRng(pub u64);
 
-impl Chance {
-    /// Returns a number below `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
+impl TestRng {
+    /// Returns a number below `limit`.
+    pub fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.max(1);
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 32) % bound.max(1)
+        (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 32) % limit.max(1)
     }
 }
 
@@ -51,8 +51,8 @@ impl Power {
         self.0.lock().operations
     }
 
-    /// Returns whether an operation has found no power.
-    pub fn is_gone(&self) -> bool {
+    /// Returns whether the power has been cut.
+    pub fn is_cut(&self) -> bool {
         let state = self.0.lock();
         state.cut_at.is_some_and(|cut| state.operations > cut)
     }

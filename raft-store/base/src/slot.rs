@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_the_specification() {
+    fn crc_matches_specification() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(slot_of(b"foo"), 12182);
         assert_eq!(slot_of(b""), 0);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn many_bytes_at_once_come_to_the_same() {
+    fn sliced_crc_matches_bitwise_crc() {
         let bytes: Vec<u8> = (0..200u32).map(|n| (n * n * 37 + 11 * n) as u8).collect();
         for len in 0..=bytes.len() {
             assert_eq!(crc16(&bytes[..len]), crc16_by_bit(&bytes[..len]), "{len} bytes");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_with_a_whole_tag_names_a_slot() {
+    fn prefix_with_complete_tag_determines_slot() {
         assert_eq!(slot_of_prefix(b"a{bar}"), Some(slot_of(b"a{bar}b{zap}")));
         for open in [&b""[..], b"bar", b"{bar", b"{}", b"{}{bar}", b"}bar{"] {
             assert_eq!(slot_of_prefix(open), None);

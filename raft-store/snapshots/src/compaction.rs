@@ -1,4 +1,4 @@
-//! Frees disk space: removes volumes that are no longer needed, and empties those of which little is needed.
+//! Snapshot garbage collection: removes obsolete volumes and compacts those that are mostly garbage.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ impl StoreState {
         self.current.values().filter(move |current| current.volume == volume)
     }
 
-    /// Returns whether a volume is still needed. It is, too, if it records that a group has no snapshot any
-    /// more, because another volume may contain an old one.
+    /// Returns whether a volume is still needed. That includes one that records the removal of a group's
+    /// snapshot, because another volume may still contain the old snapshot.
     fn needs(&self, volume: u64) -> bool {
         self.current_in(volume).next().is_some()
     }
@@ -28,7 +28,7 @@ impl StoreShared {
         loop {
             let unneeded = {
                 let mut state = self.state.lock();
-                if state.common.as_ref().is_some_and(|common| !common.takes_more()) {
+                if state.common.as_ref().is_some_and(|common| !common.has_capacity()) {
                     state.common = None;
                 }
                 let idle = state.volumes.iter().filter(|(_, volume)| Arc::strong_count(volume) == 1);
@@ -47,10 +47,10 @@ impl StoreShared {
     fn close_idle(&self) -> Result<()> {
         let volumes: Vec<_> = self.state.lock().volumes.values().cloned().collect();
         // There is one reference in the store's list, and one in this list.
-        volumes.iter().filter(|volume| Arc::strong_count(volume) == 2).try_for_each(|volume| volume.rest())
+        volumes.iter().filter(|volume| Arc::strong_count(volume) == 2).try_for_each(|volume| volume.close_if_flushed())
     }
 
-    /// Returns the volume with the most unneeded bytes, if all volumes together take too much space.
+    /// Returns the volume with the most garbage, if the store uses too much space in total.
     fn most_wasteful(&self) -> Result<Option<u64>> {
         let (volumes, live): (Vec<u64>, u64) = {
             let state = self.state.lock();
@@ -60,8 +60,8 @@ impl StoreShared {
                 state.volumes.keys().map(|&n| state.live_bytes(n)).sum(),
             )
         };
-        let most = live.saturating_mul(SNAPSHOT_DISK_FACTOR_MAX).saturating_add(SNAPSHOT_DISK_SLACK_BYTES);
-        if self.disk.bytes(None)? <= most {
+        let limit = live.saturating_mul(SNAPSHOT_DISK_FACTOR_MAX).saturating_add(SNAPSHOT_DISK_SLACK_BYTES);
+        if self.disk.bytes(None)? <= limit {
             return Ok(None);
         }
         let waste = |number: u64| {
@@ -75,22 +75,22 @@ impl StoreShared {
 }
 
 impl SnapshotStore {
-    /// Empties the volume with the most unneeded bytes, so that it can be removed.
-    pub(crate) fn empty_the_most_wasteful(&self) -> Result<()> {
-        self.0.most_wasteful()?.map_or(Ok(()), |volume| self.empty(volume))
+    /// Compacts the volume with the most garbage, so that it can be removed.
+    pub(crate) fn compact_most_wasteful(&self) -> Result<()> {
+        self.0.most_wasteful()?.map_or(Ok(()), |volume| self.compact_volume(volume))
     }
 
-    /// Writes the current snapshots of a volume to another one, if there is room for them.
-    fn empty(&self, number: u64) -> Result<()> {
+    /// Copies a volume's current snapshots to another volume, if there is space for them.
+    fn compact_volume(&self, number: u64) -> Result<()> {
         let (groups, live) = {
             let state = self.0.state.lock();
             let here = state.current.iter().filter(|(_, current)| current.volume == number);
             (here.map(|(&group, _)| group).collect::<Vec<_>>(), state.live_bytes(number))
         };
-        if self.0.disk.room.fits(self.0.disk.place.free(), live).is_err() {
+        if self.0.disk.free_space.fits(self.0.disk.backend.free(), live).is_err() {
             return Ok(());
         }
-        tracing::info!(volume = number, live, "snapshots are written again, to give back the room of others");
+        tracing::info!(volume = number, live, "compacting a snapshot volume to free disk space");
         for group in groups {
             let Some(old) = self.current(group) else {
                 self.0.change(group, None, None)?;
@@ -100,7 +100,7 @@ impl SnapshotStore {
             for index in 0..old.chunks() {
                 writer.put_raw(&old.read_raw(index)?)?;
             }
-            self.0.commit(&writer.finish(old.covers().clone())?)?;
+            self.0.commit(&writer.finish(old.metadata().clone())?)?;
         }
         Ok(())
     }
@@ -108,15 +108,15 @@ impl SnapshotStore {
 
 #[cfg(any(test, feature = "simulation"))]
 impl SnapshotStore {
-    /// Empties every volume that has no readers or writers, as a sweep does with a wasteful one.
+    /// Compacts every volume that has no readers or writers.
     pub fn rewrite(&self) -> Result<()> {
-        let _changing = self.0.changing.lock();
+        let _changing = self.0.change_lock.lock();
         let volumes = self.0.state.lock().volumes.clone();
         let idle = volumes.into_iter().filter(|(_, volume)| Arc::strong_count(volume) == 2);
         idle.map(|(number, _)| number)
             .collect::<Vec<_>>()
             .into_iter()
-            .try_for_each(|volume| self.empty(volume))?;
+            .try_for_each(|volume| self.compact_volume(volume))?;
         self.0.remove_unneeded()
     }
 }

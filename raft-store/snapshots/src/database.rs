@@ -1,25 +1,26 @@
-//! The only file that uses sled: an ordered map of byte strings that is durable after a flush.
+//! The sled wrapper: an ordered map of byte strings that is durable after a flush. No other code uses sled.
 //!
-//! It relies on this behaviour, read from the source of sled 1.0.0-alpha.124: a flush is one frame of sled's
-//! metadata log. The frame is written after the leaves it names are synced, and sled never overwrites a leaf
-//! that the last durable frame names. So a failed flush leaves the state of the flush before it.
+//! It relies on this behaviour, taken from the source of sled 1.0.0-alpha.124: a flush is one frame of sled's
+//! metadata log. The frame is written after the leaves it references are synced, and sled never overwrites a
+//! leaf that the last durable frame references. A failed flush therefore leaves the state of the previous
+//! flush.
 //!
 //! It works around these problems:
-//! - sled keeps every leaf it has written in memory until the database is opened again (`max_unflushed_epoch`
-//!   is never cleared, so nothing evicts the leaf). After its first error it answers every call with an error
-//!   (`volume`).
-//! - sled's background flusher aborts the process when the disk fails. It is turned off: this code flushes,
-//!   and gets the error.
-//! - A failed flush is never marked complete, so the next one waits for ever. Dropping a `Db` flushes, and so
-//!   do dropping an iterator and opening a database. So after a failure the `Db` is leaked with `forget`,
-//!   which keeps its locks (`folder` then opens a copy made of links). Iterators are only used when nothing
-//!   waits to be flushed. sled does not move leaves by itself here, so their flush writes nothing and cannot
-//!   fail.
-//! - Threads cannot share a `Db`, but it can be cloned. Clones flush when they are dropped, so they are
-//!   dropped together. Each clone has its own cache, so there are few.
-//! - Opening a database runs the `sync` command twice, for the whole machine, and creates 80 files. So
-//!   snapshots share databases.
-//! - Damage can make sled panic. No panic leaves this file.
+//! - sled keeps every leaf it has written in memory until the database is reopened (`max_unflushed_epoch` is
+//!   never cleared, so the leaf is never evicted). After its first error it fails every call. `Volume`
+//!   handles both by reopening.
+//! - sled's background flusher aborts the process when the disk fails. It is disabled; this code flushes and
+//!   receives the error.
+//! - A failed flush is never marked complete, so the next one hangs forever. Dropping a `Db` flushes, as do
+//!   dropping an iterator and opening a database. After a failure the `Db` is therefore leaked with `forget`,
+//!   which keeps its file locks (the volume is then reopened from hard links). Iterators are used only when
+//!   there are no unflushed writes. sled's leaf relocation is disabled, so their flush writes nothing and
+//!   cannot fail.
+//! - A `Db` is not `Sync`, but can be cloned. Clones flush when dropped, so they are all dropped at once.
+//!   Each clone has its own cache, so there are few.
+//! - Opening a database runs the machine-wide `sync` command twice and creates 80 files, so snapshots share
+//!   databases.
+//! - Corruption can make sled panic. Panics are caught and converted to errors.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -28,7 +29,7 @@ use std::{io, mem};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-use crate::directory::CHILDREN;
+use crate::directory::SPAWN_LOCK;
 use quorate_base::blocking::cores;
 use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
 
@@ -39,7 +40,7 @@ const LEAF_FANOUT: usize = 4;
 /// chunks are already compressed. The example `compression` compares the levels: what a slower one saves is
 /// lost again because slots have fixed sizes.
 const ZSTD_LEVEL: i32 = -7;
-/// The part of a file's slots that sled keeps in use by copying leaves into the gaps. 0 turns that off.
+/// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
 /// The number of attempts to lock the database before it counts as locked by another user.
 const LOCK_TRIES_MAX: u32 = 100;
@@ -62,17 +63,17 @@ pub(crate) trait Database: Send + Sync {
     fn flush(&mut self) -> io::Result<()>;
     /// Flushes and closes the database. If this fails, the database is abandoned.
     fn close(self: Box<Self>) -> io::Result<()>;
-    /// Gives up the database without another write. If it is `dirty` (written to since its last successful
-    /// flush), its memory and its locks are not released.
+    /// Abandons the database without another write. If it is `dirty` (has unflushed writes), its memory and
+    /// file locks are leaked.
     fn abandon(self: Box<Self>, dirty: bool);
 }
 
-/// Returns whether `error` says that the disk, or a share of it, is full.
+/// Returns whether `error` is a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Returns whether `error` says that stored bytes differ from what was written.
+/// Returns whether `error` indicates corrupt data.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
@@ -81,13 +82,13 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 pub(crate) struct Sled {
     /// The clones that no thread uses. `Sled` has no clones at all only once it is closed.
     idle: Mutex<Vec<Db>>,
-    given_back: Condvar,
+    returned: Condvar,
 }
 
 impl Sled {
-    /// Opens the database in the folder `path`, and creates it if necessary. Fails with `WouldBlock` if
-    /// another user has it open. There are several attempts, because child processes that other code starts
-    /// may briefly hold a lock that was just released. Every attempt runs the `sync` command.
+    /// Opens the database in the directory `path`, creating it if necessary. Fails with `WouldBlock` if it is
+    /// already open. The lock is retried, because a child process started by other code may briefly hold a
+    /// lock that was just released. Every attempt runs the `sync` command.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut config = sled::Config::new()
             .path(path)
@@ -95,9 +96,9 @@ impl Sled {
             .cache_capacity_bytes(SNAPSHOT_CACHE_BYTES)
             .zstd_compression_level(ZSTD_LEVEL);
         config.target_heap_file_fill_ratio = FILL_RATIO;
-        let _no_other_child = CHILDREN.lock();
+        let _no_other_child = SPAWN_LOCK.lock();
         for _ in 0..LOCK_TRIES_MAX {
-            match guarded(|| config.open()) {
+            match catch_panic(|| config.open()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::yield_now(),
                 result => {
                     return Ok(Self::of(vec![result?; cores().min(SNAPSHOT_READERS_MAX)]));
@@ -108,29 +109,29 @@ impl Sled {
     }
 
     fn of(clones: Vec<Db>) -> Self {
-        Self { idle: Mutex::new(clones), given_back: Condvar::new() }
+        Self { idle: Mutex::new(clones), returned: Condvar::new() }
     }
 
-    /// Runs `work` with the first clone that is idle.
-    fn with<T>(&self, work: impl FnOnce(&Db) -> io::Result<T>) -> io::Result<T> {
+    /// Runs `operation` with an idle clone, waiting for one if necessary.
+    fn with<T>(&self, operation: impl FnOnce(&Db) -> io::Result<T>) -> io::Result<T> {
         let mut idle = self.idle.lock();
         let db = loop {
             match idle.pop() {
                 Some(db) => break db,
-                None => self.given_back.wait(&mut idle),
+                None => self.returned.wait(&mut idle),
             }
         };
         drop(idle);
-        let result = guarded(|| work(&db));
+        let result = catch_panic(|| operation(&db));
         self.idle.lock().push(db);
-        self.given_back.notify_one();
+        self.returned.notify_one();
         result
     }
 }
 
-/// Turns a panic into an error. The caller must abandon the database that panicked.
-fn guarded<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+/// Converts a panic into an error. The caller must abandon the database that panicked.
+fn catch_panic<T>(operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
         Err(io::Error::new(io::ErrorKind::InvalidData, format!("the database panicked: {text}")))
@@ -142,8 +143,7 @@ impl Database for Sled {
         self.with(|db| Ok(db.get(key)?.map(Bytes::from_owner)))
     }
 
-    /// The range has no upper bound. With one, sled would read on to the last leaf to look for what the bound
-    /// excludes.
+    /// The range has no upper bound, because with one sled would scan on to the last leaf.
     fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs> {
         self.with(|db| {
             let mut pairs = Pairs::new();
@@ -170,7 +170,7 @@ impl Database for Sled {
         match self.flush() {
             Ok(()) => {
                 let clones = mem::take(self.idle.get_mut());
-                guarded(move || {
+                catch_panic(move || {
                     drop(clones);
                     Ok(())
                 })
@@ -190,7 +190,7 @@ impl Database for Sled {
             mem::forget(clones);
             return;
         }
-        let dropped = guarded(move || {
+        let dropped = catch_panic(move || {
             drop(clones);
             Ok(())
         });
@@ -201,8 +201,8 @@ impl Database for Sled {
 }
 
 impl Drop for Sled {
-    /// Flushes and closes a database that its owner only dropped. An error is only logged, because writes
-    /// that were not flushed may be lost.
+    /// Flushes and closes a database that was not closed explicitly. An error is only logged, because
+    /// unflushed writes are allowed to be lost.
     fn drop(&mut self) {
         let clones = mem::take(self.idle.get_mut());
         if !clones.is_empty()
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_user_is_refused() {
+    fn second_open_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let _first = Sled::open(dir.path()).unwrap();
         let second = Sled::open(dir.path()).map(drop);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_read_at_once_what_one_has_written() {
+    fn concurrent_readers_see_written_values() {
         let dir = tempfile::tempdir().unwrap();
         let value = |n: u8| vec![n; 100_000];
         let mut database = Sled::open(dir.path()).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_open_again_while_others_do() {
+    fn databases_can_be_reopened_concurrently() {
         let open_often = || {
             let dir = tempfile::tempdir().unwrap();
             (0..20).for_each(|_| drop(Sled::open(dir.path()).unwrap()));
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_panic_becomes_an_error_that_quotes_it() {
-        let error = guarded::<()>(|| panic!("leaf {}", 7)).unwrap_err();
+        let error = catch_panic::<()>(|| panic!("leaf {}", 7)).unwrap_err();
         assert_eq!(error.to_string(), "the database panicked: leaf 7");
     }
 }

@@ -1,17 +1,17 @@
-//! The folder of the store, and the databases in it.
+//! The snapshot store's directory and the layout of its volumes.
 //!
 //! ```text
 //! snapshots/LOCK             locked while the store is open
-//! snapshots/RESERVE          removed when a full disk leaves no room even to open a database
+//! snapshots/RESERVE          deleted when the disk is too full even to open a database
 //! snapshots/volume-3.1       a database
-//! snapshots/volume-3.2       links to its files: the first was given up, and its locks cannot be released
-//! snapshots/volume-4.1.tmp   an unfinished database; it becomes valid when it is renamed
-//! snapshots/volume-2.damaged a database that the last start with damage could not open, kept for inspection
+//! snapshots/volume-3.2       hard links to its files, after it was abandoned with its locks
+//! snapshots/volume-4.1.tmp   an unfinished database, which becomes valid when renamed
+//! snapshots/volume-2.damaged a corrupt database, kept for inspection
 //! ```
 //!
-//! The links are safe, because a database that was given up writes to no file any more. There is one
-//! exception: its thread that condenses the log may still run once. It creates and removes names in the old
-//! folder, which does not affect the links.
+//! The hard links are safe because an abandoned database writes to no existing file. Its metadata compaction
+//! thread may still run once, but that only creates and removes names in the old directory, which does not
+//! affect the links.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -25,18 +25,18 @@ use rustix::io::Errno;
 
 use crate::Result;
 use crate::database::{Database, Sled};
-use crate::disk::StorePlace;
+use crate::disk::VolumeBackend;
 use crate::error::SnapshotError;
 
-/// Locked while a child process is started, and while a file lock is taken. Until a child executes its
-/// program, it holds every lock of this process, even those just released.
-pub(crate) static CHILDREN: Mutex<()> = Mutex::new(());
+/// Locked while a child process is spawned and while a file lock is acquired. Until a forked child calls
+/// exec, it holds all file locks of this process, even those just released.
+pub(crate) static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 const PREFIX: &str = "volume-";
 const UNFINISHED: &str = ".tmp";
 const DAMAGED: &str = ".damaged";
-/// The parts of a database. The cookie contains its settings: two bytes for the version, then other fields,
-/// and a checksum in the last four bytes.
+/// The files of a sled database. The cookie contains its settings: a two-byte version, other fields, and a
+/// four-byte checksum.
 const COOKIE: &str = "durability_cookie";
 const COOKIE_BYTES: usize = 64;
 const COOKIE_VERSION: u16 = 1;
@@ -51,33 +51,34 @@ const RESERVE_BYTES: usize = 4 << 20;
 /// The number of attempts to take the lock before it counts as taken by another process. A child that other
 /// code started may hold it briefly.
 const LOCK_TRIES_MAX: u32 = 10_000;
-/// The number of attempts to link all files of a folder while files are created or removed in it.
+/// The number of attempts to link all files of a directory that is changing concurrently.
 const LINK_TRIES_MAX: u32 = 100;
 
-/// A locked folder that stores volumes.
-pub(crate) struct Folder {
+/// A locked directory that stores volumes.
+pub(crate) struct SnapshotDir {
     root: PathBuf,
-    /// The last number in the name of each volume's folder. It grows each time the volume is linked.
+    /// The generation suffix of each volume's directory, incremented each time the volume is hard-linked.
     links: Mutex<BTreeMap<u64, u32>>,
-    /// The volumes that earlier starts set aside. They are removed when this start sets one aside.
+    /// The volumes quarantined by earlier runs. They are removed when this run quarantines one.
     damaged_before: Mutex<Vec<PathBuf>>,
     _lock: File,
 }
 
-impl Folder {
-    /// Locks the folder `root`, and creates it if necessary. Removes what a crash left unfinished.
+impl SnapshotDir {
+    /// Locks the directory `root`, creating it if necessary, and removes anything that a crash left
+    /// unfinished.
     pub(crate) fn lock(root: &Path) -> Result<Self> {
-        let during = |error| SnapshotError::failed(format!("preparing {}", root.display()), error);
-        fs::create_dir_all(root).map_err(during)?;
-        let lock = File::create(root.join("LOCK")).map_err(during)?;
-        if !try_lock(&lock).map_err(during)? {
+        let context = |error| SnapshotError::failed(format!("preparing {}", root.display()), error);
+        fs::create_dir_all(root).map_err(context)?;
+        let lock = File::create(root.join("LOCK")).map_err(context)?;
+        if !try_lock(&lock).map_err(context)? {
             return Err(SnapshotError::InUse(root.to_owned()));
         }
-        // A volume may have been renamed just before a crash. If the old name came back after a power loss, it must
-        // not stand for what is left after the removals below.
-        sync(root).map_err(during)?;
-        let links = Mutex::new(find(root).map_err(during)?);
-        let damaged = entries(root).map_err(during)?.into_iter().filter(|(_, name)| name.ends_with(DAMAGED));
+        // A volume may have been renamed just before a crash. Sync first, so that a later power loss cannot
+        // restore the old name for a directory that is partly deleted below.
+        sync(root).map_err(context)?;
+        let links = Mutex::new(scan_volumes(root).map_err(context)?);
+        let damaged = entries(root).map_err(context)?.into_iter().filter(|(_, name)| name.ends_with(DAMAGED));
         let damaged_before = Mutex::new(damaged.map(|(path, _)| path).collect());
         Ok(Self { root: root.to_owned(), links, damaged_before, _lock: lock })
     }
@@ -94,7 +95,7 @@ impl Folder {
             Box::new(Sled::open(&unfinished)?).close()?;
             self.finish(&unfinished, &path)?;
         } else if !try_lock(&File::open(&path)?)? {
-            // No other process can hold the lock of the folder. So a database of this process was given up.
+            // No other process can hold this lock, so this process must have abandoned the database.
             let unfinished = self.unfinished(volume)?;
             link(&path, &unfinished)?;
             let links = self.links.lock().get(&volume).copied().unwrap_or(1) + 1;
@@ -104,15 +105,14 @@ impl Folder {
         }
         let path = self.path(volume);
         check_version(&path.join(COOKIE))?;
-        keep_a_log(&path.join(METADATA))?;
+        ensure_metadata_log(&path.join(METADATA))?;
         Sled::open(&path)
     }
 
-    /// Returns the path at which a volume is created, or removed. What is there is not valid, and is removed
-    /// first.
+    /// Returns the temporary path used to create or remove a volume, after deleting anything already there.
     fn unfinished(&self, volume: u64) -> io::Result<PathBuf> {
         let path = self.root.join(format!("{PREFIX}{volume}{UNFINISHED}"));
-        remove_if_there(&path)?;
+        remove_if_exists(&path)?;
         Ok(path)
     }
 
@@ -125,8 +125,8 @@ impl Folder {
         sync(&self.root)
     }
 
-    /// Creates the reserve if there is none. After it was used, this works again as soon as there is room.
-    fn keep_reserve(&self) -> io::Result<()> {
+    /// Creates the reserve file if it is missing, such as after it was deleted to free space.
+    fn ensure_reserve(&self) -> io::Result<()> {
         let path = self.root.join(RESERVE);
         if path.exists() {
             return Ok(());
@@ -141,7 +141,7 @@ impl Folder {
     }
 }
 
-impl StorePlace for Folder {
+impl VolumeBackend for SnapshotDir {
     fn volumes(&self) -> Result<Vec<u64>> {
         Ok(self.links.lock().keys().copied().collect())
     }
@@ -155,12 +155,12 @@ impl StorePlace for Folder {
             }
             opened => opened,
         };
-        let during = || format!("opening {}", self.path(volume).display());
-        let opened = opened.map_err(|error| SnapshotError::failed(during(), error))?;
+        let context = || format!("opening {}", self.path(volume).display());
+        let opened = opened.map_err(|error| SnapshotError::failed(context(), error))?;
         self.links.lock().entry(volume).or_insert(1);
         // Without the reserve the next start on a full disk fails. Nothing fails before that.
-        if let Err(error) = self.keep_reserve() {
-            tracing::debug!(%error, "no room is kept for the next start");
+        if let Err(error) = self.ensure_reserve() {
+            tracing::debug!(%error, "cannot create the snapshot reserve file; the next startup needs free disk space");
         }
         Ok(Box::new(opened))
     }
@@ -183,28 +183,28 @@ impl StorePlace for Folder {
         Ok(())
     }
 
-    fn set_aside(&self, volume: u64) -> Result<String> {
-        let kept = self.root.join(format!("{PREFIX}{volume}{DAMAGED}"));
+    fn quarantine(&self, volume: u64) -> Result<String> {
+        let destination = self.root.join(format!("{PREFIX}{volume}{DAMAGED}"));
         let move_there = || {
             for path in std::mem::take(&mut *self.damaged_before.lock()) {
                 fs::remove_dir_all(path)?;
             }
-            fs::rename(self.path(volume), &kept)?;
+            fs::rename(self.path(volume), &destination)?;
             sync(&self.root)
         };
-        move_there().map_err(|error| SnapshotError::failed(format!("making {}", kept.display()), error))?;
+        move_there().map_err(|error| SnapshotError::failed(format!("making {}", destination.display()), error))?;
         self.links.lock().remove(&volume);
-        Ok(kept.display().to_string())
+        Ok(destination.display().to_string())
     }
 
     fn free(&self) -> Option<u64> {
         statvfs(&self.root).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    fn try_room(&self, bytes: u64) -> io::Result<()> {
+    fn probe_space(&self, bytes: u64) -> io::Result<()> {
         let path = self.root.join("TRIAL");
         let file = File::create(&path)?;
-        // The name is removed first, so that the room becomes free even after a crash.
+        // Unlink first, so that the space is freed even after a crash.
         fs::remove_file(path)?;
         match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
             Err(Errno::OPNOTSUPP) => Ok(()),
@@ -221,13 +221,13 @@ impl StorePlace for Folder {
     }
 }
 
-/// Makes the names in a folder durable.
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Makes the entries of a directory durable.
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 fn try_lock(file: &File) -> io::Result<bool> {
-    let _no_child = CHILDREN.lock();
+    let _no_child = SPAWN_LOCK.lock();
     for _ in 0..LOCK_TRIES_MAX {
         match file.try_lock() {
             Ok(()) => return Ok(true),
@@ -238,30 +238,30 @@ fn try_lock(file: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Returns the paths and names in a folder.
-fn entries(folder: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+/// Returns the paths and names in a directory.
+fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     let named = |entry: fs::DirEntry| (entry.path(), entry.file_name().to_string_lossy().into_owned());
-    fs::read_dir(folder)?.map(|entry| Ok(named(entry?))).collect()
+    fs::read_dir(dir)?.map(|entry| Ok(named(entry?))).collect()
 }
 
-/// Returns the existing volumes, each with the highest number of its links. Removes all their other folders.
-fn find(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
-    let mut found: BTreeMap<u64, u32> = BTreeMap::new();
+/// Returns the existing volumes with their latest generation, and removes all their other directories.
+fn scan_volumes(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
+    let mut volumes: BTreeMap<u64, u32> = BTreeMap::new();
     let numbers = |name: &str| -> Option<(u64, u32)> {
         let (volume, links) = name.strip_prefix(PREFIX)?.split_once('.')?;
         Some((volume.parse().ok()?, links.parse().ok()?))
     };
     let all = entries(root)?;
     for (volume, links) in all.iter().filter_map(|(_, name)| numbers(name)) {
-        let highest = found.entry(volume).or_default();
+        let highest = volumes.entry(volume).or_default();
         *highest = links.max(*highest);
     }
     for (path, name) in all.iter().filter(|(_, name)| name.starts_with(PREFIX) && !name.ends_with(DAMAGED)) {
-        if numbers(name).is_none_or(|(volume, links)| found.get(&volume) != Some(&links)) {
+        if numbers(name).is_none_or(|(volume, links)| volumes.get(&volume) != Some(&links)) {
             fs::remove_dir_all(path)?;
         }
     }
-    Ok(found)
+    Ok(volumes)
 }
 
 /// Returns the bytes that all files under `path` take on the disk.
@@ -280,7 +280,7 @@ fn bytes_in(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -295,7 +295,7 @@ fn link(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(METADATA), &to.join(METADATA))
 }
 
-/// Links all files of one folder into another, as they are at one moment.
+/// Hard-links a consistent set of the files of one directory into another.
 fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     let names = || -> io::Result<Vec<String>> {
         let mut names: Vec<_> = entries(from)?.into_iter().map(|(_, name)| name).collect();
@@ -304,7 +304,7 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
         Ok(names)
     };
     for _ in 0..LINK_TRIES_MAX {
-        remove_if_there(to)?;
+        remove_if_exists(to)?;
         fs::create_dir(to)?;
         let found = names()?;
         let linked = found.iter().try_for_each(|name| fs::hard_link(from.join(name), to.join(name)));
@@ -316,17 +316,17 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
             return Ok(());
         }
     }
-    Err(io::Error::other(format!("the files of {} do not come to rest", from.display())))
+    Err(io::Error::other(format!("cannot link the files of {}: the directory keeps changing", from.display())))
 }
 
-/// Refuses a database in a format that this program does not know. That is not damage: a later program can
+/// Rejects a database in an unknown format. That is not treated as corruption, because a newer version can
 /// read it.
 fn check_version(cookie: &Path) -> io::Result<()> {
     let cookie = fs::read(cookie)?;
     let Some((body, crc)) = cookie.split_at_checked(COOKIE_BYTES - 4) else { return Ok(()) };
-    let is_whole = crc == (crc32fast::hash(body) ^ CRC_MASK).to_le_bytes();
+    let is_valid = crc == (crc32fast::hash(body) ^ CRC_MASK).to_le_bytes();
     match u16::from_le_bytes([body[0], body[1]]) {
-        version if is_whole && version != COOKIE_VERSION => Err(io::Error::new(
+        version if is_valid && version != COOKIE_VERSION => Err(io::Error::new(
             io::ErrorKind::Unsupported,
             format!("it has the unknown format version {version}"),
         )),
@@ -334,13 +334,13 @@ fn check_version(cookie: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a log after the newest snapshot in a database's own metadata, durably, if there is none.
+/// Durably creates a log file after the newest snapshot in sled's metadata directory, if there is none.
 ///
-/// When sled opens a database, it condenses the snapshot and the logs into a new snapshot, named after the
-/// last log. Then it removes the files that this replaces. Without a log the old and the new name are the
-/// same, so sled removes the new snapshot. The next power loss would then lose everything. A power loss can
-/// cause this state: opening a database creates a log, whose name is synced only by the first write.
-fn keep_a_log(metadata: &Path) -> io::Result<()> {
+/// On open, sled merges its metadata snapshot and logs into a new snapshot named after the last log, and then
+/// removes the replaced files. Without a log, the old and new names are equal, so sled removes the new
+/// snapshot, and the next power loss would lose everything. A power loss can cause this state, because the
+/// log created on open has its name synced only by the first write.
+fn ensure_metadata_log(metadata: &Path) -> io::Result<()> {
     let names = entries(metadata)?;
     let newest = |prefix| {
         let number = |name: &str| u64::from_str_radix(name.strip_prefix(prefix)?, 16).ok();

@@ -1,5 +1,5 @@
-//! The disk below the volumes: where they are stored, whether there is room, and why the store has stopped
-//! working.
+//! The disk-level state that all snapshot volumes share: the storage backend, free space, and permanent
+//! failure.
 
 use std::io;
 use std::sync::OnceLock;
@@ -11,47 +11,44 @@ use parking_lot::Mutex;
 use crate::Result;
 use crate::database::Database;
 use crate::error::SnapshotError;
-use crate::space::{Room, with_reserve};
+use crate::space::{FreeSpace, with_reserve};
 use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
-/// The maximum number of times that the bounds of memory are halved. They are halved each time a database is
-/// given up.
+/// The memory limits are halved each time a database is abandoned, at most this many times.
 const HALVINGS_MAX: u32 = 3;
 
-/// A place that stores databases by number. The real one is in `folder`, and one that injects faults is in
-/// `faulty`.
-pub(crate) trait StorePlace: Send + Sync {
+/// A storage backend for numbered volumes: a real directory, or an in-memory disk with fault injection.
+pub(crate) trait VolumeBackend: Send + Sync {
     /// Returns the numbers of the existing volumes, in order.
     fn volumes(&self) -> Result<Vec<u64>>;
     /// Opens a volume, and creates it if necessary. It contains everything that was flushed, and nothing that
     /// was not.
     fn open(&self, volume: u64) -> Result<Box<dyn Database>>;
-    /// Removes a volume from the existing ones, and frees the room of its chunks. Its database may still be
-    /// open, or given up.
+    /// Unlists a volume and frees the space of its chunks. Its database may still be open or abandoned.
     fn empty(&self, volume: u64) -> io::Result<()>;
     /// Removes what is left of a volume that was emptied.
     fn remove(&self, volume: u64) -> io::Result<()>;
-    /// Sets a damaged volume aside, and returns where it is kept.
-    fn set_aside(&self, volume: u64) -> Result<String>;
-    /// Returns the free bytes on the disk, or `None` if the system does not tell.
+    /// Moves a corrupt volume aside for inspection, and returns its new location.
+    fn quarantine(&self, volume: u64) -> Result<String>;
+    /// Returns the free bytes on the disk, or `None` if unknown.
     fn free(&self) -> Option<u64>;
-    /// Allocates `bytes` on the disk and frees them again. Fails if there is not enough room.
-    fn try_room(&self, bytes: u64) -> io::Result<()>;
+    /// Allocates `bytes` on the disk and frees them again. Fails if there is not enough space.
+    fn probe_space(&self, bytes: u64) -> io::Result<()>;
     /// Returns the bytes that the files of one volume, or of all, take.
     fn bytes(&self, volume: Option<u64>) -> io::Result<u64>;
-    /// Returns the name of the place, for errors.
+    /// Returns the backend's name, for error messages.
     fn name(&self) -> String;
 }
 
 /// The state that all volumes of a store share.
 pub(crate) struct SnapshotDisk {
-    pub(crate) place: Box<dyn StorePlace>,
-    pub(crate) room: Room,
+    pub(crate) backend: Box<dyn VolumeBackend>,
+    pub(crate) free_space: FreeSpace,
     /// Why the store no longer reads or writes anything.
     closed: OnceLock<String>,
-    /// The number of databases that were given up with unflushed writes. Each keeps its memory until the
-    /// process ends.
-    given_up: AtomicU32,
+    /// The number of databases abandoned with unflushed writes. Each leaks its memory until the process
+    /// exits.
+    abandoned: AtomicU32,
     /// The written bytes that open databases keep in memory.
     pub(crate) resident: AtomicUsize,
     #[cfg(any(test, feature = "simulation"))]
@@ -59,12 +56,12 @@ pub(crate) struct SnapshotDisk {
 }
 
 impl SnapshotDisk {
-    pub(crate) fn new(place: Box<dyn StorePlace>) -> Self {
+    pub(crate) fn new(backend: Box<dyn VolumeBackend>) -> Self {
         Self {
-            place,
-            room: Room::default(),
+            backend,
+            free_space: FreeSpace::default(),
             closed: OnceLock::new(),
-            given_up: AtomicU32::new(0),
+            abandoned: AtomicU32::new(0),
             resident: AtomicUsize::new(0),
             #[cfg(any(test, feature = "simulation"))]
             injected: Mutex::new((0, io::ErrorKind::Other)),
@@ -81,10 +78,10 @@ impl SnapshotDisk {
     }
 
     fn halvings(&self) -> u32 {
-        self.given_up.load(Ordering::Relaxed).min(HALVINGS_MAX)
+        self.abandoned.load(Ordering::Relaxed).min(HALVINGS_MAX)
     }
 
-    /// Returns the written bytes that all volumes together may keep in memory.
+    /// Returns the limit on written bytes that all volumes combined keep in memory.
     pub(crate) fn resident_max(&self) -> usize {
         SNAPSHOT_RESIDENT_BYTES_MAX >> self.halvings()
     }
@@ -94,48 +91,47 @@ impl SnapshotDisk {
         SNAPSHOT_UNFLUSHED_BYTES_MAX >> self.halvings()
     }
 
-    /// Fails if a write has failed earlier for another reason than a full or damaged disk. The state of the
-    /// disk is unknown then.
-    pub(crate) fn ensure_works(&self) -> Result<()> {
-        self.closed.get().map_or(Ok(()), |why| Err(SnapshotError::Closed(why.clone())))
+    /// Fails if an earlier write failed for a reason other than a full disk or corruption, which leaves the
+    /// disk's state unknown.
+    pub(crate) fn check_health(&self) -> Result<()> {
+        self.closed.get().map_or(Ok(()), |reason| Err(SnapshotError::Closed(reason.clone())))
     }
 
-    /// Fails unless there is room for `bytes`. If a database was given up before, the system may be wrong
-    /// about the free space, because of a quota or another writer. So this also tries to allocate the room
-    /// then.
-    pub(crate) fn ensure_room(&self, bytes: u64) -> Result<()> {
-        self.ensure_works()?;
-        self.room.ensure(self.place.free(), bytes)?;
-        if self.given_up.load(Ordering::Relaxed) > 0 {
-            let tried = self.place.try_room(with_reserve(bytes));
-            tried.map_err(|error| self.failed("trying for room", false, error))?;
+    /// Fails unless there is space for `bytes`. Once a database has been abandoned, the reported free space
+    /// is not trusted (there may be a quota or another writer), so the space is also test-allocated.
+    pub(crate) fn ensure_space(&self, bytes: u64) -> Result<()> {
+        self.check_health()?;
+        self.free_space.ensure(self.backend.free(), bytes)?;
+        if self.abandoned.load(Ordering::Relaxed) > 0 {
+            let tried = self.backend.probe_space(with_reserve(bytes));
+            tried.map_err(|error| self.failed("probing free space", false, error))?;
         }
         Ok(())
     }
 
-    /// Returns why there is no room, or `None` if there is.
+    /// Returns why the disk is full, or `None` if it is not.
     pub(crate) fn full(&self) -> Option<String> {
-        self.room.full(self.place.free())
+        self.free_space.full(self.backend.free())
     }
 
-    /// Notes that a database was given up with unflushed writes. After `SNAPSHOT_ABANDONED_MAX` times nothing
-    /// is written any more.
-    pub(crate) fn gave_up(&self) {
-        let times = self.given_up.fetch_add(1, Ordering::Relaxed) + 1;
+    /// Records that a database was abandoned with unflushed writes. After `SNAPSHOT_ABANDONED_MAX` times, all
+    /// writes are disabled.
+    pub(crate) fn record_abandoned(&self) {
+        let times = self.abandoned.fetch_add(1, Ordering::Relaxed) + 1;
         if times == SNAPSHOT_ABANDONED_MAX {
-            let place = self.place.name();
-            let why = format!("writing in {place} failed {times} times: it takes no more until a restart");
-            tracing::error!(why, "the snapshot store rests");
-            self.room.rest(&why);
+            let backend = self.backend.name();
+            let reason = format!("writing in {backend} failed {times} times; snapshot writes are disabled until a restart");
+            tracing::error!(reason, "the snapshot store has stopped accepting writes");
+            self.free_space.disable_writes(&reason);
         }
     }
 
     /// Returns the [`SnapshotError`] for an I/O error. Also records what the error means for all other users
     /// of the disk: that it is full, or that the store no longer works.
-    pub(crate) fn failed(&self, doing: &str, wrote: bool, error: io::Error) -> SnapshotError {
-        let error = SnapshotError::failed(format!("{doing} in {}", self.place.name()), error);
+    pub(crate) fn failed(&self, action: &str, wrote: bool, error: io::Error) -> SnapshotError {
+        let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {
-            SnapshotError::Full(why) => self.room.met(self.place.free(), why),
+            SnapshotError::Full(reason) => self.free_space.record_disk_full(self.backend.free(), reason),
             error if wrote && !error.is_damage() => drop(self.closed.set(error.to_string())),
             _ => {}
         }
@@ -144,7 +140,7 @@ impl SnapshotDisk {
 
     /// Returns the bytes that the files of one volume, or of all, take.
     pub(crate) fn bytes(&self, volume: Option<u64>) -> Result<u64> {
-        let bytes = self.place.bytes(volume);
-        bytes.map_err(|error| SnapshotError::failed(format!("measuring {}", self.place.name()), error))
+        let bytes = self.backend.bytes(volume);
+        bytes.map_err(|error| SnapshotError::failed(format!("measuring {}", self.backend.name()), error))
     }
 }

@@ -13,24 +13,24 @@ use quorate_state::snapshot::InvalidSnapshot;
 /// The reason why a snapshot could not be stored or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk, or this process's share of it, is full. Durable data is not lost, but the data being written
-    /// is. The write may be tried again, and works once there is room.
-    #[error("no room for snapshots: {0}")]
+    /// The disk is full or a quota is exceeded. Durable data is safe, but the data being written is lost. The
+    /// write can be retried once space is free.
+    #[error("not enough disk space for snapshots: {0}")]
     Full(String),
     /// The database failed.
-    #[error("{during}: {error}")]
+    #[error("{context}: {error}")]
     Failed {
-        /// What was being done. It names the chunk, snapshot, group and folder as far as they are known.
-        during: String,
+        /// The action that failed, with the chunk, snapshot, group and directory where known.
+        context: String,
         /// The error of the system.
         #[source]
         error: io::Error,
     },
-    /// Another process, or another store in this one, has the folder open.
+    /// Another process, or another store in this process, has the directory open.
     #[error("the snapshot database in {0:?} is in use")]
     InUse(PathBuf),
     /// An earlier write has failed. The store no longer works.
-    #[error("the snapshot database is closed since it failed: {0}")]
+    #[error("the snapshot database is closed after an earlier failure: {0}")]
     Closed(String),
     /// The group was closed. Its old instance can no longer change anything.
     #[error("group {0} was closed meanwhile")]
@@ -67,7 +67,7 @@ pub enum SnapshotError {
         reason: CorruptReason,
     },
     /// A chunk is larger than `SNAPSHOT_CHUNK_BYTES_MAX`, or the snapshot has more than `u32::MAX` chunks.
-    #[error("a snapshot chunk of {0} bytes is too large, or one too many")]
+    #[error("a snapshot chunk of {0} bytes exceeds the chunk size limit, or the snapshot has too many chunks")]
     TooLarge(usize),
     /// The chunks are intact, but the snapshot does not load.
     #[error("the snapshot is invalid: {0}")]
@@ -86,14 +86,14 @@ pub enum CorruptReason {
     /// The data does not begin with the expected magic number.
     #[error("wrong magic")]
     Magic,
-    /// A version of the program that this one cannot read has written the data.
+    /// The data was written in a format version that this binary cannot read.
     #[error("unknown format version {0}")]
     Version(u8),
     /// The checksum does not match.
     #[error("wrong checksum")]
     Checksum,
     /// The data is valid, but belongs to another group, snapshot or position.
-    #[error("it belongs elsewhere")]
+    #[error("it belongs to a different snapshot or position")]
     Misplaced,
     /// The compressed bytes cannot be decompressed.
     #[error("it does not decompress")]
@@ -104,32 +104,32 @@ pub enum CorruptReason {
 }
 
 impl SnapshotError {
-    /// Turns an I/O error into a [`SnapshotError`]. `during` says what was being done.
-    pub(crate) fn failed(during: String, error: io::Error) -> Self {
+    /// Converts an I/O error into a [`SnapshotError`]. `context` is the action that failed.
+    pub(crate) fn failed(context: String, error: io::Error) -> Self {
         if is_full(&error) {
-            Self::Full(format!("{during}: {error}"))
+            Self::Full(format!("{context}: {error}"))
         } else {
-            Self::Failed { during, error }
+            Self::Failed { context, error }
         }
     }
 
-    /// Adds to the error that it happened while `doing` something.
-    pub(crate) fn within(self, doing: impl fmt::Display) -> Self {
+    /// Prefixes the error with the action that failed.
+    pub(crate) fn with_context(self, action: impl fmt::Display) -> Self {
         match self {
-            Self::Full(what) => Self::Full(format!("{doing}: {what}")),
-            Self::Failed { during, error } => Self::Failed { during: format!("{doing}: {during}"), error },
+            Self::Full(what) => Self::Full(format!("{action}: {what}")),
+            Self::Failed { context, error } => Self::Failed { context: format!("{action}: {context}"), error },
             error => error,
         }
     }
 
-    /// Returns whether a new attempt from the start can work later. It can if the disk was full, or if
-    /// another writer met a full disk and the data written so far was lost with it.
-    pub fn may_pass(&self) -> bool {
+    /// Returns whether retrying from the start can succeed later: the disk was full, or the data written so
+    /// far was lost when another writer's flush failed.
+    pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Full(_) | Self::Lost(_))
     }
 
-    /// Returns whether stored bytes differ from what was written, and no later version of the program wrote
-    /// them. The snapshot then has to come from elsewhere.
+    /// Returns whether the stored data is corrupt, as opposed to written by a newer version. The snapshot
+    /// must then be replaced.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::CorruptChunk { reason, .. } | Self::CorruptRecord { reason, .. } => {

@@ -1,5 +1,5 @@
-//! Databases in memory that fail on demand, for tests and simulation. They behave like the real ones: after
-//! an error every call fails, and unflushed writes are gone when a database is opened again.
+//! In-memory snapshot databases with fault injection, for tests and simulation. Like sled, they fail every
+//! call after an error, and lose unflushed writes when reopened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,9 +13,9 @@ use crate::Result;
 #[cfg(any(test, feature = "simulation"))]
 use crate::SnapshotStore;
 use crate::database::{Database, Pairs};
-use crate::disk::StorePlace;
+use crate::disk::VolumeBackend;
 #[cfg(any(test, feature = "simulation"))]
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 use quorate_base::power_loss::Power;
 
 /// The number of a volume, and a key in it.
@@ -31,14 +31,14 @@ pub enum FlushFault {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryDiskState {
     /// The data that a crash would leave.
     pub(crate) durable: BTreeMap<Key, Bytes>,
     volumes: BTreeSet<u64>,
-    /// The total size of the values that fit, in bytes, if there is a bound.
+    /// The capacity for values in bytes, if limited.
     capacity: Option<u64>,
     /// Whether the disk reports its free space. Otherwise the free space is unknown.
-    tells_room: bool,
+    reports_free_space: bool,
     /// The number of writes before one fails, and its error.
     write_fault: Option<(u32, io::ErrorKind)>,
     /// The number of flushes before one fails, and how it fails.
@@ -52,7 +52,7 @@ pub(crate) struct Memory {
     power: Power,
 }
 
-impl Memory {
+impl MemoryDiskState {
     fn used(&self) -> u64 {
         self.durable.values().map(|value| value.len() as u64).sum()
     }
@@ -60,29 +60,27 @@ impl Memory {
 
 /// The disk below a snapshot store, which tests and simulators can control. Clones are the same disk.
 #[derive(Debug, Clone, Default)]
-pub struct FaultySnapshots(pub(crate) Arc<Mutex<Memory>>);
+pub struct FaultySnapshots(pub(crate) Arc<Mutex<MemoryDiskState>>);
 
 impl FaultySnapshots {
-    /// Returns the disk as a power loss at this moment would leave it: without unflushed writes. The death of
-    /// the process has the same effect. Earlier handles do not affect the new disk. It has no faults and no
-    /// bounds.
+    /// Returns a copy of the disk as a power loss or process crash would leave it, without unflushed writes.
+    /// The copy is unaffected by existing handles, and has no pending faults and no capacity limit.
     pub fn crashed(&self) -> Self {
         let disk = self.0.lock();
         let (durable, damaged) = (disk.durable.clone(), disk.damaged.clone());
-        Self(Arc::new(Mutex::new(Memory {
+        Self(Arc::new(Mutex::new(MemoryDiskState {
             durable,
             damaged,
             volumes: disk.volumes.clone(),
-            ..Memory::default()
+            ..MemoryDiskState::default()
         })))
     }
 
-    /// Limits the room for values to `bytes` in all, from now on. `None` removes the limit. With `is_reported` the
-    /// disk reports its free space to the store. Without it the store learns that the disk is full only when
-    /// a flush fails.
+    /// Limits the capacity for values to `bytes`, or removes the limit. With `is_reported`, the disk reports
+    /// its free space to the store; otherwise the store notices a full disk only when a flush fails.
     pub fn set_capacity(&self, bytes: Option<u64>, is_reported: bool) {
         let mut disk = self.0.lock();
-        (disk.capacity, disk.tells_room) = (bytes, is_reported);
+        (disk.capacity, disk.reports_free_space) = (bytes, is_reported);
     }
 
     /// Makes the `nth` write from now fail (0 is the next one).
@@ -114,18 +112,18 @@ impl FaultySnapshots {
 #[cfg(any(test, feature = "simulation"))]
 impl FaultySnapshots {
     /// Connects the disk to another power supply, which other disks may share.
-    pub fn on(self, power: Power) -> Self {
+    pub fn with_power(self, power: Power) -> Self {
         self.0.lock().power = power;
         self
     }
 
-    /// Returns the disk as a power loss at this moment may leave it: with any first part of the unflushed
-    /// writes. (A real disk has fewer outcomes: it contains a flush as a whole or not at all.)
-    pub fn crash(&self, chance: &mut Chance) -> Self {
+    /// Returns the disk as a power loss might leave it, with a random prefix of the unflushed writes. This is
+    /// harsher than sled, whose flushes are atomic.
+    pub fn crash(&self, rng: &mut TestRng) -> Self {
         let unflushed = self.0.lock().unflushed.clone();
-        let kept = chance.below(unflushed.len() as u64 + 1) as usize;
+        let surviving = rng.below(unflushed.len() as u64 + 1) as usize;
         let crashed = self.crashed();
-        crashed.0.lock().durable.extend(unflushed.into_iter().take(kept));
+        crashed.0.lock().durable.extend(unflushed.into_iter().take(surviving));
         crashed
     }
 
@@ -135,7 +133,7 @@ impl FaultySnapshots {
     }
 }
 
-impl StorePlace for FaultySnapshots {
+impl VolumeBackend for FaultySnapshots {
     fn volumes(&self) -> Result<Vec<u64>> {
         Ok(self.0.lock().volumes.iter().copied().collect())
     }
@@ -145,7 +143,7 @@ impl StorePlace for FaultySnapshots {
         disk.opened += 1;
         disk.volumes.insert(volume);
         disk.unflushed.retain(|((of, _), _)| *of != volume);
-        Ok(Box::new(Open { disk: self.0.clone(), volume, failed: AtomicBool::new(false) }))
+        Ok(Box::new(OpenDatabase { disk: self.0.clone(), volume, failed: AtomicBool::new(false) }))
     }
 
     fn empty(&self, volume: u64) -> io::Result<()> {
@@ -163,7 +161,7 @@ impl StorePlace for FaultySnapshots {
         Ok(())
     }
 
-    fn set_aside(&self, volume: u64) -> Result<String> {
+    fn quarantine(&self, volume: u64) -> Result<String> {
         self.empty(volume)
             .map_err(|error| crate::SnapshotError::failed("setting aside".to_owned(), error))?;
         Ok("nowhere".to_owned())
@@ -171,11 +169,11 @@ impl StorePlace for FaultySnapshots {
 
     fn free(&self) -> Option<u64> {
         let disk = self.0.lock();
-        let capacity = disk.capacity.filter(|_| disk.tells_room)?;
+        let capacity = disk.capacity.filter(|_| disk.reports_free_space)?;
         Some(capacity.saturating_sub(disk.used()))
     }
 
-    fn try_room(&self, bytes: u64) -> io::Result<()> {
+    fn probe_space(&self, bytes: u64) -> io::Result<()> {
         let disk = self.0.lock();
         match disk.capacity {
             Some(capacity) if disk.used().saturating_add(bytes) > capacity => {
@@ -197,13 +195,13 @@ impl StorePlace for FaultySnapshots {
 }
 
 /// An open database.
-struct Open {
-    disk: Arc<Mutex<Memory>>,
+struct OpenDatabase {
+    disk: Arc<Mutex<MemoryDiskState>>,
     volume: u64,
     failed: AtomicBool,
 }
 
-impl Open {
+impl OpenDatabase {
     fn fail<T>(&self, kind: io::ErrorKind) -> io::Result<T> {
         self.failed.store(true, Ordering::Relaxed);
         Err(io::Error::new(kind, "injected"))
@@ -225,36 +223,36 @@ fn countdown<T: Copy>(fault: &mut Option<(u32, T)>) -> Option<T> {
     None
 }
 
-impl Database for Open {
+impl Database for OpenDatabase {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.check()?;
         let (disk, key) = (self.disk.lock(), (self.volume, key.to_vec()));
         if disk.damaged.contains(&key) {
             return self.fail(io::ErrorKind::InvalidData);
         }
-        let waiting =
-            disk.unflushed.iter().rev().find(|(waiting, _)| *waiting == key).map(|(_, value)| value);
-        Ok(waiting.or_else(|| disk.durable.get(&key)).cloned())
+        let pending =
+            disk.unflushed.iter().rev().find(|(pending, _)| *pending == key).map(|(_, value)| value);
+        Ok(pending.or_else(|| disk.durable.get(&key)).cloned())
     }
 
     fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs> {
-        let found = {
+        let keys = {
             let disk = self.disk.lock();
             assert!(!disk.unflushed.iter().any(|((of, _), _)| *of == self.volume), "not flushed");
             let from = disk.durable.range((self.volume, prefix.to_vec())..);
             let here = from.take_while(|((of, key), _)| *of == self.volume && key.starts_with(prefix));
             here.map(|((_, key), _)| key.clone()).collect::<Vec<_>>()
         };
-        found.into_iter().map(|key| Ok((key.clone().into(), self.get(&key)?.unwrap_or_default()))).collect()
+        keys.into_iter().map(|key| Ok((key.clone().into(), self.get(&key)?.unwrap_or_default()))).collect()
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.check()?;
         let mut disk = self.disk.lock();
-        let dark = !disk.power.operate();
+        let power_lost = !disk.power.operate();
         let key = (self.volume, key.to_vec());
-        let rotten = disk.damaged.contains(&key).then_some(io::ErrorKind::InvalidData);
-        let fault = countdown(&mut disk.write_fault).or(dark.then_some(io::ErrorKind::Other)).or(rotten);
+        let corrupt = disk.damaged.contains(&key).then_some(io::ErrorKind::InvalidData);
+        let fault = countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corrupt);
         if let Some(kind) = fault {
             return self.fail(kind);
         }
@@ -265,16 +263,16 @@ impl Database for Open {
     fn flush(&mut self) -> io::Result<()> {
         self.check()?;
         let mut disk = self.disk.lock();
-        let waiting: Vec<_> = disk.unflushed.extract_if(.., |((of, _), _)| *of == self.volume).collect();
-        let bytes: u64 = waiting.iter().map(|(_, value)| value.len() as u64).sum();
+        let pending: Vec<_> = disk.unflushed.extract_if(.., |((of, _), _)| *of == self.volume).collect();
+        let bytes: u64 = pending.iter().map(|(_, value)| value.len() as u64).sum();
         let full = disk.capacity.is_some_and(|capacity| disk.used() + bytes > capacity && bytes > 0);
-        let dark = !disk.power.operate();
+        let power_lost = !disk.power.operate();
         let fault = countdown(&mut disk.flush_fault)
             .or(full.then_some(FlushFault::Before(io::ErrorKind::StorageFull)))
-            .or(dark.then_some(FlushFault::Before(io::ErrorKind::Other)));
+            .or(power_lost.then_some(FlushFault::Before(io::ErrorKind::Other)));
         match fault {
-            Some(FlushFault::Before(_)) => disk.unflushed.extend(waiting),
-            _ => disk.durable.extend(waiting),
+            Some(FlushFault::Before(_)) => disk.unflushed.extend(pending),
+            _ => disk.durable.extend(pending),
         }
         match fault {
             Some(FlushFault::Before(kind) | FlushFault::After(kind)) => self.fail(kind),

@@ -1,16 +1,16 @@
-//! The format of snapshots on disk and on the network, and their keys in the database.
+//! The format of snapshot chunks and records, on disk and on the network, and their database keys.
 //!
-//! A key is its kind, followed by numbers in network byte order. The few small records come before the
-//! chunks, so a start reads no chunks.
+//! A key is a kind byte followed by big-endian numbers. The few small records sort before the chunks, so
+//! startup reads no chunks.
 //!
-//! All data is sealed: it begins with a magic number, the format version, and a CRC32 over everything. The
-//! sealed part of a chunk's frame names its group, its snapshot and its index. So a chunk that is stored at
-//! the wrong key, or sent in the wrong order, is detected as surely as a flipped bit. So is a missing piece
-//! of a long frame, because the seal covers all pieces.
+//! All data is sealed: it begins with a magic number, the format version and a CRC32 of everything. A chunk's
+//! frame includes its group, snapshot and index, so a chunk stored under the wrong key or sent out of order
+//! is detected just like a bit flip. A missing piece of a long frame is detected too, because the checksum
+//! covers all pieces.
 
 use bytes::Bytes;
 
-use crate::meta::Covers;
+use crate::meta::SnapshotMetadata;
 use crate::error::{CorruptReason, SnapshotError};
 use crate::{SnapshotId, SnapshotRecord};
 use quorate_base::GroupId;
@@ -79,7 +79,7 @@ pub(crate) struct StoreFrame {
     pub(crate) id: SnapshotId,
     /// The index of the chunk in the snapshot.
     pub(crate) index: u32,
-    bytes_before: u32,
+    uncompressed_len: u32,
     compressed: Bytes,
 }
 
@@ -88,7 +88,7 @@ impl StoreFrame {
     pub(crate) fn compress(id: SnapshotId, index: u32, chunk: &[u8]) -> Self {
         const { assert!(SNAPSHOT_CHUNK_BYTES_MAX <= u32::MAX as usize) };
         let compressed = lz4_flex::block::compress(chunk).into();
-        Self { id, index, bytes_before: chunk.len() as u32, compressed }
+        Self { id, index, uncompressed_len: chunk.len() as u32, compressed }
     }
 
     /// Returns the same chunk as part of another snapshot.
@@ -101,7 +101,7 @@ impl StoreFrame {
         let mut body = Vec::with_capacity(20 + self.compressed.len());
         put_id(&mut body, self.id);
         put_u32(&mut body, self.index);
-        put_u32(&mut body, self.bytes_before);
+        put_u32(&mut body, self.uncompressed_len);
         body.extend_from_slice(&self.compressed);
         seal(CHUNK, &body)
     }
@@ -110,14 +110,14 @@ impl StoreFrame {
     pub(crate) fn decode(sealed: &Bytes) -> FrameResult<Self> {
         let mut input = unseal(CHUNK, sealed)?;
         let id = read_id(&mut input)?;
-        let (index, bytes_before) = (input.u32()?, input.u32()?);
+        let (index, uncompressed_len) = (input.u32()?, input.u32()?);
         let compressed = input.take(input.remaining())?;
-        Ok(Self { id, index, bytes_before, compressed })
+        Ok(Self { id, index, uncompressed_len, compressed })
     }
 
     /// Replaces the content of `chunk` with the decompressed chunk.
     pub(crate) fn decompress(&self, chunk: &mut Vec<u8>) -> FrameResult<()> {
-        let len = self.bytes_before as usize;
+        let len = self.uncompressed_len as usize;
         if len > SNAPSHOT_CHUNK_BYTES_MAX {
             return Err(CorruptReason::Compression);
         }
@@ -158,7 +158,7 @@ impl StoreChange {
             put_u64(&mut body, record.id.sequence);
             put_u32(&mut body, record.chunks);
             put_u64(&mut body, record.bytes);
-            record.covers.put(&mut body);
+            record.meta.put(&mut body);
         }
         (Self::key(self.group), seal(RECORD, &body))
     }
@@ -181,7 +181,7 @@ impl StoreChange {
         }
         let id = SnapshotId { group, sequence: input.u64()? };
         let (chunks, bytes) = (input.u32()?, input.u64()?);
-        let record = SnapshotRecord { id, chunks, bytes, covers: Covers::read(&mut input)? };
+        let record = SnapshotRecord { id, chunks, bytes, meta: SnapshotMetadata::read(&mut input)? };
         Ok(Self { order, group, record: Some(record) })
     }
 }

@@ -1,24 +1,23 @@
-//! Snapshots on disk, in a few sled databases for all groups of a node.
+//! The snapshot store: the snapshots of all of a node's groups, kept in a few sled databases.
 //!
-//! A snapshot is a sequence of chunks, and a record of what it covers. [`SnapshotStore::begin`] returns a
-//! writer for the chunks. [`SnapshotWriter::finish`] makes them durable. [`SnapshotStore::commit`] makes the
-//! snapshot the current one of its group. Guarantees:
-//! - The current snapshot of a group is always whole. A crash leaves either the old one or the new one.
-//! - The current snapshot of a group never goes back to an older log id.
-//! - What a handle ([`StoredSnapshot`]) refers to stays readable until the handle is dropped, even if a newer
-//!   snapshot replaces it.
-//! - A damaged chunk or record causes an error that names it, and is never returned as data. It does not
-//!   affect other finished snapshots. A snapshot that is being written to the same database may have to be
-//!   written again.
-//! - Memory is bounded, whatever the size of the snapshots (`limits.rs`).
+//! A snapshot is a sequence of chunks plus its metadata. [`SnapshotStore::begin`] returns a writer for the
+//! chunks, [`SnapshotWriter::finish`] makes them durable, and [`SnapshotStore::commit`] makes the snapshot
+//! its group's current one. Guarantees:
+//! - A group's current snapshot is always complete. A crash leaves either the old or the new one.
+//! - A group's current snapshot never regresses to an older log id.
+//! - A [`StoredSnapshot`] stays readable until it is dropped, even if a newer snapshot replaces it.
+//! - A corrupt chunk or record causes an error that identifies it, and is never returned as data. Other
+//!   finished snapshots are unaffected, but one that is being written to the same database may have to be
+//!   rewritten.
+//! - Memory usage is bounded regardless of snapshot size.
 //!
 //! The databases are called volumes. A large snapshot has its own volume, and small ones share volumes.
-//! Nothing is ever removed from a volume. The whole volume is removed once its content is no longer needed.
-//! If the remaining volumes take too much of the disk, the current snapshots of one are written again to
-//! another. So no database lives long, and problems in one disappear with it.
+//! Volumes are append-only, and are deleted as a whole once nothing in them is needed. If they use too much
+//! disk space, one is compacted by copying its current snapshots to another. No database lives long, so any
+//! problem in one is temporary.
 //!
-//! Calls block on the disk. Dropping handles and writers does not: a later call or the next start removes
-//! their data.
+//! Calls block on disk I/O. Dropping a handle or writer does not: its data is removed by a later call or at
+//! the next startup.
 
 mod meta;
 mod database;
@@ -45,12 +44,12 @@ use parking_lot::Mutex;
 
 use quorate_base::GroupId;
 use quorate_base::limits::SNAPSHOT_VOLUMES_OPEN;
-use disk::{SnapshotDisk, StorePlace};
-use directory::Folder;
+use disk::{SnapshotDisk, VolumeBackend};
+use directory::SnapshotDir;
 use frame::StoreChange;
 use volume::Volume;
 
-pub use meta::{CoveredEntry, Covers};
+pub use meta::{LastIncluded, SnapshotMetadata};
 pub use error::{CorruptReason, SnapshotError};
 pub use snapshot::{SnapshotWriter, StoredSnapshot};
 
@@ -78,7 +77,7 @@ struct SnapshotRecord {
     chunks: u32,
     /// The stored bytes of all chunks.
     bytes: u64,
-    covers: Covers,
+    meta: SnapshotMetadata,
 }
 
 /// The last change of a group's current snapshot, and the volume that recorded it.
@@ -98,8 +97,8 @@ struct StoreShared {
     disk: Arc<SnapshotDisk>,
     /// The next number for a snapshot, or for a change of a current snapshot.
     next: AtomicU64,
-    /// Locked during a whole change of a current snapshot, so that all changes have a definite order.
-    changing: Mutex<()>,
+    /// Locked for the whole of each change of a current snapshot, to serialise the changes.
+    change_lock: Mutex<()>,
     /// Never locked while a thread waits for the disk.
     state: Mutex<StoreState>,
 }
@@ -107,10 +106,10 @@ struct StoreShared {
 #[derive(Default)]
 struct StoreState {
     volumes: BTreeMap<u64, Arc<Volume>>,
-    /// The volume that takes small snapshots.
+    /// The volume that new small snapshots share.
     common: Option<Arc<Volume>>,
     current: BTreeMap<GroupId, CurrentSnapshot>,
-    /// The snapshots with a damaged part. They stay here until their group has a newer one.
+    /// The snapshots known to be corrupt. They stay here until their group has a newer one.
     damaged: BTreeSet<SnapshotId>,
 }
 
@@ -121,91 +120,93 @@ impl fmt::Debug for SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Opens the store in the folder `path`, and creates it if necessary. A volume whose own files are
-    /// damaged is set aside, and this is logged. Its groups then need their snapshots from elsewhere.
+    /// Opens the store in the directory `path`, creating it if necessary. A volume with corrupt database
+    /// files is quarantined and logged; its groups must then get their snapshots from peers.
     pub fn open(path: impl AsRef<Path>) -> Result<Self> {
-        Self::open_at(Box::new(Folder::lock(path.as_ref())?))
+        Self::open_at(Box::new(SnapshotDir::lock(path.as_ref())?))
     }
 
-    /// Opens the store on a disk in memory, which fails on demand.
+    /// Opens the store on an in-memory disk with fault injection.
     #[cfg(any(test, feature = "simulation"))]
     pub fn open_simulated(disk: &faulty::FaultySnapshots) -> Result<Self> {
         Self::open_at(Box::new(disk.clone()))
     }
 
-    fn open_at(place: Box<dyn StorePlace>) -> Result<Self> {
-        let disk = Arc::new(SnapshotDisk::new(place));
+    fn open_at(backend: Box<dyn VolumeBackend>) -> Result<Self> {
+        let disk = Arc::new(SnapshotDisk::new(backend));
         let mut state = StoreState::default();
-        for number in disk.place.volumes()? {
+        for number in disk.backend.volumes()? {
             let volume = Volume::new(number, disk.clone());
             match volume.changes() {
                 Ok(changes) => {
                     if state.volumes.len() >= SNAPSHOT_VOLUMES_OPEN {
-                        volume.rest()?;
+                        volume.close_if_flushed()?;
                     }
-                    changes.into_iter().for_each(|change| state.found(number, change));
+                    changes.into_iter().for_each(|change| state.recover_change(number, change));
                     state.volumes.insert(number, Arc::new(volume));
                 }
                 Err(error) if error.is_damage() => {
-                    let kept = disk.place.set_aside(number)?;
-                    tracing::error!(%error, kept, "damaged snapshots: what the log does not hold comes from peers");
+                    let moved_to = disk.backend.quarantine(number)?;
+                    tracing::error!(%error, moved_to, "quarantined a corrupt snapshot volume; state that is not in the log will be \
+                         fetched from peers");
                 }
                 Err(error) => return Err(error),
             }
         }
         let last = state.current.values().map(|current| current.order).max().unwrap_or(0);
         let (next, changing, state) = (AtomicU64::new(last + 1), Mutex::default(), Mutex::new(state));
-        Ok(Self(Arc::new(StoreShared { disk, next, changing, state })))
+        Ok(Self(Arc::new(StoreShared { disk, next, change_lock: changing, state })))
     }
 
     /// Begins a snapshot of `group`.
     pub fn begin(&self, group: GroupId) -> Result<SnapshotWriter> {
-        let room = self.0.disk.ensure_room(0);
-        room.map_err(|error| error.within(format_args!("beginning a snapshot of group {group}")))?;
-        self.tidy();
+        let checked = self.0.disk.ensure_space(0);
+        checked.map_err(|error| error.with_context(format_args!("beginning a snapshot of group {group}")))?;
+        self.sweep_best_effort();
         Ok(self.writer(group))
     }
 
     fn writer(&self, group: GroupId) -> SnapshotWriter {
-        SnapshotWriter::new(self.clone(), SnapshotId { group, sequence: self.0.number() })
+        SnapshotWriter::new(self.clone(), SnapshotId { group, sequence: self.0.next_sequence() })
     }
 
-    /// Makes `snapshot` the current one of its group, durably. Returns whether it is current now. It is not
-    /// if the group has one that covers more.
+    /// Durably makes `snapshot` its group's current one. Returns `false` if the group already has a newer
+    /// snapshot.
     pub fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {
         if !self.owns(snapshot) {
             return Err(SnapshotError::Foreign(snapshot.id()));
         }
         let committed = {
-            let _changing = self.0.changing.lock();
+            let _changing = self.0.change_lock.lock();
             self.0.commit(snapshot)
         };
-        self.tidy();
+        self.sweep_best_effort();
         committed
     }
 
-    /// Returns an error if the store no longer works, because a write failed for another reason than a full
-    /// or damaged disk. The store never recovers from that; it has to be opened again. This does not wait.
+    /// Returns an error if the store has failed permanently, because a write failed for a reason other than a
+    /// full disk or corruption. It must then be reopened. Does not block.
     pub fn health(&self) -> Result<()> {
-        self.0.disk.ensure_works()
+        self.0.disk.check_health()
     }
 
-    /// Returns why there is no room for snapshots, or `None` if there is. The state ends by itself once a
-    /// write has worked or space has become free. This does not wait.
+    /// Returns why the disk is too full for snapshots, or `None` if it is not. The state clears automatically
+    /// once a write succeeds or space is freed. Does not block.
     pub fn full(&self) -> Option<String> {
         self.0.disk.full()
     }
 
-    /// Returns whether there seems to be room for a snapshot of `bytes`, and no attempt failed lately. This
-    /// does not wait.
+    /// Returns whether a snapshot of `bytes` should be attempted: it appears to fit, and no recent attempt
+    /// failed. Does not block.
     pub fn admits(&self, bytes: u64) -> bool {
-        self.0.disk.room.admits(self.0.disk.place.free(), bytes)
+        self.0.disk.free_space.admits(self.0.disk.backend.free(), bytes)
     }
 
-    /// Returns a replacement for a snapshot of `group` that could not be made. It covers nothing.
-    pub fn nothing(&self, group: GroupId) -> StoredSnapshot {
+    /// Returns an empty placeholder for a snapshot of `group` that could not be built. It covers no log
+    /// entries.
+    pub fn placeholder(&self, group: GroupId) -> StoredSnapshot {
         let id = SnapshotId { group, sequence: 0 };
-        let record = SnapshotRecord { id, chunks: 0, bytes: 0, covers: Covers::default() };
+        let record = SnapshotRecord { id, chunks: 0, bytes: 0, meta: SnapshotMetadata::default() };
         StoredSnapshot::new(self.clone(), Arc::new(record), None)
     }
 
@@ -217,8 +218,8 @@ impl SnapshotStore {
         Some(StoredSnapshot::new(self.clone(), current.record.clone()?, Some(volume)))
     }
 
-    /// Returns whether `group` needs a new snapshot, whatever the current one covers. That is so if a part of
-    /// the current one is damaged, or if it was removed because of damage, until another one becomes current.
+    /// Returns whether `group` needs a new snapshot because its current one is corrupt, or was removed for
+    /// that reason. This holds until another snapshot becomes current.
     pub fn is_damaged(&self, group: GroupId) -> bool {
         let state = self.0.state.lock();
         let current = state.current.get(&group).and_then(|current| current.record.as_ref());
@@ -243,26 +244,26 @@ impl SnapshotStore {
     pub fn remove(&self, group: GroupId) -> Result<bool> {
         let was_there = self.current(group).is_some();
         let removed = {
-            let _changing = self.0.changing.lock();
+            let _changing = self.0.change_lock.lock();
             self.0.change(group, None, None)
         };
-        removed.map_err(|error| error.within(format_args!("removing the snapshot of group {group}")))?;
-        self.tidy();
+        removed.map_err(|error| error.with_context(format_args!("removing the snapshot of group {group}")))?;
+        self.sweep_best_effort();
         Ok(was_there)
     }
 
-    /// Removes the volumes that are no longer needed. Also empties one volume if all take much more space
-    /// than the current snapshots. `begin`, `commit` and `remove` do this too. If a volume cannot be removed,
-    /// the next sweep tries again.
+    /// Removes obsolete volumes, and compacts one volume if the store uses much more space than the current
+    /// snapshots need. `begin`, `commit` and `remove` also do this. A volume that cannot be removed is
+    /// retried by the next sweep.
     pub fn sweep(&self) -> Result<()> {
-        let _changing = self.0.changing.lock();
+        let _changing = self.0.change_lock.lock();
         self.0.remove_unneeded()?;
-        self.empty_the_most_wasteful()?;
+        self.compact_most_wasteful()?;
         self.0.remove_unneeded()
     }
 
-    /// Sweeps. An error is only logged: a caller does not have to fail because space was not freed.
-    fn tidy(&self) {
+    /// Sweeps and only logs errors, since failing to free space should not fail the caller.
+    fn sweep_best_effort(&self) {
         if let Err(error) = self.sweep() {
             tracing::warn!(%error, "old snapshots could not be removed");
         }
@@ -291,8 +292,8 @@ impl SnapshotStore {
 }
 
 impl StoreState {
-    /// Applies a change that was found in a volume. The last change of each group counts.
-    fn found(&mut self, volume: u64, StoreChange { order, group, record }: StoreChange) {
+    /// Applies a change read from a volume at startup. The latest change of each group wins.
+    fn recover_change(&mut self, volume: u64, StoreChange { order, group, record }: StoreChange) {
         if self.current.get(&group).is_none_or(|current| current.order < order) {
             self.current.insert(group, CurrentSnapshot { order, volume, record: record.map(Arc::new) });
         }
@@ -300,7 +301,7 @@ impl StoreState {
 }
 
 impl StoreShared {
-    fn number(&self) -> u64 {
+    fn next_sequence(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -315,7 +316,7 @@ impl StoreShared {
 
     /// Returns the volume for small snapshots and for removals.
     fn common_volume(&self) -> Arc<Volume> {
-        let common = self.state.lock().common.clone().filter(|volume| volume.takes_more());
+        let common = self.state.lock().common.clone().filter(|volume| volume.has_capacity());
         common.unwrap_or_else(|| {
             let volume = self.new_volume();
             self.state.lock().common = Some(volume.clone());
@@ -331,7 +332,7 @@ impl StoreShared {
             if old.id == id {
                 return Ok(true);
             }
-            if old.covers.last > record.covers.last {
+            if old.meta.last > record.meta.last {
                 return Ok(false);
             }
         }
@@ -340,12 +341,12 @@ impl StoreShared {
         }
         drop(state);
         let changed = self.change(id.group, Some(record), Some(volume));
-        changed.map_err(|error| error.within(format_args!("making {id} current")))?;
+        changed.map_err(|error| error.with_context(format_args!("making {id} current")))?;
         Ok(true)
     }
 
-    /// Records the new current snapshot of a group. The record goes to the volume of its chunks, so that both
-    /// exist or neither.
+    /// Records a group's new current snapshot. The record is written to the same volume as its chunks, so
+    /// that either both exist or neither does.
     fn change(
         &self,
         group: GroupId,
@@ -353,7 +354,7 @@ impl StoreShared {
         volume: Option<&Arc<Volume>>,
     ) -> Result<()> {
         let volume = volume.cloned().unwrap_or_else(|| self.common_volume());
-        let order = self.number();
+        let order = self.next_sequence();
         volume.record(&StoreChange { order, group, record: record.map(|record| (**record).clone()) })?;
         let mut state = self.state.lock();
         state

@@ -1,19 +1,19 @@
-//! One snapshot. It is written chunk by chunk, from this node's map or from the frames of another node, and
-//! then read.
+//! Writing and reading one stored snapshot. It is written chunk by chunk, from this node's map or from
+//! another node's frames.
 
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::meta::Covers;
+use crate::meta::SnapshotMetadata;
 use crate::frame;
 use crate::frame::StoreFrame;
 use crate::volume::Volume;
 use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore};
 use quorate_base::GroupId;
 use quorate_base::key::Key;
-use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_KEPT_BYTES_MIN, SNAPSHOT_KEPT_PARTS, SNAPSHOT_PIECE_BYTES, SNAPSHOT_UNFLUSHED_BYTES_MAX};
+use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_READ_BUFFER_BYTES_MIN, SNAPSHOT_READ_BUFFER_DIVISOR, SNAPSHOT_PIECE_BYTES, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 use quorate_state::snapshot::SnapshotValidator;
 
 /// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
@@ -23,9 +23,9 @@ pub struct SnapshotWriter {
     id: SnapshotId,
     chunks: u32,
     bytes: u64,
-    /// The chunks that are not written yet. A small snapshot waits here as a whole, because it shares a
-    /// volume with others.
-    waiting: Vec<Vec<u8>>,
+    /// The chunks not yet written. A small snapshot is buffered completely, because it shares a volume with
+    /// others.
+    buffered: Vec<Vec<u8>>,
     /// The volume of a large snapshot, which has its own.
     volume: Option<Arc<Volume>>,
     /// The id that the received snapshot has at the node that sends it.
@@ -40,7 +40,7 @@ impl fmt::Debug for SnapshotWriter {
 
 impl SnapshotWriter {
     pub(crate) fn new(store: SnapshotStore, id: SnapshotId) -> Self {
-        Self { store, id, chunks: 0, bytes: 0, waiting: Vec::new(), volume: None, source: None }
+        Self { store, id, chunks: 0, bytes: 0, buffered: Vec::new(), volume: None, source: None }
     }
 
     /// Returns the id that the snapshot will have.
@@ -81,7 +81,7 @@ impl SnapshotWriter {
         let sealed = frame.encode();
         self.chunks = self.chunks.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
         self.bytes += sealed.len() as u64;
-        self.waiting.push(sealed);
+        self.buffered.push(sealed);
         if self.bytes <= SNAPSHOT_UNFLUSHED_BYTES_MAX as u64 {
             return Ok(());
         }
@@ -89,27 +89,27 @@ impl SnapshotWriter {
         self.write(&volume)
     }
 
-    /// Writes the chunks that wait.
+    /// Writes the buffered chunks.
     fn write(&mut self, volume: &Volume) -> Result<()> {
-        let first = self.chunks - self.waiting.len() as u32;
-        for (index, sealed) in (first..).zip(self.waiting.drain(..)) {
+        let first = self.chunks - self.buffered.len() as u32;
+        for (index, sealed) in (first..).zip(self.buffered.drain(..)) {
             let written = (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).try_for_each(|(piece, bytes)| {
                 volume.put(self.id, &frame::piece_key(self.id, index, piece), bytes)
             });
-            written.map_err(|error| error.within(format_args!("chunk {index} of {}", self.id)))?;
+            written.map_err(|error| error.with_context(format_args!("chunk {index} of {}", self.id)))?;
         }
         Ok(())
     }
 
-    /// Makes the snapshot durable and complete. It covers `covers`. [`crate::SnapshotStore::commit`] makes it
-    /// current. Blocks on the disk.
-    pub fn finish(mut self, covers: impl Into<Covers>) -> Result<StoredSnapshot> {
+    /// Makes the snapshot durable and complete, with the metadata `meta`. [`super::SnapshotStore::commit`]
+    /// makes it current. Blocks on the disk.
+    pub fn finish(mut self, meta: impl Into<SnapshotMetadata>) -> Result<StoredSnapshot> {
         let volume = self.volume.clone().unwrap_or_else(|| self.store.0.common_volume());
         self.write(&volume)?;
         let flushed = volume.flush(self.id);
-        flushed.map_err(|error| error.within(format_args!("finishing {}", self.id)))?;
+        flushed.map_err(|error| error.with_context(format_args!("finishing {}", self.id)))?;
         let record =
-            SnapshotRecord { id: self.id, chunks: self.chunks, bytes: self.bytes, covers: covers.into() };
+            SnapshotRecord { id: self.id, chunks: self.chunks, bytes: self.bytes, meta: meta.into() };
         Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(volume)))
     }
 }
@@ -149,9 +149,9 @@ impl StoredSnapshot {
         self.record.id.group
     }
 
-    /// Returns what the snapshot covers.
-    pub fn covers(&self) -> &Covers {
-        &self.record.covers
+    /// Returns the snapshot's metadata.
+    pub fn metadata(&self) -> &SnapshotMetadata {
+        &self.record.meta
     }
 
     /// Returns the number of chunks.
@@ -199,14 +199,14 @@ impl StoredSnapshot {
         self.store.0.state.lock().damaged.insert(self.id());
     }
 
-    /// Declares that the caller reads no more for now. If no other handle uses the volume, this closes it,
+    /// Signals that the caller has finished reading for now. Closes the volume if no other handle uses it,
     /// which blocks on the disk.
-    pub fn rest(&self) {
+    pub fn close_if_unused(&self) {
         let Some(volume) = self.volume.as_ref().filter(|volume| Arc::strong_count(volume) == 2) else {
             return;
         };
-        if let Err(error) = volume.rest() {
-            tracing::warn!(snapshot = %self.id(), %error, "its database did not close");
+        if let Err(error) = volume.close_if_flushed() {
+            tracing::warn!(snapshot = %self.id(), %error, "failed to close the snapshot's database");
         }
     }
 
@@ -224,7 +224,7 @@ impl StoredSnapshot {
         let (id, missing) = (self.id(), || self.corrupt(index, CorruptReason::Missing));
         let volume = self.volume.as_ref().ok_or_else(missing)?;
         let sealed = self.read_pieces(volume, index);
-        let sealed = sealed.map_err(|error| error.within(format_args!("chunk {index} of {id}")))?;
+        let sealed = sealed.map_err(|error| error.with_context(format_args!("chunk {index} of {id}")))?;
         let sealed = sealed.ok_or_else(missing)?;
         let frame = StoreFrame::decode(&sealed).map_err(|reason| self.corrupt(index, reason))?;
         if (frame.id, frame.index) != (id, index) {
@@ -233,13 +233,14 @@ impl StoredSnapshot {
         Ok((sealed, frame))
     }
 
-    /// Returns the pieces of a chunk's frame, joined. Only a full piece can have another one behind it.
+    /// Returns the concatenated pieces of a chunk's frame. Only a full-sized piece can be followed by
+    /// another.
     fn read_pieces(&self, volume: &Volume, index: u32) -> Result<Option<Bytes>> {
-        let kept_max = (self.record.bytes as usize / SNAPSHOT_KEPT_PARTS).max(SNAPSHOT_KEPT_BYTES_MIN);
+        let cache_bytes_max = (self.record.bytes as usize / SNAPSHOT_READ_BUFFER_DIVISOR).max(SNAPSHOT_READ_BUFFER_BYTES_MIN);
         let mut pieces: Vec<Bytes> = Vec::new();
         while pieces.last().is_none_or(|last| last.len() == SNAPSHOT_PIECE_BYTES)
             && let Some(piece) =
-                volume.get(&frame::piece_key(self.id(), index, pieces.len() as u32), kept_max)?
+                volume.get(&frame::piece_key(self.id(), index, pieces.len() as u32), cache_bytes_max)?
         {
             pieces.push(piece);
         }

@@ -1,12 +1,15 @@
-//! One database of the store. It contains one large snapshot or many small ones.
+//! A volume of the snapshot store: one sled database that contains one large snapshot or many small ones.
 //!
-//! sled keeps written data in memory until the database is opened again. So the database is closed once all
-//! volumes together keep a certain number of bytes, and the next call opens it again. It also keeps what it
-//! has read: its cache has 256 parts, and the last leaf of each part never goes, which is a whole snapshot
-//! here. So the database is closed after each part of a long read as well. After its first error
-//! sled answers every call with an error. So the database is also closed after an error, and a failed read is
-//! tried once more, with no other reader. A database that fails with unflushed writes cannot even be closed.
-//! It is given up, and the volume accepts no more snapshots.
+//! The database is closed and lazily reopened to work around three sled behaviours:
+//! - sled keeps written data in memory until it is reopened. The database is closed when the total for all
+//!   volumes reaches a limit.
+//! - sled caches reads in 256 shards and never evicts the last leaf of a shard, which here adds up to a whole
+//!   snapshot. The database is closed periodically during a long read.
+//! - After its first error, sled fails every call. The database is closed after an error, and a failed read
+//!   is retried once under the write lock.
+//!
+//! A database that fails with unflushed writes cannot even be closed. It is abandoned, and the volume accepts
+//! no more snapshots.
 
 use std::io;
 use std::sync::Arc;
@@ -55,82 +58,82 @@ impl Volume {
     }
 
     /// Returns whether another small snapshot may be written to the volume.
-    pub(crate) fn takes_more(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.written.load(Ordering::Relaxed) < SNAPSHOT_VOLUME_BYTES && !self.state.read().failed
     }
 
-    /// Returns the value of `key`. Several threads can read at the same time. Closes the database after every
-    /// `kept_max` bytes that were read.
-    pub(crate) fn get(&self, key: &[u8], kept_max: usize) -> Result<Option<Bytes>> {
+    /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
+    /// `cache_bytes_max` bytes read, to drop sled's cache.
+    pub(crate) fn get(&self, key: &[u8], cache_bytes_max: usize) -> Result<Option<Bytes>> {
         let value = self.read(|database| database.get(key))?;
         let bytes = value.as_ref().map_or(0, Bytes::len);
         let before = self.read.fetch_add(bytes, Ordering::Relaxed);
-        if before < kept_max && before + bytes >= kept_max {
-            self.rest()?;
+        if before < cache_bytes_max && before + bytes >= cache_bytes_max {
+            self.close_if_flushed()?;
         }
         Ok(value)
     }
 
-    /// Returns all changes of current snapshots that the volume recorded. A damaged record is logged and left
-    /// out, as if the change had never happened.
+    /// Returns all recorded changes of a group's current snapshot. A corrupt record is logged and skipped, as
+    /// if the change had never happened.
     pub(crate) fn changes(&self) -> Result<Vec<StoreChange>> {
         let pairs = self.read(|database| database.pairs(frame::CHANGES))?;
         let mut changes = Vec::with_capacity(pairs.len());
         for (key, value) in &pairs {
             match StoreChange::decode(key, value) {
                 Ok(change) => changes.push(change),
-                Err(error) if error.is_damage() => tracing::error!(%error, "a snapshot is lost"),
+                Err(error) if error.is_damage() => tracing::error!(%error, "skipping a corrupt snapshot record; the snapshot is lost"),
                 Err(error) => return Err(error),
             }
         }
         Ok(changes)
     }
 
-    fn read<T>(&self, work: impl Fn(&dyn Database) -> io::Result<T>) -> Result<T> {
-        self.disk.ensure_works()?;
-        if let Some(Ok(found)) = self.state.read().database.as_deref().map(&work) {
-            return Ok(found);
+    fn read<T>(&self, operation: impl Fn(&dyn Database) -> io::Result<T>) -> Result<T> {
+        self.disk.check_health()?;
+        if let Some(Ok(result)) = self.state.read().database.as_deref().map(&operation) {
+            return Ok(result);
         }
         let mut state = self.state.write();
-        if let Some(found) = state.database.as_deref().map(&work) {
-            match found {
-                Ok(found) => return Ok(found),
-                Err(_) => self.let_go(&mut state),
+        if let Some(result) = state.database.as_deref().map(&operation) {
+            match result {
+                Ok(result) => return Ok(result),
+                Err(_) => self.abandon(&mut state),
             }
         }
-        let read = work(self.open(&mut state)?);
+        let read = operation(self.open(&mut state)?);
         read.map_err(|error| {
-            self.let_go(&mut state);
+            self.abandon(&mut state);
             self.disk.failed("reading", false, error)
         })
     }
 
     fn open<'s>(&self, state: &'s mut VolumeState) -> Result<&'s mut dyn Database> {
         if state.database.is_none() {
-            self.disk.ensure_works()?;
-            let opened = self.disk.place.open(self.number);
+            self.disk.check_health()?;
+            let opened = self.disk.backend.open(self.number);
             state.database = Some(opened.inspect_err(|error| {
                 if let SnapshotError::Full(why) = error {
-                    self.disk.room.met(self.disk.place.free(), why);
+                    self.disk.free_space.record_disk_full(self.disk.backend.free(), why);
                 }
             })?);
         }
         match &mut state.database {
             Some(database) => Ok(&mut **database),
-            None => Err(SnapshotError::Closed(self.disk.place.name())),
+            None => Err(SnapshotError::Closed(self.disk.backend.name())),
         }
     }
 
     /// Closes the database without another write. Unflushed writes are lost.
-    fn let_go(&self, state: &mut VolumeState) {
+    fn abandon(&self, state: &mut VolumeState) {
         let Some(database) = state.database.take() else { return };
         state.failed |= state.unflushed > 0;
         database.abandon(state.unflushed > 0);
-        self.forget_kept(state);
+        self.reset_memory_usage(state);
     }
 
-    /// Counts what was written and read no longer, since the database is not open any more.
-    fn forget_kept(&self, state: &mut VolumeState) {
+    /// Resets the memory accounting after the database was closed.
+    fn reset_memory_usage(&self, state: &mut VolumeState) {
         self.disk.resident.fetch_sub(state.resident, Ordering::Relaxed);
         self.read.store(0, Ordering::Relaxed);
         (state.unflushed, state.resident) = (0, 0);
@@ -139,22 +142,23 @@ impl Volume {
     fn write<T>(
         &self,
         state: &mut VolumeState,
-        doing: &str,
-        work: impl FnOnce(&mut dyn Database) -> io::Result<T>,
+        action: &str,
+        operation: impl FnOnce(&mut dyn Database) -> io::Result<T>,
     ) -> Result<T> {
-        work(self.open(state)?).map_err(|error| {
-            self.let_go(state);
+        operation(self.open(state)?).map_err(|error| {
+            self.abandon(state);
             state.failed = true;
-            // Damage affects only this volume. But other volumes may fail on the same full disk again and
-            // again, so such failures are counted.
+            // Corruption affects only this volume. A full disk can make one volume after another fail, so
+            // those failures are counted.
             if !is_damage(&error) {
-                self.disk.gave_up();
+                self.disk.record_abandoned();
             }
-            self.disk.failed(doing, true, error)
+            self.disk.failed(action, true, error)
         })
     }
 
-    /// Sets `key` to a part of snapshot `id`. Flushes first if many bytes wait for it.
+    /// Stores a piece of snapshot `id` under `key`. Flushes first if the limit on unflushed bytes would be
+    /// exceeded.
     pub(crate) fn put(&self, id: SnapshotId, key: &[u8], value: &[u8]) -> Result<()> {
         let mut state = self.state.write();
         if state.unflushed > 0 && state.unflushed + value.len() > self.disk.unflushed_max() {
@@ -181,25 +185,25 @@ impl Volume {
             return Err(SnapshotError::Lost(id));
         }
         self.flush_now(&mut state)?;
-        self.close_large(&mut state)
+        self.close_if_large(&mut state)
     }
 
-    /// Closes the database if it keeps a good part of what all volumes may keep in memory. No more is written to
-    /// it soon, so it would not close by itself.
-    fn close_large(&self, state: &mut VolumeState) -> Result<()> {
+    /// Closes the database if it uses at least a quarter of the memory limit of all volumes. No further write
+    /// is expected soon, so nothing else would close it.
+    fn close_if_large(&self, state: &mut VolumeState) -> Result<()> {
         if state.resident >= self.disk.resident_max() / 4 { self.close(state) } else { Ok(()) }
     }
 
     fn flush_now(&self, state: &mut VolumeState) -> Result<()> {
-        // If there is no room, nothing is written, and the database stays whole.
-        self.disk.ensure_room(state.unflushed as u64)?;
+        // Check free space first, so that a full disk does not leave the database half written.
+        self.disk.ensure_space(state.unflushed as u64)?;
         #[cfg(any(test, feature = "simulation"))]
         if let Some(kind) = self.disk.injected() {
             self.write(state, "flushing", |_| Err::<(), _>(kind.into()))?;
         }
         self.write(state, "flushing", |database| database.flush())?;
         state.unflushed = 0;
-        self.disk.room.wrote();
+        self.disk.free_space.record_write();
         let resident = self.disk.resident.load(Ordering::Relaxed);
         if resident >= self.disk.resident_max() { self.close(state) } else { Ok(()) }
     }
@@ -212,28 +216,27 @@ impl Volume {
             let sequence = change.record.as_ref().map_or(change.order, |record| record.id.sequence);
             return Err(SnapshotError::Lost(SnapshotId { group: change.group, sequence }));
         }
-        // The room is checked before anything is written, because a refused change must not become durable
-        // later.
-        self.disk.ensure_room((state.unflushed + value.len()) as u64)?;
+        // Check free space before the insert: a rejected change must not become durable with a later flush.
+        self.disk.ensure_space((state.unflushed + value.len()) as u64)?;
         self.insert(&mut state, &key, &value)?;
         self.flush_now(&mut state)?;
-        self.close_large(&mut state)
+        self.close_if_large(&mut state)
     }
 
     /// Closes the database to free its memory. The next call opens it again.
     fn close(&self, state: &mut VolumeState) -> Result<()> {
         let Some(database) = state.database.take() else { return Ok(()) };
-        self.forget_kept(state);
+        self.reset_memory_usage(state);
         database.close().map_err(|error| {
             state.failed = true;
-            self.disk.gave_up();
+            self.disk.record_abandoned();
             self.disk.failed("closing", true, error)
         })
     }
 
-    /// Closes the database for now, unless writes wait to be flushed. This frees some 80 open files and a
+    /// Closes the database unless it has unflushed writes. This releases about 80 file descriptors and the
     /// cache.
-    pub(crate) fn rest(&self) -> Result<()> {
+    pub(crate) fn close_if_flushed(&self) -> Result<()> {
         let mut state = self.state.write();
         if state.unflushed == 0 { self.close(&mut state) } else { Ok(()) }
     }
@@ -241,19 +244,19 @@ impl Volume {
     /// Removes the volume from the disk.
     pub(crate) fn remove(&self) -> Result<()> {
         let mut state = self.state.write();
-        let place = &self.disk.place;
-        let during = |error| SnapshotError::failed(format!("removing volume {}", self.number), error);
+        let backend = &self.disk.backend;
+        let with_context = |error| SnapshotError::failed(format!("removing volume {}", self.number), error);
         // The volume is emptied before the database is closed, because closing may write a little.
-        place.empty(self.number).map_err(during)?;
+        backend.empty(self.number).map_err(with_context)?;
         if let Some(database) = state.database.take()
             && let Err(error) = database.close()
         {
             // The only consequence is that the memory stays in use: the content is not needed.
-            tracing::warn!(volume = self.number, %error, "an unneeded snapshot database did not close");
-            self.disk.gave_up();
+            tracing::warn!(volume = self.number, %error, "failed to close an obsolete snapshot database");
+            self.disk.record_abandoned();
         }
-        self.forget_kept(&mut state);
-        place.remove(self.number).map_err(during)
+        self.reset_memory_usage(&mut state);
+        backend.remove(self.number).map_err(with_context)
     }
 }
 
@@ -266,21 +269,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_reads_while_others_do() {
+    fn reads_run_concurrently() {
         let disk = Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default())));
-        let (volume, (tell, told)) = (Volume::new(1, disk), channel());
+        let (volume, (sender, receiver)) = (Volume::new(1, disk), channel());
         volume.put(SnapshotId { group: 1, sequence: 1 }, b"key", b"value").unwrap();
         let reads = volume.state.read();
         std::thread::scope(|scope| {
-            scope.spawn(|| tell.send(volume.get(b"key", usize::MAX).unwrap()).unwrap());
-            let value = told.recv_timeout(Duration::from_secs(30));
+            scope.spawn(|| sender.send(volume.get(b"key", usize::MAX).unwrap()).unwrap());
+            let value = receiver.recv_timeout(Duration::from_secs(30));
             drop(reads);
             assert_eq!(value.unwrap().unwrap(), b"value"[..]);
         });
     }
 
     #[test]
-    fn a_long_read_closes_the_database_after_each_part() {
+    fn long_read_closes_database_periodically() {
         let disk = Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default())));
         let (volume, id) = (Volume::new(1, disk), SnapshotId { group: 1, sequence: 1 });
         volume.put(id, b"key", b"value").unwrap();

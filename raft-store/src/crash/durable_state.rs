@@ -1,4 +1,5 @@
-//! What the disks may hold of one group: what was reported durable, or that and some of what was asked for since.
+//! The crash model of one group's log: the acknowledged state, plus any prefix of the operations submitted
+//! since.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,16 +7,16 @@ use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 
 use crate::{LogId, RaftEntry, Vote};
 
-/// What the log holds of a group.
+/// The contents of one group's log.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Held {
+pub(super) struct LogContents {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
     pub(super) entries: BTreeMap<u64, RaftEntry>,
 }
 
-impl Held {
-    /// The index behind the last entry.
+impl LogContents {
+    /// Returns the index after the last entry.
     pub(super) fn end(&self) -> u64 {
         let last = self.entries.keys().next_back().copied().or(self.purged.map(|id| id.index));
         last.map_or(0, |last| last + 1)
@@ -27,35 +28,35 @@ impl Held {
     }
 }
 
-/// The states a log may be found in after a crash, in the order they were asked for. The first is durable.
+/// The states in which a log may be found after a crash, in submission order. The first is durable.
 #[derive(Debug)]
-pub(super) struct Log {
-    states: VecDeque<Held>,
+pub(super) struct LogModel {
+    states: VecDeque<LogContents>,
     /// Number of the first state.
     first: u64,
-    /// Appends not reported yet, and the numbers of the states behind them.
+    /// The unacknowledged appends, each with the number of its resulting state.
     reports: VecDeque<(u64, Receiver<std::io::Result<()>>)>,
 }
 
-impl Log {
-    pub(super) fn new(found: Held) -> Self {
+impl LogModel {
+    pub(super) fn new(found: LogContents) -> Self {
         Self { states: [found].into(), first: 0, reports: VecDeque::new() }
     }
 
-    /// What the log shows its readers now.
-    pub(super) fn shown(&self) -> &Held {
+    /// Returns the state that readers of the log see now.
+    pub(super) fn visible(&self) -> &LogContents {
         self.states.back().expect("there is always one")
     }
 
-    /// Notes that a change was asked for. Gives the number of the state behind it.
-    pub(super) fn ask(&mut self, change: impl FnOnce(&mut Held)) -> u64 {
-        let mut after = self.shown().clone();
+    /// Records a submitted change. Returns the number of the resulting state.
+    pub(super) fn submit(&mut self, change: impl FnOnce(&mut LogContents)) -> u64 {
+        let mut after = self.visible().clone();
         change(&mut after);
         self.states.push_back(after);
         self.first + self.states.len() as u64 - 1
     }
 
-    /// Notes that state `number` is durable, and so what came before it.
+    /// Records that state `number` is durable, and therefore all earlier ones.
     pub(super) fn durable(&mut self, number: u64) {
         while self.first < number {
             self.states.pop_front();
@@ -67,11 +68,11 @@ impl Log {
         self.reports.push_back((number, report));
     }
 
-    /// Takes note of the appends that were reported durable.
-    pub(super) fn hear(&mut self) {
+    /// Processes the acknowledgements of appends.
+    pub(super) fn poll_acks(&mut self) {
         while let Some((number, report)) = self.reports.front_mut() {
-            let (number, heard) = (*number, report.try_recv());
-            match heard {
+            let (number, result) = (*number, report.try_recv());
+            match result {
                 Ok(Ok(())) => self.durable(number),
                 Ok(Err(_)) => {}
                 Err(TryRecvError::Empty) => return,
@@ -82,7 +83,7 @@ impl Log {
     }
 
     /// Fails unless `found` is one of the states.
-    pub(super) fn check(&self, found: &Held) {
+    pub(super) fn check(&self, found: &LogContents) {
         assert!(self.states.contains(found), "found {found:#?}\ninstead of one of {:#?}", self.states);
     }
 }

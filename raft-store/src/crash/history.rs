@@ -1,4 +1,4 @@
-//! What a group has agreed on, entry by entry, and the state after each: what every replica must come to.
+//! A group's reference history: its committed entries, and the state that every replica must have after each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
 
 use quorate_base::GroupId;
-use quorate_state::command::{AssignSlots, Command, Condition, Content, Delete, Expiry, Incr, Packer, Set};
+use quorate_state::command::{AssignSlots, Command, Condition, Content, Delete, Expiry, Incr, BatchBuilder, Set};
 use quorate_base::key::Key;
 use quorate_state::map::{Lookup, SlotSet, TtlMap};
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 use crate::{ApplyObserver, GroupSnapshot, GroupStateMachine, LeaderId, LogId, Membership, Payload, RaftEntry, StoredMembership};
 use quorate_snapshots::faulty::FaultySnapshots;
 
 /// Entries of a group's whole history.
 pub(super) const ENTRIES: u64 = 40;
-/// How many entries one leader makes, about.
-const ENTRIES_OF_A_LEADER: u64 = 8;
+/// The average number of entries per leader.
+const ENTRIES_PER_LEADER: u64 = 8;
 const KEYS: u64 = 6;
 /// A few of these fill a segment.
 const VALUE_BYTES_MAX: u64 = 120;
@@ -29,17 +29,17 @@ pub(super) struct History {
     pub(super) group: GroupId,
     entries: Vec<RaftEntry>,
     states: Vec<State>,
-    /// Another replica's snapshots, made when first asked for.
+    /// Another replica's snapshots, built lazily.
     snapshots: Mutex<BTreeMap<u64, GroupSnapshot>>,
 }
 
 impl History {
-    pub(super) fn new(group: GroupId, chance: &mut Chance) -> Arc<Self> {
+    pub(super) fn new(group: GroupId, rng: &mut TestRng) -> Arc<Self> {
         let (mut term, mut entries) = (2, Vec::new());
         for index in 0..ENTRIES {
-            term += 2 * u64::from(chance.below(ENTRIES_OF_A_LEADER) == 0);
+            term += 2 * u64::from(rng.below(ENTRIES_PER_LEADER) == 0);
             let log_id = LogId { leader_id: LeaderId::new(term, 1), index };
-            entries.push(RaftEntry { log_id, payload: payload(index, chance) });
+            entries.push(RaftEntry { log_id, payload: payload(index, rng) });
         }
         let states = states(group, &entries);
         Arc::new(Self { group, entries, states, snapshots: Mutex::default() })
@@ -59,20 +59,21 @@ impl History {
         self.entry(index).log_id
     }
 
-    /// An entry at `index` of a leader that was elected after the one of the entry before `from`, and told nobody.
+    /// Returns a conflicting entry at `index`, from a leader that was elected after entry `from - 1` and
+    /// never replicated it.
     pub(super) fn diverging(&self, from: u64, index: u64) -> RaftEntry {
         let term = from.checked_sub(1).map_or(2, |before| self.id(before).leader_id.term) + 1;
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         packer.push(&set(0, Bytes::from_static(b"never committed"), Expiry::Never));
         let log_id = LogId { leader_id: LeaderId::new(term, 9), index };
         RaftEntry { log_id, payload: Payload::Normal(packer.finish(u64::MAX >> 1, index)) }
     }
 
-    /// The snapshot another replica took behind entry `index`.
+    /// Returns another replica's snapshot as of entry `index`.
     pub(super) async fn snapshot(self: &Arc<Self>, index: u64) -> GroupSnapshot {
-        let known = self.snapshots.lock().get(&index).cloned();
-        if let Some(known) = known {
-            return known;
+        let cached = self.snapshots.lock().get(&index).cloned();
+        if let Some(model) = cached {
+            return model;
         }
         let store = FaultySnapshots::default().open_store().unwrap();
         let mut peer = GroupStateMachine::new(self.group, store, self.clone());
@@ -93,40 +94,40 @@ impl History {
         set.unwrap_or_default()
     }
 
-    /// Fails unless `map` is the state behind entry `last`, to the byte.
+    /// Asserts that `map` is byte for byte the state after entry `last`.
     pub(super) fn check(&self, last: &LogId, map: &TtlMap) {
         self.applied(last, map);
-        let wanted = self.states[last.index as usize].digest;
-        assert_eq!(map.digest(), wanted, "group {}: another state behind {last}", self.group);
+        let expected = self.states[last.index as usize].digest;
+        assert_eq!(map.digest(), expected, "group {}: wrong state after {last}", self.group);
     }
 }
 
-/// Whatever a state machine makes visible is compared at that moment.
+/// Checks every state that a state machine makes visible.
 impl ApplyObserver for History {
     fn applied(&self, last: &LogId, map: &TtlMap) {
         assert_eq!(*last, self.id(last.index), "group {}: applied what was not committed", self.group);
-        let wanted = &self.states[last.index as usize].shown;
-        assert_eq!(shown(map), *wanted, "group {}: another state behind {last}", self.group);
+        let expected = &self.states[last.index as usize].summary;
+        assert_eq!(summarize(map), *expected, "group {}: wrong state after {last}", self.group);
     }
 
     fn restored(&self, map: &TtlMap) {
-        let shown = shown(map);
-        let known = self.states.iter().any(|state| state.shown == shown);
-        assert!(known, "group {}: a state that never was", self.group);
+        let summary = summarize(map);
+        let is_known = self.states.iter().any(|state| state.summary == summary);
+        assert!(is_known, "group {}: restored a state that is not in the history", self.group);
     }
 }
 
-/// The state behind an entry.
+/// The state after an entry.
 struct State {
-    /// What is compared at every entry: a digest visits every slot there is.
-    shown: Shown,
+    /// The cheap summary that is compared after every entry, since a digest visits every slot.
+    summary: Summary,
     digest: u64,
 }
 
 /// Group time, the last version, and every key.
-type Shown = (u64, u64, Vec<Lookup>);
+type Summary = (u64, u64, Vec<Lookup>);
 
-fn shown(map: &TtlMap) -> Shown {
+fn summarize(map: &TtlMap) -> Summary {
     (map.time_ms(), map.version(), (0..2 * KEYS).map(|number| map.get(&key(number))).collect())
 }
 
@@ -136,7 +137,7 @@ fn states(group: GroupId, entries: &[RaftEntry]) -> Vec<State> {
         if let Payload::Normal(packed) = &entry.payload {
             map.apply(packed).unwrap();
         }
-        State { shown: shown(&map), digest: map.digest() }
+        State { summary: summarize(&map), digest: map.digest() }
     };
     entries.iter().map(after).collect()
 }
@@ -150,29 +151,29 @@ fn set(number: u64, value: Bytes, expiry: Expiry) -> Command {
     Command::Set(Set { key, value, content, expiry, condition })
 }
 
-/// The second entry makes all slots the group's own; without it the others change nothing.
-fn payload(index: u64, chance: &mut Chance) -> Payload {
-    let mut packer = Packer::new();
-    match (index, chance.below(8)) {
+/// The second entry assigns all slots to the group; without it, the others would change nothing.
+fn payload(index: u64, rng: &mut TestRng) -> Payload {
+    let mut packer = BatchBuilder::new();
+    match (index, rng.below(8)) {
         (0, _) | (_, 0) if index != 1 => {
             return Payload::Membership(Membership::new_with_defaults(vec![[1, 2, 3].into()], [index + 10]));
         }
         (1, _) => packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() })),
         (_, 1) => return Payload::Blank,
-        _ => (0..=chance.below(2)).for_each(|_| packer.push(&command(chance))),
+        _ => (0..=rng.below(2)).for_each(|_| packer.push(&command(rng))),
     };
     // Not every entry moves time, and some let keys expire.
     Payload::Normal(packer.finish(index / 2 * 1000, index))
 }
 
-/// Counters above all, so that an entry applied twice, or not at all, shows.
-fn command(chance: &mut Chance) -> Command {
-    let number = chance.below(KEYS);
-    match chance.below(6) {
+/// Mostly counter increments, which reveal an entry that is applied twice or skipped.
+fn command(rng: &mut TestRng) -> Command {
+    let number = rng.below(KEYS);
+    match rng.below(6) {
         0 => Command::Delete(Delete { key: key(number), condition: Condition::None }),
         1 | 2 => {
-            let value = vec![chance.below(256) as u8; chance.below(VALUE_BYTES_MAX) as usize];
-            set(number, value.into(), Expiry::AfterMs(1000 + chance.below(9000)))
+            let value = vec![rng.below(256) as u8; rng.below(VALUE_BYTES_MAX) as usize];
+            set(number, value.into(), Expiry::AfterMs(1000 + rng.below(9000)))
         }
         _ => {
             Command::Incr(Incr { key: key(KEYS + number), by: 1, init: Some(0), condition: Condition::None })

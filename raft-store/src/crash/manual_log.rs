@@ -1,4 +1,4 @@
-//! A log that writes when it is told to, or when a caller waits for it: the same each time.
+//! A deterministic WAL driver that writes only on request, or when a caller waits for it.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -8,22 +8,21 @@ use parking_lot::Mutex;
 
 use quorate_wal::LogSteps;
 
-/// The steps of a log, for all replicas of a node.
-pub(super) struct ByHand(pub(super) Mutex<LogSteps>);
+/// Drives the log for all replicas of a node.
+pub(super) struct ManualDriver(pub(super) Mutex<LogSteps>);
 
-impl ByHand {
-    /// Writes and syncs what waits, as one batch, and tells those who wait for it.
+impl ManualDriver {
+    /// Writes and syncs the queued operations as one batch, and runs their callbacks.
     pub(super) fn flush(&self) {
         self.0.lock().step();
     }
 
-    /// What the log does when nothing came for a while.
-    pub(super) fn rest(&self) {
+    /// Runs the log's idle maintenance.
+    pub(super) fn idle(&self) {
         self.0.lock().seal();
     }
 
-    /// Runs `work` to its end, and flushes when it waits for what it has just asked the log for; not when it waits
-    /// for something else.
+    /// Runs `work` to completion, flushing whenever it waits for a log operation that it has just submitted.
     pub(super) async fn drive<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {

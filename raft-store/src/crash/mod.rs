@@ -1,17 +1,17 @@
-//! Power loss over log and snapshots together, at every operation of either in turn.
+//! Crash tests that inject a power loss at every disk operation of the log and the snapshot store.
 //!
-//! A plan of steps (append, vote, apply, build, purge, install, …) is drawn from a seed and led once without a fault,
-//! which counts the operations on the disks. Then it is led again for each of them, with the power going there:
-//! what was not synced is lost or torn as the seed says, the node starts as it would, often losing power once more
-//! while it does, and the rest of the plan follows.
+//! A plan of steps (append, vote, apply, build, purge, install, …) is generated from a seed and run once
+//! without faults, to count its disk operations. It is then rerun once for each operation, with a power loss
+//! there: unsynced data is lost or torn according to the seed, the node restarts (often losing power again
+//! during startup), and the rest of the plan runs.
 //!
-//! The real [`GroupLog`] and [`GroupStateMachine`] run on the faulty twins of their disks, called as openraft calls them,
-//! and started by openraft's own `StorageHelper`. What is found after each crash is compared with what was reported durable
-//! and what was asked for since: votes, entries, purges, snapshots. Everything a state machine ever shows is compared
-//! with the one history of its group.
+//! The real [`GroupLog`] and [`GroupStateMachine`] run on fault-injecting disks, are called as openraft would
+//! call them, and are started by openraft's `StorageHelper`. After each crash, the recovered votes, entries,
+//! purges and snapshots are compared with what was acknowledged and what was still pending. Every state that
+//! a state machine exposes is compared with its group's reference history.
 //!
-//! [`GroupLog`]: crate::GroupLog
-//! [`GroupStateMachine`]: crate::GroupStateMachine
+//! [`GroupLog`]: crate::raft::GroupLog
+//! [`GroupStateMachine`]: crate::raft::GroupStateMachine
 
 mod manual_log;
 mod durable_state;

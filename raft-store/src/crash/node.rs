@@ -1,20 +1,20 @@
-//! A node's disks, on one supply of power, and the lives led on them.
+//! A test node for crash tests: its disks, their shared power supply, and its replicas.
 
 use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::manual_log::ByHand;
+use super::manual_log::ManualDriver;
 use super::plan::Step;
-use super::replica::{Known, Replica};
-use quorate_base::power_loss::{Chance, Power};
+use super::replica::{ReplicaModel, Replica};
+use quorate_base::power_loss::{TestRng, Power};
 use quorate_snapshots::SnapshotStore;
 use quorate_snapshots::faulty::FaultySnapshots;
 use quorate_wal::testing::FaultyDisk;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 
-/// Small segments and a small cache: rotation, removal, moving and reads from disk all the time.
+/// Small segments and a small cache, to exercise rotation, removal, compaction and disk reads constantly.
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
     segments_max: 3,
@@ -29,11 +29,11 @@ const OPTIONS: WalOptions = WalOptions {
 /// What a node's replicas share.
 pub(super) struct Stores {
     pub(super) log: SharedLog,
-    pub(super) writer: ByHand,
+    pub(super) writer: ManualDriver,
     pub(super) snapshots: SnapshotStore,
 }
 
-/// The machine: what survives a life.
+/// The hardware that survives a crash.
 #[derive(Default)]
 pub(super) struct Machine {
     log: FaultyDisk,
@@ -42,24 +42,24 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// The same disks, as the loss of power or the death of the process now leaves them, on another supply.
-    pub(super) fn after_crash(&self, power: Power, chance: &mut Chance) -> Self {
-        let log = if chance.below(3) == 0 { self.log.after_kill() } else { self.log.crash(chance) };
-        let (log, snapshots) = (log.on(power.clone()), self.snapshots.crash(chance).on(power.clone()));
+    /// Returns the disks as a power loss or process kill would leave them now, on a new power supply.
+    pub(super) fn after_crash(&self, power: Power, rng: &mut TestRng) -> Self {
+        let log = if rng.below(3) == 0 { self.log.after_kill() } else { self.log.crash(rng) };
+        let (log, snapshots) = (log.with_power(power.clone()), self.snapshots.crash(rng).with_power(power.clone()));
         Self { log, snapshots, power }
     }
 
-    pub(super) fn on(self, power: Power) -> Self {
-        Self { log: self.log.on(power.clone()), snapshots: self.snapshots.on(power.clone()), power }
+    pub(super) fn with_power(self, power: Power) -> Self {
+        Self { log: self.log.with_power(power.clone()), snapshots: self.snapshots.with_power(power.clone()), power }
     }
 
     fn open(&self) -> io::Result<Stores> {
         let log = SharedLog::open_stepped(Arc::new(self.log.clone()), OPTIONS);
         let (log, writer) = log.map_err(|error| match error {
             WalError::Io { source, .. } => source,
-            error => panic!("a crash must never look like damage: {error}"),
+            error => panic!("a crash must never look like corruption: {error}"),
         })?;
-        Ok(Stores { log, writer: ByHand(Mutex::new(writer)), snapshots: self.snapshots.open_store()? })
+        Ok(Stores { log, writer: ManualDriver(Mutex::new(writer)), snapshots: self.snapshots.open_store()? })
     }
 }
 
@@ -70,19 +70,19 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Opens what is on the machine's disks, which must be what is known of each group. With an error comes what is
-    /// known then.
-    pub(super) async fn open(machine: &Machine, known: Vec<Known>) -> Result<Self, (io::Error, Vec<Known>)> {
+    /// Opens the machine's disks and checks them against each group's model. On error, also returns the
+    /// updated models.
+    pub(super) async fn open(machine: &Machine, model: Vec<ReplicaModel>) -> Result<Self, (io::Error, Vec<ReplicaModel>)> {
         let stores = match machine.open() {
             Ok(stores) => stores,
-            Err(error) => return Err((error, known)),
+            Err(error) => return Err((error, model)),
         };
-        let (mut replicas, mut waiting) = (Vec::new(), known.into_iter());
-        while let Some(known) = waiting.next() {
-            match Replica::open(&stores, known).await {
+        let (mut replicas, mut waiting) = (Vec::new(), model.into_iter());
+        while let Some(model) = waiting.next() {
+            match Replica::open(&stores, model).await {
                 Ok(replica) => replicas.push(replica),
                 Err((error, failed)) => {
-                    let opened = replicas.into_iter().map(|replica: Replica| replica.known);
+                    let opened = replicas.into_iter().map(|replica: Replica| replica.model);
                     return Err((error, opened.chain([failed]).chain(waiting).collect()));
                 }
             }
@@ -90,11 +90,11 @@ impl Node {
         Ok(Self { stores, replicas })
     }
 
-    /// Takes one step.
-    pub(super) async fn take(&mut self, (group, step): (usize, Step)) -> io::Result<()> {
-        let taken = self.replicas[group].take(step, &self.stores).await;
-        self.hear();
-        taken?;
+    /// Runs one step.
+    pub(super) async fn run_step(&mut self, (group, step): (usize, Step)) -> io::Result<()> {
+        let result = self.replicas[group].run_step(step, &self.stores).await;
+        self.poll_acks();
+        result?;
         self.replicas[group].check().await
     }
 
@@ -103,17 +103,17 @@ impl Node {
         for replica in &mut self.replicas {
             replica.finish(&self.stores).await?;
         }
-        self.hear();
+        self.poll_acks();
         self.replicas.iter().for_each(Replica::check_end);
         Ok(())
     }
 
-    fn hear(&mut self) {
-        self.replicas.iter_mut().for_each(|replica| replica.known.held.hear());
+    fn poll_acks(&mut self) {
+        self.replicas.iter_mut().for_each(|replica| replica.model.log.poll_acks());
     }
 
-    /// What outlives it.
-    pub(super) fn into_known(self) -> Vec<Known> {
-        self.replicas.into_iter().map(|replica| replica.known).collect()
+    /// Returns the models, which outlive the node.
+    pub(super) fn into_models(self) -> Vec<ReplicaModel> {
+        self.replicas.into_iter().map(|replica| replica.model).collect()
     }
 }

@@ -1,11 +1,12 @@
-//! What is done to the replicas of a node, drawn from a seed.
+//! Random test plans: sequences of steps for a node's replicas, generated from a seed.
 
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 
-/// One step for one group, as openraft or the node would take it. What does not fit the group's state does nothing.
+/// One step for one group, as openraft or the node would perform it. A step that does not fit the group's
+/// state does nothing.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// Append committed entries: so many, behind those the log has. Others in their place are truncated first.
+    /// Append this many committed entries, truncating conflicting entries first.
     Append(u64),
     /// Append entries that will never be committed.
     Diverge(u64),
@@ -13,43 +14,43 @@ pub(super) enum Step {
     Vote,
     /// Let the log write.
     Flush,
-    /// Let the log write, and have nothing to do for a while.
-    Rest,
-    /// Apply so many more of the entries the log has.
+    /// Let the log write, and then become idle.
+    Idle,
+    /// Apply this many more entries from the log.
     Apply(u64),
     /// Begin a snapshot.
     Freeze,
     /// Build the one that was begun.
     Build,
-    /// Purge what the snapshot holds, but for so many entries.
+    /// Purge the entries that the snapshot covers, except for this many.
     Purge(u64),
-    /// Install a snapshot that is so far ahead of what was applied.
+    /// Install a snapshot that is this far ahead of the applied index.
     Install(u64),
-    /// Give up the replica's space.
+    /// Delete the replica's data.
     Retire,
     /// Sweep the snapshots.
     Sweep,
-    /// Write what is current to other volumes.
+    /// Copy the current snapshots to other volumes.
     Rewrite,
 }
 
 /// Steps, each with the number of its group.
-pub(super) fn plan(groups: u64, steps: u64, chance: &mut Chance) -> Vec<(usize, Step)> {
-    (0..steps).map(|_| (chance.below(groups) as usize, step(chance))).collect()
+pub(super) fn plan(groups: u64, steps: u64, rng: &mut TestRng) -> Vec<(usize, Step)> {
+    (0..steps).map(|_| (rng.below(groups) as usize, step(rng))).collect()
 }
 
-fn step(chance: &mut Chance) -> Step {
-    match chance.below(40) {
-        0..8 => Step::Append(1 + chance.below(5)),
-        8..12 => Step::Diverge(1 + chance.below(4)),
+fn step(rng: &mut TestRng) -> Step {
+    match rng.below(40) {
+        0..8 => Step::Append(1 + rng.below(5)),
+        8..12 => Step::Diverge(1 + rng.below(4)),
         12..14 => Step::Vote,
         14..18 => Step::Flush,
-        18 => Step::Rest,
-        19..25 => Step::Apply(1 + chance.below(6)),
+        18 => Step::Idle,
+        19..25 => Step::Apply(1 + rng.below(6)),
         25..28 => Step::Freeze,
         28..31 => Step::Build,
-        31..34 => Step::Purge(chance.below(3)),
-        34..37 => Step::Install(1 + chance.below(8)),
+        31..34 => Step::Purge(rng.below(3)),
+        34..37 => Step::Install(1 + rng.below(8)),
         37 => Step::Retire,
         38 => Step::Sweep,
         _ => Step::Rewrite,

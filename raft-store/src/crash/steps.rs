@@ -1,4 +1,4 @@
-//! The steps of a plan, taken as openraft or the node would take them.
+//! Execution of a test plan's steps, as openraft or the node would perform them.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use openraft::storage::{
 use openraft::type_config::TypeConfigExt as _;
 use openraft::vote::RaftLeaderId as _;
 
-use super::durable_state::Held;
+use super::durable_state::LogContents;
 use super::history::ENTRIES;
 use super::node::Stores;
 use super::plan::Step;
@@ -16,14 +16,14 @@ use super::replica::Replica;
 use crate::{GroupStateMachine, LeaderId, LogId, RaftEntry, TypeConfig, Vote, recovery};
 
 impl Replica {
-    pub(super) async fn take(&mut self, step: Step, stores: &Stores) -> io::Result<()> {
+    pub(super) async fn run_step(&mut self, step: Step, stores: &Stores) -> io::Result<()> {
         match step {
             Step::Append(count) => self.append(count, stores).await,
             Step::Diverge(count) => self.diverge(count).await,
             Step::Vote => self.vote(stores).await,
             Step::Apply(count) => self.apply(count).await,
             Step::Freeze => {
-                self.begun = Some((self.machine.get_snapshot_builder().await, self.applied()));
+                self.pending_snapshot = Some((self.machine.get_snapshot_builder().await, self.applied()));
                 Ok(())
             }
             Step::Build => self.build().await,
@@ -34,9 +34,9 @@ impl Replica {
                 stores.writer.flush();
                 Ok(())
             }
-            Step::Rest => {
+            Step::Idle => {
                 stores.writer.flush();
-                stores.writer.rest();
+                stores.writer.idle();
                 Ok(())
             }
             Step::Sweep => Ok(stores.snapshots.sweep()?),
@@ -45,18 +45,18 @@ impl Replica {
     }
 
     pub(super) async fn append(&mut self, count: u64, stores: &Stores) -> io::Result<()> {
-        let from = self.known.agreed_end();
-        if from < self.known.held.shown().end() {
+        let from = self.model.agreed_end();
+        if from < self.model.log.visible().end() {
             self.truncate(from, stores).await?;
         }
-        let entries = self.known.history.entries(from..ENTRIES.min(from + count));
+        let entries = self.model.history.entries(from..ENTRIES.min(from + count));
         self.append_all(entries).await
     }
 
     async fn diverge(&mut self, count: u64) -> io::Result<()> {
-        let (from, end) = (self.known.agreed_end(), self.known.held.shown().end());
+        let (from, end) = (self.model.agreed_end(), self.model.log.visible().end());
         let entries =
-            (end..(end + count).min(ENTRIES)).map(|index| self.known.history.diverging(from, index));
+            (end..(end + count).min(ENTRIES)).map(|index| self.model.history.diverging(from, index));
         self.append_all(entries.collect()).await
     }
 
@@ -64,69 +64,70 @@ impl Replica {
         if entries.is_empty() {
             return Ok(());
         }
-        let (tell, told) = TypeConfig::oneshot();
+        let (sender, receiver) = TypeConfig::oneshot();
         let added = entries.clone();
-        self.log.append(entries, IOFlushed::signal(tell)).await?;
+        self.log.append(entries, IOFlushed::signal(sender)).await?;
         let number =
-            self.known.held.ask(|held| held.entries.extend(added.into_iter().map(|e| (e.log_id.index, e))));
-        self.known.held.expect_report(number, told);
+            self.model.log.submit(|contents| contents.entries.extend(added.into_iter().map(|e| (e.log_id.index, e))));
+        self.model.log.expect_report(number, receiver);
         Ok(())
     }
 
     /// Removes entries from `from` on.
     async fn truncate(&mut self, from: u64, stores: &Stores) -> io::Result<()> {
-        let last = from.checked_sub(1).map(|last| self.known.history.id(last));
-        let number = self.known.held.ask(|held| drop(held.entries.split_off(&from)));
+        let last = from.checked_sub(1).map(|last| self.model.history.id(last));
+        let number = self.model.log.submit(|contents| drop(contents.entries.split_off(&from)));
         stores.writer.drive(self.log.truncate_after(last)).await?;
-        self.known.held.durable(number);
+        self.model.log.durable(number);
         Ok(())
     }
 
     async fn vote(&mut self, stores: &Stores) -> io::Result<()> {
-        let term = self.known.held.shown().vote.map_or(0, |vote| vote.leader_id.term) + 1;
+        let term = self.model.log.visible().vote.map_or(0, |vote| vote.leader_id.term) + 1;
         let vote = Vote { leader_id: LeaderId::new(term, 1 + term % 3), committed: term.is_multiple_of(2) };
-        let number = self.known.held.ask(|held| held.vote = Some(vote));
+        let number = self.model.log.submit(|contents| contents.vote = Some(vote));
         stores.writer.drive(self.log.save_vote(&vote)).await?;
-        self.known.held.durable(number);
+        self.model.log.durable(number);
         Ok(())
     }
 
-    /// As a follower may: entries that a majority has, durable here or not. The history compares the state.
+    /// Like a follower, applies committed entries whether or not they are durable locally. The history checks
+    /// the state.
     pub(super) async fn apply(&mut self, count: u64) -> io::Result<()> {
         let from = self.next_to_apply();
-        let end = self.known.agreed_end().min(from + count);
+        let end = self.model.agreed_end().min(from + count);
         if from >= end {
             return Ok(());
         }
         let entries = self.log.try_get_log_entries(from..end).await?;
-        assert_eq!(entries, self.known.history.entries(from..end));
-        self.log.save_committed(Some(self.known.history.id(end - 1))).await?;
+        assert_eq!(entries, self.model.history.entries(from..end));
+        self.log.save_committed(Some(self.model.history.id(end - 1))).await?;
         let entries = entries.into_iter().map(|entry| Ok((entry, None)));
         self.machine.apply(futures_util::stream::iter(entries)).await
     }
 
     async fn build(&mut self) -> io::Result<()> {
-        let Some((mut builder, last)) = self.begun.take() else { return Ok(()) };
-        // It does not take the place of one that was installed meanwhile and covers more.
-        let current = last.max(self.known.snapshots[0]);
-        self.known.snapshots.push(current);
+        let Some((mut builder, last)) = self.pending_snapshot.take() else { return Ok(()) };
+        // The built snapshot does not replace a newer one that was installed meanwhile.
+        let current = last.max(self.model.snapshots[0]);
+        self.model.snapshots.push(current);
         assert_eq!(builder.build_snapshot().await?.meta.last_log_id, last);
-        self.known.snapshots = vec![current];
+        self.model.snapshots = vec![current];
         Ok(())
     }
 
     async fn purge_behind(&mut self, keep: u64) -> io::Result<()> {
-        let Some(last) = self.known.snapshots[0] else { return Ok(()) };
+        let Some(last) = self.model.snapshots[0] else { return Ok(()) };
         let upto = last.index.saturating_sub(keep);
-        self.purge(self.known.history.id(upto)).await
+        self.purge(self.model.history.id(upto)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        if self.known.held.shown().purged >= Some(upto) {
+        if self.model.log.visible().purged >= Some(upto) {
             return Ok(());
         }
         self.log.purge(upto).await?;
-        self.known.held.ask(|held| held.purge(upto));
+        self.model.log.submit(|contents| contents.purge(upto));
         Ok(())
     }
 
@@ -136,36 +137,36 @@ impl Replica {
         if index < self.next_to_apply() {
             return Ok(());
         }
-        let sent = self.known.history.snapshot(index).await;
-        let mut writer = stores.snapshots.begin(self.known.history.group)?;
+        let sent = self.model.history.snapshot(index).await;
+        let mut writer = stores.snapshots.begin(self.model.history.group)?;
         for chunk in 0..sent.snapshot.chunks() {
             writer.put_raw(&sent.snapshot.read_raw(chunk)?)?;
         }
         let received = writer.finish(crate::stored_meta(&sent.meta))?;
-        let local = self.known.held.shown().entries.get(&index).map(|entry| entry.log_id);
-        if local.is_some_and(|local| local != self.known.history.id(index)) {
+        let local = self.model.log.visible().entries.get(&index).map(|entry| entry.log_id);
+        if local.is_some_and(|local| local != self.model.history.id(index)) {
             self.truncate(self.next_to_apply(), stores).await?;
         }
         let last = sent.meta.last_log_id;
-        self.known.snapshots.push(last);
+        self.model.snapshots.push(last);
         self.machine.install_snapshot(&sent.meta, received).await?;
-        self.known.snapshots = vec![last];
-        self.purge(self.known.history.id(index)).await
+        self.model.snapshots = vec![last];
+        self.purge(self.model.history.id(index)).await
     }
 
-    /// As a node does that its group has gone on without.
+    /// Deletes the replica's data, as a node does after it was removed from the group.
     async fn retire(&mut self, stores: &Stores) -> io::Result<()> {
-        let number = self.known.held.ask(|held| *held = Held { vote: held.vote, ..Held::default() });
-        self.known.snapshots.push(None);
-        let group = self.known.history.group;
+        let number = self.model.log.submit(|contents| *contents = LogContents { vote: contents.vote, ..LogContents::default() });
+        self.model.snapshots.push(None);
+        let group = self.model.history.group;
         stores.writer.drive(recovery::clear(&stores.log, &stores.snapshots, group)).await?;
-        self.known.held.durable(number);
-        self.known.snapshots = vec![None];
-        self.begun = None;
+        self.model.log.durable(number);
+        self.model.snapshots = vec![None];
+        self.pending_snapshot = None;
         self.machine = GroupStateMachine::new(
-            self.known.history.group,
+            self.model.history.group,
             stores.snapshots.clone(),
-            self.known.history.clone(),
+            self.model.history.clone(),
         );
         Ok(())
     }

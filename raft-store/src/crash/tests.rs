@@ -7,16 +7,16 @@ use futures_util::FutureExt as _;
 use super::history::History;
 use super::node::{Machine, Node};
 use super::plan::{Step, plan};
-use super::replica::Known;
-use quorate_base::power_loss::{Chance, Power};
+use super::replica::ReplicaModel;
+use quorate_base::power_loss::{TestRng, Power};
 
-/// Plans of the everyday form.
+/// The number of random plans in a normal test run.
 const PLANS: u64 = 8;
 const GROUPS_MAX: u64 = 3;
 const STEPS_MIN: u64 = 10;
 const STEPS_MAX: u64 = 30;
-/// Operations of a start, about: a second loss of power falls within.
-const OPERATIONS_OF_A_START: u64 = 8;
+/// The approximate number of disk operations during startup, where a second power loss is injected.
+const STARTUP_OPERATIONS: u64 = 8;
 
 /// Groups with their histories, and what is done to them.
 struct Case {
@@ -26,59 +26,59 @@ struct Case {
 }
 
 impl Case {
-    fn draw(seed: u64) -> Self {
-        let mut chance = Chance(seed);
-        let groups = 1 + chance.below(GROUPS_MAX);
-        let histories = (0..groups).map(|group| History::new(group as u32, &mut chance)).collect();
-        let steps = STEPS_MIN + chance.below(STEPS_MAX - STEPS_MIN);
-        Self { seed, histories, plan: plan(groups, steps, &mut chance) }
+    fn generate(seed: u64) -> Self {
+        let mut rng = TestRng(seed);
+        let groups = 1 + rng.below(GROUPS_MAX);
+        let histories = (0..groups).map(|group| History::new(group as u32, &mut rng)).collect();
+        let steps = STEPS_MIN + rng.below(STEPS_MAX - STEPS_MIN);
+        Self { seed, histories, plan: plan(groups, steps, &mut rng) }
     }
 
-    fn nothing(&self) -> Vec<Known> {
-        self.histories.iter().cloned().map(Known::nothing).collect()
+    fn empty_models(&self) -> Vec<ReplicaModel> {
+        self.histories.iter().cloned().map(ReplicaModel::empty).collect()
     }
 
-    /// Leads the plan without a fault; the operations it takes.
+    /// Runs the plan without faults, and returns the number of disk operations.
     async fn operations(&self) -> u64 {
-        let machine = Machine::default().on(Power::default());
-        let lived = self.live(&machine, self.nothing(), &mut self.plan.as_slice()).await;
-        assert!(lived.end.is_ok(), "seed {}: failed without a fault: {:?}", self.seed, lived.end);
+        let machine = Machine::default().with_power(Power::default());
+        let outcome = self.run_until_crash(&machine, self.empty_models(), &mut self.plan.as_slice()).await;
+        assert!(outcome.end.is_ok(), "seed {}: failed without a fault: {:?}", self.seed, outcome.end);
         let operations = machine.power.operations();
         assert!(operations > 0);
         operations
     }
 
-    /// Leads the plan with the power going at operation `cut`, and perhaps once more while the node starts again.
+    /// Runs the plan with a power loss at operation `cut`, and possibly another during the restart.
     async fn crash_at(&self, cut: u64) {
-        let mut chance = Chance(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ (cut + 1));
-        let mut machine = Machine::default().on(Power::cut_at(cut));
-        let (mut known, mut steps) = (self.nothing(), self.plan.as_slice());
+        let mut rng = TestRng(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ (cut + 1));
+        let mut machine = Machine::default().with_power(Power::cut_at(cut));
+        let (mut model, mut steps) = (self.empty_models(), self.plan.as_slice());
         for crashes in 1.. {
-            let lived = self.live(&machine, known, &mut steps).await;
-            known = lived.known;
-            let ended = !machine.power.is_gone();
-            assert!(!ended || lived.end.is_ok(), "failed without a fault: {:?}", lived.end);
-            let again = crashes == 1 && !ended && chance.below(2) == 0;
+            let outcome = self.run_until_crash(&machine, model, &mut steps).await;
+            model = outcome.model;
+            let ended = !machine.power.is_cut();
+            assert!(!ended || outcome.end.is_ok(), "failed without a fault: {:?}", outcome.end);
+            let again = crashes == 1 && !ended && rng.below(2) == 0;
             let power =
-                if again { Power::cut_at(chance.below(OPERATIONS_OF_A_START)) } else { Power::default() };
-            machine = machine.after_crash(power, &mut chance);
+                if again { Power::cut_at(rng.below(STARTUP_OPERATIONS)) } else { Power::default() };
+            machine = machine.after_crash(power, &mut rng);
             if ended {
                 break;
             }
         }
         // All of it was durable.
-        Node::open(&machine, known).await.map_err(|(error, _)| error).expect("there is power");
+        Node::open(&machine, model).await.map_err(|(error, _)| error).expect("there is power");
     }
 
-    /// Opens the node and goes on with `steps`, taking off those that are done, then to the end of the histories.
-    async fn live(&self, machine: &Machine, known: Vec<Known>, steps: &mut &[(usize, Step)]) -> Life {
-        let mut node = match Node::open(machine, known).await {
+    /// Opens the node and runs `steps`, removing each completed one, and then finishes the histories.
+    async fn run_until_crash(&self, machine: &Machine, model: Vec<ReplicaModel>, steps: &mut &[(usize, Step)]) -> RunOutcome {
+        let mut node = match Node::open(machine, model).await {
             Ok(node) => node,
-            Err((error, known)) => return Life { known, end: Err(error) },
+            Err((error, model)) => return RunOutcome { model, end: Err(error) },
         };
         let end = async {
             while let Some((&step, rest)) = steps.split_first() {
-                node.take(step).await?;
+                node.run_step(step).await?;
                 powered(machine)?;
                 *steps = rest;
             }
@@ -86,41 +86,41 @@ impl Case {
             powered(machine)
         };
         let end = end.await;
-        Life { known: node.into_known(), end }
+        RunOutcome { model: node.into_models(), end }
     }
 }
 
-/// What a life leaves, and why it ended if not by itself.
-struct Life {
-    known: Vec<Known>,
+/// The models after a run, and the error that ended it, if any.
+struct RunOutcome {
+    model: Vec<ReplicaModel>,
     end: io::Result<()>,
 }
 
-/// Some failures are no error of the call that met them.
+/// Fails if the power was cut, since not every call reports that as an error.
 fn powered(machine: &Machine) -> io::Result<()> {
-    if machine.power.is_gone() { Err(io::Error::other("no power")) } else { Ok(()) }
+    if machine.power.is_cut() { Err(io::Error::other("no power")) } else { Ok(()) }
 }
 
-/// Leads `case` once for each of its operations, with the power going there. (`QUORATE_CRASH_SEED` leads a drawn one
-/// again.)
+/// Runs `case` once for each of its disk operations, with a power loss there. `QUORATE_CRASH_SEED` reruns a
+/// random case.
 async fn crash_everywhere(case: &Case) {
     for cut in 0..case.operations().await {
-        let led = AssertUnwindSafe(case.crash_at(cut)).catch_unwind().await;
-        assert!(led.is_ok(), "seed {}: power lost at operation {cut}", case.seed);
+        let result = AssertUnwindSafe(case.crash_at(cut)).catch_unwind().await;
+        assert!(result.is_ok(), "seed {}: power lost at operation {cut}", case.seed);
     }
 }
 
-/// A number of the environment.
-fn asked(name: &str) -> Option<u64> {
+/// Reads a number from an environment variable.
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// `QUORATE_CRASH_PLANS` plans, or the one of `QUORATE_CRASH_SEED`.
+/// Runs `QUORATE_CRASH_PLANS` plans, or only the one for `QUORATE_CRASH_SEED`.
 #[tokio::test]
-async fn power_may_go_at_every_operation_of_log_and_snapshots() {
-    let one = asked("QUORATE_CRASH_SEED").map(|seed| seed..=seed);
-    for seed in one.unwrap_or(1..=asked("QUORATE_CRASH_PLANS").unwrap_or(PLANS)) {
-        crash_everywhere(&Case::draw(seed)).await;
+async fn log_and_snapshots_survive_power_loss_at_every_operation() {
+    let one = env_number("QUORATE_CRASH_SEED").map(|seed| seed..=seed);
+    for seed in one.unwrap_or(1..=env_number("QUORATE_CRASH_PLANS").unwrap_or(PLANS)) {
+        crash_everywhere(&Case::generate(seed)).await;
     }
 }
 
@@ -129,31 +129,33 @@ const SEEDS: u64 = 6;
 
 async fn crash_everywhere_in(plan: &[Step]) {
     for seed in 1..=SEEDS {
-        let mut chance = Chance(seed);
+        let mut rng = TestRng(seed);
         let plan = plan.iter().map(|&step| (0, step)).collect();
-        crash_everywhere(&Case { seed, histories: vec![History::new(1, &mut chance)], plan }).await;
+        crash_everywhere(&Case { seed, histories: vec![History::new(1, &mut rng)], plan }).await;
     }
 }
 
-/// Entries nobody else has stand in the log, of a newer leader than what the snapshot that is installed ends with.
+/// The log ends with uncommitted entries from a newer leader than that of the installed snapshot's last
+/// entry.
 #[tokio::test]
-async fn a_short_tail_of_a_newer_leader_goes_with_the_install() {
+async fn install_removes_a_short_tail_of_a_newer_leader() {
     use Step::{Append, Apply, Diverge, Flush, Install};
     crash_everywhere_in(&[Append(4), Flush, Apply(3), Diverge(2), Flush, Install(5), Flush, Append(3)]).await;
 }
 
-/// What the log lets go of is in a snapshot that is durable.
+/// Purged entries are always covered by a durable snapshot.
 #[tokio::test]
 async fn a_purge_follows_a_durable_snapshot() {
-    use Step::{Append, Apply, Build, Flush, Freeze, Purge, Rest};
+    use Step::{Append, Apply, Build, Flush, Freeze, Purge, Idle};
     let first = [Append(6), Flush, Apply(5), Freeze, Append(3), Apply(2), Build, Purge(0), Flush];
-    let second = [Freeze, Append(4), Flush, Build, Purge(1), Flush, Rest];
+    let second = [Freeze, Append(4), Flush, Build, Purge(1), Flush, Idle];
     crash_everywhere_in(&[first.as_slice(), &second].concat()).await;
 }
 
-/// The tail reaches beyond the snapshot, and a snapshot that was begun before ends after the install.
+/// The tail extends beyond the snapshot, and a snapshot build that began before the install finishes after
+/// it.
 #[tokio::test]
-async fn a_long_tail_goes_before_an_install() {
+async fn long_conflicting_tail_is_truncated_before_install() {
     use Step::{Append, Apply, Build, Diverge, Flush, Freeze, Install};
     let first = [Append(4), Apply(2), Diverge(8), Flush, Install(3), Append(4), Flush];
     let second = [Apply(3), Freeze, Diverge(5), Install(4), Build, Flush];
@@ -161,7 +163,7 @@ async fn a_long_tail_goes_before_an_install() {
 }
 
 #[tokio::test]
-async fn a_replica_that_was_cleared_begins_anew_with_its_vote() {
+async fn cleared_replica_restarts_with_its_vote() {
     use Step::{Append, Apply, Build, Flush, Freeze, Purge, Retire, Vote};
     let first = [Append(5), Flush, Apply(4), Freeze, Build, Purge(0), Flush, Vote, Append(2), Retire];
     let second = [Append(4), Apply(3), Flush, Retire, Append(2), Flush];

@@ -1,5 +1,4 @@
-//! Reads a long range of a group's log in parts. Each part is read from disk while the caller uses the one
-//! before.
+//! Batched reading of a long log range. Each batch is prefetched while the caller processes the previous one.
 
 use std::io;
 use std::ops::Range;
@@ -11,51 +10,51 @@ use futures_util::stream::{self, Stream};
 use super::{GroupLog, RaftEntry};
 
 /// The result of one read.
-type LogPart = io::Result<Vec<RaftEntry>>;
+type BatchResult = io::Result<Vec<RaftEntry>>;
 
-/// A read that has begun.
-type Begun = MaybeDone<BoxFuture<'static, LogPart>>;
+/// A read in flight.
+type Prefetch = MaybeDone<BoxFuture<'static, BatchResult>>;
 
-/// Returns the entries `range` of `log` in parts. They begin where the range does. If the log is read as a
-/// `whole`, they begin where the log does. An error ends the stream.
-pub(super) fn parts(
+/// Streams the entries `range` of `log` in batches. They begin exactly at the start of the range, or with
+/// `from_log_start` at the first entry of the log. An error ends the stream.
+pub(super) fn batch_stream(
     log: GroupLog,
     range: Range<u64>,
     bytes_max: u64,
-    whole: bool,
-) -> impl Stream<Item = LogPart> {
+    from_log_start: bool,
+) -> impl Stream<Item = BatchResult> {
     let Range { start, end } = range;
-    stream::unfold((start, None::<Begun>), move |(next, begun)| {
+    stream::unfold((start, None::<Prefetch>), move |(next, prefetch)| {
         let log = log.clone();
         async move {
             if next >= end {
                 return None;
             }
-            // A long log is applied part by part. Other tasks can run between the parts, most importantly
-            // those that handle heartbeats.
+            // Yield between batches, so that other tasks, above all heartbeats, can run while a long log is
+            // applied.
             tokio::task::yield_now().await;
-            let part = match begun {
-                Some(begun) => ended(begun).await,
-                None if whole => log.read(next, end, bytes_max).await,
-                None => log.part(next, end, bytes_max).await,
+            let batch = match prefetch {
+                Some(prefetch) => finish_prefetch(prefetch).await,
+                None if from_log_start => log.read(next, end, bytes_max).await,
+                None => log.read_batch(next, end, bytes_max).await,
             };
-            let last = part.as_ref().ok().and_then(|entries| entries.last());
+            let last = batch.as_ref().ok().and_then(|entries| entries.last());
             let after = last.map_or(end, |entry| entry.log_id.index + 1);
-            let ahead = if after < end { Some(begin(log, after..end, bytes_max).await) } else { None };
-            Some((part, (after, ahead)))
+            let ahead = if after < end { Some(start_prefetch(log, after..end, bytes_max).await) } else { None };
+            Some((batch, (after, ahead)))
         }
     })
 }
 
-/// Begins to read the first part of `range`. A read from disk continues without being polled again.
-async fn begin(log: GroupLog, range: Range<u64>, bytes_max: u64) -> Begun {
-    let mut part = maybe_done(async move { log.part(range.start, range.end, bytes_max).await }.boxed());
-    poll_immediate(&mut part).await;
-    part
+/// Starts reading the first batch of `range`. A disk read continues without being polled again.
+async fn start_prefetch(log: GroupLog, range: Range<u64>, bytes_max: u64) -> Prefetch {
+    let mut batch = maybe_done(async move { log.read_batch(range.start, range.end, bytes_max).await }.boxed());
+    poll_immediate(&mut batch).await;
+    batch
 }
 
-async fn ended(mut part: Begun) -> LogPart {
-    (&mut part).await;
-    let read = std::pin::Pin::new(&mut part).take_output();
-    read.unwrap_or_else(|| Err(io::Error::other("a part of the log was taken twice")))
+async fn finish_prefetch(mut batch: Prefetch) -> BatchResult {
+    (&mut batch).await;
+    let read = std::pin::Pin::new(&mut batch).take_output();
+    read.unwrap_or_else(|| Err(io::Error::other("a prefetched log batch was taken twice")))
 }

@@ -1,9 +1,8 @@
-//! openraft's log storage for one group, on the node's shared log.
+//! openraft's log storage for one group, backed by the node's shared WAL.
 //!
-//! This module only converts types. [`quorate_wal`] keeps the contract: entries are readable on return, and
-//! reported in order after the sync, unless they defer it.
-//! Entries that are no longer in memory are read from disk on a thread that
-//! may block. Reads that may be long are cut into parts of [`READ_BYTES_MAX`].
+//! This module only converts types. [`crate::wal`] implements the contract: appended entries are readable on
+//! return, and are acknowledged in order after the sync, unless that is deferred. Uncached entries are read
+//! on a blocking thread. Long reads are split into batches of [`READ_BYTES_MAX`].
 
 mod chunked_read;
 
@@ -19,16 +18,16 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::vote::RaftLeaderId as _;
 use tokio::sync::watch;
 
-use self::chunked_read::parts;
+use self::chunked_read::batch_stream;
 use crate::messages::{membership, put_membership, put_vote, vote};
 use crate::repair::CommandAddress;
 use crate::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_state::command::PackedEntry;
+use quorate_state::command::CommandBatch;
 use quorate_wal::{EntryId, LogEntry, SharedLog};
 
-/// The most bytes of entries in one part of a long read, unless its first entry alone has more.
+/// The maximum size of one batch of a long read, unless its first entry alone is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
 const BLANK: u8 = 0;
@@ -74,22 +73,21 @@ impl GroupLog {
         Ok(entries)
     }
 
-    /// Returns the entries `start..end` in parts of at most `bytes_max` bytes, unless one entry alone has
-    /// more. The next part is read while the caller uses the current one. Fails if the entries do not begin
-    /// at `start`.
-    pub(crate) fn parts(
+    /// Streams the entries `start..end` in batches of at most `bytes_max` bytes, unless one entry alone is
+    /// larger. The next batch is prefetched. Fails if the entries do not begin at `start`.
+    pub(crate) fn read_batches(
         &self,
         start: u64,
         end: u64,
         bytes_max: u64,
     ) -> impl Stream<Item = io::Result<Vec<RaftEntry>>> + use<> {
-        parts(self.clone(), start..end, bytes_max, false)
+        batch_stream(self.clone(), start..end, bytes_max, false)
     }
 
-    /// Returns the first part of `start..end`. It begins at `start`, because a caller that applies entries
-    /// must not skip any. It has at most `bytes_max` bytes, unless its first entry alone has more. Fails if
-    /// the entry at `start` was purged. Returns no entries if the log ends before `start`.
-    async fn part(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
+    /// Returns the first batch of `start..end`, of at most `bytes_max` bytes unless its first entry alone is
+    /// larger. Fails if the entry at `start` was purged, because a caller that applies entries must not skip
+    /// any. Returns no entries if the log ends before `start`.
+    async fn read_batch(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
         let entries = self.read(start, end, bytes_max).await?;
         let found = entries.first().map(|entry| entry.log_id.index);
         let begins = match found {
@@ -172,20 +170,18 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         self.read(start, end, u64::MAX).await
     }
 
-    /// Returns entries for replication, or nothing if the entry at `start` was purged. A leader keeps the
-    /// entries it sends. But a replica that is no longer the leader may purge them while a replication stream
-    /// still reads, because the stream does not know of the change yet. openraft would treat an error here as
-    /// a disk error, and end the group. If it gets nothing, it checks whether this replica is still the
-    /// leader.
+    /// Returns entries for replication, or nothing if the entry at `start` was purged. A leader retains the
+    /// entries it sends, but a deposed leader may purge them while a replication stream is still reading.
+    /// openraft would treat an error as a disk failure and stop the group, whereas an empty result makes it
+    /// check whether it is still the leader.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let entries = self.read(start, end, READ_BYTES_MAX).await?;
         let begins = entries.first().is_some_and(|entry| entry.log_id.index == start);
         Ok(if begins { entries } else { Vec::new() })
     }
 
-    /// Returns the entries in parts, so that a long log does not have to fit into memory when it is applied
-    /// after a restart. A range with a start begins there or fails. A range without one begins where the log
-    /// does.
+    /// Streams the entries in batches, so that replaying a long log does not need it all in memory. Fails if
+    /// a range's explicit start was purged. An unbounded range begins at the start of the log.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -194,10 +190,10 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
-        let parts =
-            parts(self.clone(), start..end, READ_BYTES_MAX, matches!(range.start_bound(), Bound::Unbounded));
+        let batches =
+            batch_stream(self.clone(), start..end, READ_BYTES_MAX, matches!(range.start_bound(), Bound::Unbounded));
         // openraft requires the stream to be `Unpin`.
-        Box::pin(parts.map_ok(|part| stream::iter(part).map(Ok)).try_flatten())
+        Box::pin(batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -253,7 +249,7 @@ pub(crate) fn to_stored(entry: RaftEntry) -> LogEntry {
 pub fn from_stored(entry: LogEntry) -> Result<RaftEntry, DecodeError> {
     let payload = match entry.kind {
         BLANK => Payload::Blank,
-        NORMAL => Payload::Normal(PackedEntry::from_bytes(entry.payload)?),
+        NORMAL => Payload::Normal(CommandBatch::from_bytes(entry.payload)?),
         MEMBERSHIP => Payload::Membership(membership(&mut Decoder::new(entry.payload))?),
         kind => return Err(DecodeError::Unknown { what: "entry kind", value: kind.into() }),
     };

@@ -1,4 +1,4 @@
-//! openraft's own suite for log stores, and what it does not ask.
+//! Log store tests: openraft's conformance suite, and the cases it omits.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::*;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Packer, Set};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Set};
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use crate::types::{SnapshotMeta, StoredMembership};
 use quorate_wal::WalOptions;
@@ -116,7 +116,7 @@ fn members(index: u64) -> RaftEntry {
 }
 
 #[tokio::test]
-async fn openraft_accepts_it() {
+async fn openraft_suite_passes() {
     Suite::test_all(Builder).await.unwrap();
 }
 
@@ -138,7 +138,7 @@ async fn entries_votes_and_purges_are_there_after_a_restart() {
 }
 
 fn command(index: u64, command: &Command) -> RaftEntry {
-    let mut packer = Packer::new();
+    let mut packer = BatchBuilder::new();
     packer.push(command);
     RaftEntry { log_id: id(1, index), payload: Payload::Normal(packer.finish(5, 6)) }
 }
@@ -156,9 +156,9 @@ async fn commands_come_back_as_they_were_packed() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), [entry]);
 }
 
-/// From the disk such a read is shared by threads, or made in parts ahead of who asks.
+/// Covers the parallel and the prefetching disk reads.
 #[tokio::test]
-async fn a_long_log_is_whole_after_a_restart() {
+async fn long_log_is_complete_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let set = |index: u64| {
@@ -178,15 +178,15 @@ async fn a_long_log_is_whole_after_a_restart() {
 }
 
 #[tokio::test]
-async fn what_was_appended_is_shown_once_it_can_be_read() {
+async fn submitted_index_is_published_once_entries_are_readable() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
-    let shown = log.submitted();
+    let submitted = log.submitted();
     log.append([blank(0), blank(1)], IOFlushed::noop()).await.unwrap();
-    assert_eq!((*shown.borrow(), log.try_get_log_entries(1..).await.unwrap()), (1, vec![blank(1)]));
+    assert_eq!((*submitted.borrow(), log.try_get_log_entries(1..).await.unwrap()), (1, vec![blank(1)]));
     log.append([], IOFlushed::noop()).await.unwrap();
     log.clone().append([blank(2)], IOFlushed::noop()).await.unwrap();
-    assert_eq!(*shown.borrow(), 2, "one log, whoever appends");
+    assert_eq!(*submitted.borrow(), 2, "clones share the channel");
 }
 
 #[tokio::test]
@@ -200,7 +200,7 @@ async fn groups_do_not_see_one_another() {
 }
 
 #[tokio::test]
-async fn a_long_stream_comes_in_parts_and_whole() {
+async fn long_stream_is_batched_and_complete() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     let count = 4 * READ_BYTES_MAX / 38;
@@ -210,10 +210,10 @@ async fn a_long_stream_comes_in_parts_and_whole() {
     assert!(streamed.into_iter().eq((0..count).map(blank)));
 }
 
-/// Whoever applies or replicates entries would skip those that are gone. A deposed leader's stream may ask for them, and
-/// must not end the group.
+/// Applying or replicating must never skip purged entries. A deposed leader's replication stream may request
+/// them, which must not stop the group.
 #[tokio::test]
-async fn a_range_whose_start_was_purged_is_an_error_to_apply_and_nothing_to_send() {
+async fn purged_range_fails_for_apply_and_is_empty_for_replication() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
     log.append((0..10).map(blank), IOFlushed::noop()).await.unwrap();

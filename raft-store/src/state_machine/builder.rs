@@ -1,4 +1,4 @@
-//! Builds a snapshot of one group from a frozen map, while the map continues to change.
+//! The snapshot builder: writes a group's snapshot from a frozen map, while the live map continues to change.
 
 use std::fmt;
 use std::io;
@@ -7,20 +7,20 @@ use openraft::storage::RaftSnapshotBuilder;
 use tokio::sync::watch;
 
 use super::install::write;
-use super::{CommitGate, GroupSnapshot, SnapshotMeta, TypeConfig, blocking, whole};
+use super::{CommitGuard, GroupSnapshot, SnapshotMeta, TypeConfig, blocking, to_group_snapshot};
 use quorate_base::GroupId;
-use quorate_state::map::Frozen;
+use quorate_state::map::FrozenMap;
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
     group: GroupId,
-    /// The frozen map. The only build takes it, and frees it.
-    frozen: Option<Frozen>,
+    /// The frozen map, which the single build consumes.
+    frozen: Option<FrozenMap>,
     meta: SnapshotMeta,
     snapshots: SnapshotStore,
-    gate: CommitGate,
+    commit_guard: CommitGuard,
     /// Whether openraft cannot continue without this snapshot.
     forced: bool,
     rejected: watch::Sender<Option<InvalidSnapshot>>,
@@ -35,14 +35,14 @@ impl fmt::Debug for GroupSnapshotBuilder {
 impl GroupSnapshotBuilder {
     pub(super) fn new(
         group: GroupId,
-        frozen: Frozen,
+        frozen: FrozenMap,
         meta: SnapshotMeta,
         snapshots: SnapshotStore,
-        gate: CommitGate,
+        commit_guard: CommitGuard,
         forced: bool,
         rejected: watch::Sender<Option<InvalidSnapshot>>,
     ) -> Self {
-        Self { group, frozen: Some(frozen), meta, snapshots, gate, forced, rejected }
+        Self { group, frozen: Some(frozen), meta, snapshots, commit_guard, forced, rejected }
     }
 }
 
@@ -53,35 +53,35 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
         let built = || io::Error::other("this builder's snapshot was built already");
         let frozen = self.frozen.take().ok_or_else(built)?;
         let (group, meta, snapshots) = (self.group, self.meta.clone(), self.snapshots.clone());
-        let (gate, forced, rejected) = (self.gate.clone(), self.forced, self.rejected.clone());
-        let stored = blocking(move || match build(group, &snapshots, &gate, frozen, &meta) {
-            Err(error) if (error.may_pass() || error.is_damage()) && !forced => {
-                put_off(group, &snapshots, &error)
+        let (commit_guard, forced, rejected) = (self.commit_guard.clone(), self.forced, self.rejected.clone());
+        let stored = blocking(move || match build(group, &snapshots, &commit_guard, frozen, &meta) {
+            Err(error) if (error.is_retryable() || error.is_damage()) && !forced => {
+                postpone(group, &snapshots, &error)
             }
             // openraft sees no new snapshot, so the log after the current one is not purged.
             Err(SnapshotError::Invalid(invalid)) if !forced => {
                 tracing::error!(group, %invalid, "snapshot rejected and log retained; delete or overwrite the invalid key");
-                let current = put_off(group, &snapshots, &invalid.clone().into());
+                let current = postpone(group, &snapshots, &invalid.clone().into());
                 rejected.send_replace(Some(invalid));
                 current
             }
             result => Ok(result?),
         });
-        whole(stored.await?)
+        to_group_snapshot(stored.await?)
     }
 }
 
-/// Returns a snapshot for openraft when the disk was full or damaged. An error would stop the group for good.
-/// But a snapshot that is not newer than the one openraft knows changes nothing
-/// (`Engine::on_building_snapshot_done`). So this returns the group's current snapshot, or one that covers
-/// nothing. The frozen map is already freed, because keeping it would keep a copy of every page written
-/// meanwhile. The next attempt takes a new frozen map, and is not affected by the damage.
-fn put_off(group: GroupId, store: &SnapshotStore, error: &SnapshotError) -> io::Result<StoredSnapshot> {
-    tracing::warn!(group, %error, "the snapshot is put off");
+/// Postpones a snapshot after a full disk or corruption. Returning an error would stop the group permanently,
+/// whereas openraft ignores a snapshot that is not newer than the one it knows
+/// (`Engine::on_building_snapshot_done`). So this returns the group's current snapshot, or an empty
+/// placeholder. The frozen map is already freed, because keeping it would retain a copy of every page written
+/// since. The next attempt freezes the map again and is unaffected by the corruption.
+fn postpone(group: GroupId, store: &SnapshotStore, error: &SnapshotError) -> io::Result<StoredSnapshot> {
+    tracing::warn!(group, %error, "snapshot postponed");
     if let Err(error) = store.sweep() {
-        tracing::debug!(group, %error, "what was written of it stays for now");
+        tracing::debug!(group, %error, "cannot remove the partial snapshot yet");
     }
-    Ok(store.current(group).unwrap_or_else(|| store.nothing(group)))
+    Ok(store.current(group).unwrap_or_else(|| store.placeholder(group)))
 }
 
 /// Writes and commits the snapshot. If the group meanwhile got a snapshot that covers more, that one stays
@@ -90,12 +90,12 @@ fn put_off(group: GroupId, store: &SnapshotStore, error: &SnapshotError) -> io::
 fn build(
     group: GroupId,
     store: &SnapshotStore,
-    gate: &CommitGate,
-    frozen: Frozen,
+    commit_guard: &CommitGuard,
+    frozen: FrozenMap,
     meta: &SnapshotMeta,
 ) -> Result<StoredSnapshot, SnapshotError> {
     let stored = write(group, store, frozen, crate::stored_meta(meta))?;
-    if !gate.pass(group, || store.commit(&stored))? {
+    if !commit_guard.run_if_open(group, || store.commit(&stored))? {
         tracing::debug!(snapshot = %stored.id(), "a newer snapshot was committed meanwhile");
     }
     Ok(stored)

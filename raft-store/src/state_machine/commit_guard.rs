@@ -1,8 +1,8 @@
-//! Prevents a closed instance of a group from changing the group's snapshots.
+//! The commit guard, which prevents a closed instance of a group from changing the group's snapshots.
 //!
-//! openraft's tasks that build or install a snapshot outlive its shutdown, and so do the threads they wait
-//! for. The snapshot of a closed instance is valid. But it could reappear after the group's snapshot was
-//! removed, or replace the snapshot that the next instance considers current.
+//! openraft's snapshot build and install tasks outlive its shutdown, as do the threads they wait for. A
+//! closed instance's snapshot is valid, but it could reappear after the group's snapshot was removed, or
+//! replace the one that the next instance considers current.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,30 +12,30 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_snapshots::SnapshotError;
 
-/// A gate that is open until it is closed for good. Clones share its state.
+/// Permits snapshot commits until it is permanently closed. Clones share its state.
 #[derive(Clone, Default)]
-pub struct CommitGate(Arc<Mutex<bool>>);
+pub struct CommitGuard(Arc<Mutex<bool>>);
 
-impl fmt::Debug for CommitGate {
+impl fmt::Debug for CommitGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("CommitGate").finish_non_exhaustive()
+        f.debug_tuple("CommitGuard").finish_non_exhaustive()
     }
 }
 
-impl CommitGate {
-    /// Closes the gate. Once this returns, no snapshot of the instance becomes current any more. If one is
-    /// becoming current now, this waits for it, which blocks on the disk.
+impl CommitGuard {
+    /// Closes the guard. Once this returns, no snapshot of the instance can become current. Waits for a
+    /// commit in progress, which blocks on the disk.
     pub fn close(&self) {
         *self.0.lock() = true;
     }
 
-    /// Returns whether the gate was closed. Waits like [`Self::close`].
+    /// Returns whether the guard was closed. Waits like [`Self::close`].
     pub fn is_closed(&self) -> bool {
         *self.0.lock()
     }
 
-    /// Runs `commit` if the gate is open. The gate cannot be closed meanwhile.
-    pub(super) fn pass<T>(
+    /// Runs `commit` unless the guard is closed, and keeps it from closing meanwhile.
+    pub(super) fn run_if_open<T>(
         &self,
         group: GroupId,
         commit: impl FnOnce() -> Result<T, SnapshotError>,

@@ -1,54 +1,53 @@
-//! Reads a stored snapshot, and makes it the group's current one.
+//! Snapshot installation: loads a stored snapshot, and makes it the group's current one.
 
 use std::io;
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
 
-use super::{CommitGate, SharedMap, TypeConfig, blocking};
+use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 use quorate_base::GroupId;
 use quorate_base::blocking::cores;
 use quorate_base::key::Key;
 use quorate_base::limits::SNAPSHOT_INSTALL_TRIES_MAX;
-use quorate_state::map::{Frozen, TtlMap};
+use quorate_state::map::{FrozenMap, TtlMap};
 use quorate_state::snapshot;
 use quorate_state::snapshot::{ChunkWriter, SnapshotValidator};
-use quorate_snapshots::{Covers, SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_snapshots::{SnapshotMetadata, SnapshotError, SnapshotStore, StoredSnapshot};
 
-/// The most threads that read a snapshot while no client is served. There is one for each core, up to this
-/// number.
+/// The maximum number of threads that load a snapshot while no clients are served. There is one per core.
 const READERS_MAX: usize = 16;
 /// The delay between two attempts to make a snapshot current on a full disk.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Makes `snapshot` the current one of `group`, whose map has the same content. On a full disk it tries again, up
-/// to [`SNAPSHOT_INSTALL_TRIES_MAX`] times: the group cannot continue without the snapshot, and an error would end
-/// it. If the stored snapshot was lost meanwhile, it is written again from the map.
+/// Makes `snapshot` the current one of `group`, whose map has the same contents. Retries on a full disk, up
+/// to [`SNAPSHOT_INSTALL_TRIES_MAX`] times, because the group needs the snapshot and an error would stop it.
+/// If the stored snapshot was lost meanwhile, it is rewritten from the map.
 pub(super) async fn commit(
     group: GroupId,
     store: &SnapshotStore,
-    gate: &CommitGate,
+    commit_guard: &CommitGuard,
     snapshot: StoredSnapshot,
     map: &SharedMap,
 ) -> io::Result<()> {
     let mut lost = false;
-    for tried in 1.. {
-        let (store, gate, snapshot) = (store.clone(), gate.clone(), snapshot.clone());
+    for attempt in 1.. {
+        let (store, commit_guard, snapshot) = (store.clone(), commit_guard.clone(), snapshot.clone());
         let frozen = lost.then(|| map.read().freeze());
         let commit = move || {
             let own = match frozen {
-                Some(frozen) => write(group, &store, frozen, snapshot.covers().clone())?,
-                None => own(group, &store, snapshot)?,
+                Some(frozen) => write(group, &store, frozen, snapshot.metadata().clone())?,
+                None => ensure_local(group, &store, snapshot)?,
             };
-            gate.pass(group, || store.commit(&own))
+            commit_guard.run_if_open(group, || store.commit(&own))
         };
         match blocking(move || Ok(commit())).await? {
             Ok(true) => break,
-            Ok(false) => return Err(io::Error::other("the group has a snapshot that covers more")),
-            Err(error) if (error.may_pass() || error.is_damage()) && tried < SNAPSHOT_INSTALL_TRIES_MAX => {
+            Ok(false) => return Err(io::Error::other("the group already has a newer snapshot")),
+            Err(error) if (error.is_retryable() || error.is_damage()) && attempt < SNAPSHOT_INSTALL_TRIES_MAX => {
                 tracing::warn!(group, %error, "the received snapshot is not stored yet; trying again");
                 lost |= error.is_damage() || matches!(error, SnapshotError::Lost(_));
-                TypeConfig::sleep(TRY_AGAIN).await;
+                TypeConfig::sleep(RETRY_DELAY).await;
             }
             Err(error) => return Err(error.into()),
         }
@@ -62,7 +61,7 @@ pub(super) fn readers() -> u32 {
 }
 
 /// Returns `snapshot` itself if it belongs to this store and this group. Otherwise returns a copy that does.
-fn own(
+fn ensure_local(
     group: GroupId,
     store: &SnapshotStore,
     snapshot: StoredSnapshot,
@@ -78,8 +77,8 @@ fn own(
 pub(super) fn write(
     group: GroupId,
     store: &SnapshotStore,
-    frozen: Frozen,
-    covers: impl Into<Covers>,
+    frozen: FrozenMap,
+    metadata: impl Into<SnapshotMetadata>,
 ) -> Result<StoredSnapshot, SnapshotError> {
     #[cfg(feature = "mutants")]
     let frozen = frozen.mutated();
@@ -90,7 +89,7 @@ pub(super) fn write(
         writer.put(&chunk)?;
     }
     validator.finish()?;
-    writer.finish(covers)
+    writer.finish(metadata)
 }
 
 /// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid. Blocks on the disk.
@@ -111,5 +110,5 @@ fn copy(
     for index in 0..snapshot.chunks() {
         writer.put(&snapshot.read_chunk(index)?)?;
     }
-    writer.finish(snapshot.covers().clone())
+    writer.finish(snapshot.metadata().clone())
 }

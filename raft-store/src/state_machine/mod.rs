@@ -1,17 +1,17 @@
-//! openraft's state machine for one group: the TTL map in memory, and its snapshots in the snapshot store.
+//! openraft's state machine for one group: the in-memory TTL map, and its snapshots in the snapshot store.
 //!
-//! The state machine is transient: it is empty after a start. It is restored from the current snapshot and
-//! from the entries after it that are known to be committed. openraft applies the other entries. The state
-//! machine relies on openraft to apply each committed entry once and in order, and refuses an entry that
-//! would go back. Guarantees:
-//! - The map, the last applied log id and the membership change together, both when a snapshot is installed
-//!   and when an entry is applied.
-//! - A reader that has seen the log id of an entry published ([`GroupStateMachine::applied`]) finds the entry
-//!   in the map.
+//! The state machine is volatile. At startup it is restored from the current snapshot and the following
+//! entries that are known to be committed; openraft applies the rest. It relies on openraft to apply each
+//! committed entry once and in order, and rejects an entry that is not newer than the last. Guarantees:
+//! - The map, the last applied log id and the membership change atomically, both on snapshot install and on
+//!   apply.
+//! - A reader that has seen an entry's log id published ([`GroupStateMachine::applied`]) finds that entry's
+//!   effects in the map.
 //! - The map accepts writes while a snapshot of it is built.
 //! - A snapshot that would not load never becomes current.
 //! - A panic while a command is applied stops the replica, with an error that identifies the command.
-//! - Neither a full disk nor damaged snapshots make it fail. New snapshots are put off, and an install waits.
+//! - A full disk or a corrupt snapshot does not make it fail. New snapshots are postponed, and an install
+//!   waits.
 
 mod builder;
 mod meta;
@@ -39,13 +39,13 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use panics::catch_apply_panic;
-use live_install::ComingMap;
+use live_install::PendingInstall;
 
 use crate::types::*;
-use quorate_state::command::{PackedEntry, Replies};
+use quorate_state::command::{CommandBatch, Replies};
 use quorate_base::key::Key;
-use quorate_base::limits::{FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_FOR_ONE_BYTE};
-use quorate_state::map::{Dropped, KeyEvent, TtlMap, WatchedChange};
+use quorate_base::limits::{FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, SNAPSHOT_MEMORY_RATIO};
+use quorate_state::map::{Dropped, KeyEvent, TtlMap, ChangeRecord};
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
 use quorate_base::GroupId;
@@ -53,11 +53,11 @@ use quorate_alloc;
 
 pub use builder::GroupSnapshotBuilder;
 pub use meta::{snapshot_meta, stored_meta};
-pub use commit_guard::CommitGate;
-pub use preload::Loads;
+pub use commit_guard::CommitGuard;
+pub use preload::SnapshotPreloads;
 pub use pin::SnapshotPin;
 pub use restore::replay_offline;
-pub use live_install::Takeover;
+pub use live_install::LiveInstall;
 
 /// The map, shared by the task that applies entries and the tasks that read.
 pub type SharedMap = Arc<RwLock<TtlMap>>;
@@ -65,7 +65,7 @@ pub type SharedMap = Arc<RwLock<TtlMap>>;
 /// A snapshot in openraft's own type.
 pub type GroupSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, StoredSnapshot>;
 
-/// The group that owns every slot. It holds the cluster's own state.
+/// The meta group, which owns every slot from the start and stores the cluster metadata.
 pub(crate) const META_GROUP: GroupId = 0;
 
 /// An observer of everything that is applied. It runs in the task that applies entries, so it must be quick
@@ -78,22 +78,22 @@ pub trait ApplyObserver: Send + Sync {
     /// [`ApplyObserver::applied`] follows.
     fn restored(&self, map: &TtlMap);
 
-    /// Returns whether [`Self::happened`] is to be called.
+    /// Returns whether [`Self::on_key_events`] should be called.
     fn wants_events(&self) -> bool {
         false
     }
 
-    /// Called with what one log entry did to keys.
-    fn happened(&self, _events: Vec<KeyEvent>) {}
+    /// Called with the keyspace events of one log entry.
+    fn on_key_events(&self, _events: Vec<KeyEvent>) {}
 
-    /// Returns whether [`Self::changed`] is to be called.
-    fn watches(&self) -> bool {
+    /// Returns whether [`Self::on_changes`] should be called.
+    fn wants_changes(&self) -> bool {
         false
     }
 
-    /// Called with all changes by one log entry and the map's version after it, before [`Self::applied`]. Entries
-    /// that a start applies are left out.
-    fn changed(&self, _log_id: &LogId, _version: u64, _changes: Vec<WatchedChange>) {}
+    /// Called with all changes made by one log entry and the resulting map version, before [`Self::applied`].
+    /// Not called for entries replayed at startup.
+    fn on_changes(&self, _log_id: &LogId, _version: u64, _changes: Vec<ChangeRecord>) {}
 }
 
 /// An observer that does nothing.
@@ -113,13 +113,13 @@ pub struct GroupStateMachine {
     snapshots: SnapshotStore,
     observer: Arc<dyn ApplyObserver>,
     pin: SnapshotPin,
-    gate: CommitGate,
+    commit_guard: CommitGuard,
     /// The reason why the last invalid snapshot was not stored.
     rejected: watch::Sender<Option<InvalidSnapshot>>,
-    /// The map that replaces the present one, which was given up for it.
-    coming: Option<ComingMap>,
-    /// The last entry of the last snapshot whose state was taken over.
-    taken_over: Option<LogId>,
+    /// The map that a live install is loading, after the previous one was dropped.
+    pending_install: Option<PendingInstall>,
+    /// The last entry included in the most recent live-installed snapshot.
+    installed_through: Option<LogId>,
     #[cfg(feature = "mutants")]
     just_restored: std::sync::atomic::AtomicBool,
 }
@@ -131,7 +131,7 @@ impl fmt::Debug for GroupStateMachine {
 }
 
 impl GroupStateMachine {
-    /// Creates the empty state of `group`, which is filled at the start.
+    /// Creates the empty state machine of `group`, to be restored at startup.
     pub fn new(group: GroupId, snapshots: SnapshotStore, observer: Arc<dyn ApplyObserver>) -> Self {
         let map = initial_map(group);
         Self {
@@ -142,10 +142,10 @@ impl GroupStateMachine {
             snapshots,
             observer,
             pin: SnapshotPin::default(),
-            gate: CommitGate::default(),
+            commit_guard: CommitGuard::default(),
             rejected: watch::Sender::new(None),
-            coming: None,
-            taken_over: None,
+            pending_install: None,
+            installed_through: None,
             #[cfg(feature = "mutants")]
             just_restored: false.into(),
         }
@@ -161,15 +161,15 @@ impl GroupStateMachine {
         self.applied.subscribe()
     }
 
-    /// Returns the handle that sets which snapshot openraft gets instead of the current one.
+    /// Returns the handle for pinning the snapshot that openraft sees as current.
     pub fn pin(&self) -> SnapshotPin {
         self.pin.clone()
     }
 
-    /// Returns the gate that is closed together with the group. After that, no snapshot of this instance
-    /// becomes current.
-    pub fn gate(&self) -> CommitGate {
-        self.gate.clone()
+    /// Returns the guard to close when the group is closed. After that, no snapshot of this instance becomes
+    /// current.
+    pub fn commit_guard(&self) -> CommitGuard {
+        self.commit_guard.clone()
     }
 
     /// Returns a channel that is updated whenever a snapshot fails validation while it is written.
@@ -184,7 +184,7 @@ impl GroupStateMachine {
     fn apply_entry(&mut self, entry: RaftEntry) -> io::Result<Replies> {
         let log_id = entry.log_id;
         if Some(log_id) <= self.last_applied() {
-            return Err(self.corrupt(format_args!("entry {log_id} is not behind the last applied one")));
+            return Err(self.corrupt(format_args!("entry {log_id} is not after the last applied one")));
         }
         match entry.payload {
             Payload::Normal(packed) => return self.apply_packed(log_id, &packed),
@@ -194,33 +194,33 @@ impl GroupStateMachine {
             }
         }
         let map = self.map.read();
-        self.observer.changed(&log_id, map.version(), Vec::new());
+        self.observer.on_changes(&log_id, map.version(), Vec::new());
         self.publish(log_id, &map);
         Ok(Replies { time_ms: map.time_ms(), replies: Vec::new() })
     }
 
-    fn apply_packed(&self, log_id: LogId, packed: &PackedEntry) -> io::Result<Replies> {
+    fn apply_packed(&self, log_id: LogId, packed: &CommandBatch) -> io::Result<Replies> {
         let mut map = self.map.write();
         mutant!(ApplyTwice => if self.just_restored.swap(false, Relaxed) { drop(map.apply(packed)) });
-        map.note_events(self.observer.wants_events());
-        map.watch(self.observer.watches());
-        let moved_slots = map.moves_slots();
+        map.enable_events(self.observer.wants_events());
+        map.enable_change_feed(self.observer.wants_changes());
+        let moved_slots = map.is_migrating();
         let replies = catch_apply_panic(self.group, |tracker| {
-            map.apply_observed(packed, |command| tracker.note(log_id, command))
+            map.apply_observed(packed, |command| tracker.record(log_id, command))
         })?;
         let (dropped, events) = (map.take_dropped(), map.take_events());
         if replies.is_ok() {
-            // Under the lock, so that a reader of the map finds the changes and the log id that belong to its content.
-            self.observer.changed(&log_id, map.version(), map.take_watched());
+            // Publish under the lock, so that a reader of the map sees matching changes and log id.
+            self.observer.on_changes(&log_id, map.version(), map.take_change_records());
             self.publish(log_id, &map);
         }
         drop(map);
         if !events.is_empty() {
-            self.observer.happened(events);
+            self.observer.on_key_events(events);
         }
         if let Some(mut dropped) = dropped {
             // Freeing millions of entries takes a while, so no task waits for it.
-            quorate_base::blocking::begin(move || {
+            quorate_base::blocking::spawn(move || {
                 if !moved_slots || dropped.free(FREED_FOR_REUSE_BYTES) {
                     free(dropped);
                 }
@@ -238,10 +238,10 @@ impl GroupStateMachine {
         io::Error::new(io::ErrorKind::InvalidData, format!("group {}: {what}", self.group))
     }
 
-    /// Returns an estimate of the bytes that a snapshot takes now: as many as the last one took.
+    /// Estimates the size of the next snapshot from the last one, or else from the map's memory usage.
     fn snapshot_bytes(&self) -> u64 {
         let last = self.snapshots.current(self.group);
-        let guess = || self.map.read().stats().bytes / SNAPSHOT_MEMORY_FOR_ONE_BYTE;
+        let guess = || self.map.read().stats().bytes / SNAPSHOT_MEMORY_RATIO;
         last.map_or_else(guess, |last| last.bytes())
     }
 
@@ -251,17 +251,17 @@ impl GroupStateMachine {
         let meta =
             SnapshotMeta { last_log_id: self.last_applied(), last_membership: self.membership.clone() };
         let frozen = self.map.read().freeze();
-        let (snapshots, gate, rejected) = (self.snapshots.clone(), self.gate.clone(), self.rejected.clone());
-        GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, gate, forced, rejected)
+        let (snapshots, commit_guard, rejected) = (self.snapshots.clone(), self.commit_guard.clone(), self.rejected.clone());
+        GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
     }
 
-    /// Makes the content of a snapshot the state, as fast as the machine can.
+    /// Replaces the state with a snapshot's contents, using all cores.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
         let meta = meta::snapshot_meta(&snapshot)?;
         let map = blocking(move || install::load(&snapshot, install::readers(), &exempt)).await?;
         let old = self.replace(map, &meta);
         // Freeing millions of entries takes a while, so no task waits for it.
-        quorate_base::blocking::begin(move || free(old.into_dropped()));
+        quorate_base::blocking::spawn(move || free(old.into_dropped()));
         Ok(())
     }
 
@@ -293,15 +293,16 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        self.arrive().await?;
+        self.complete_pending_install().await?;
         let mut took_long = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            if Some(entry.log_id) <= self.taken_over {
+            // A live-installed snapshot already contains these entries.
+            if Some(entry.log_id) <= self.installed_through {
                 continue;
             }
-            // Thousands of entries in memory may be ready at once. Other tasks can run between them, and
-            // always after an entry that takes long.
-            match std::mem::replace(&mut took_long, takes_long(&entry)) {
+            // Thousands of entries may be ready at once. Let other tasks run periodically, and after every
+            // slow entry.
+            match std::mem::replace(&mut took_long, is_slow_to_apply(&entry)) {
                 true => tokio::task::yield_now().await,
                 false => tokio::task::consume_budget().await,
             }
@@ -313,11 +314,11 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         Ok(())
     }
 
-    /// Returns `None` while there is no room for a snapshot of this map, unless openraft cannot continue
-    /// without it. Also returns `None` if the snapshot might cover entries that openraft has not applied.
+    /// Unless `force` is set, returns `None` while there is no disk space for the snapshot, or if it might
+    /// cover entries that openraft has not applied.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<GroupSnapshotBuilder> {
         if !force && (self.is_ahead() || !self.snapshots.admits(self.snapshot_bytes())) {
-            tracing::debug!(group = self.group, full = self.snapshots.full(), "no snapshot is begun");
+            tracing::debug!(group = self.group, full = self.snapshots.full(), "not starting a snapshot");
             return None;
         }
         Some(self.builder(force))
@@ -328,26 +329,26 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: StoredSnapshot) -> io::Result<()> {
-        self.arrive().await?;
+        self.complete_pending_install().await?;
         if meta.last_log_id < self.last_applied() {
-            return Err(self.corrupt(format_args!("a snapshot of {meta} would go back")));
+            return Err(self.corrupt(format_args!("cannot install the snapshot {meta}: it is older than the applied state")));
         }
-        let held = meta::snapshot_meta(&snapshot)?;
-        if *meta != held {
-            return Err(self.corrupt(format_args!("a snapshot of {meta} holds {held}")));
+        let stored_meta = meta::snapshot_meta(&snapshot)?;
+        if *meta != stored_meta {
+            return Err(self.corrupt(format_args!("snapshot metadata mismatch: expected {meta}, found {stored_meta}")));
         }
         if meta.last_log_id > self.last_applied() {
             self.load(snapshot.clone(), Vec::new()).await?;
         }
-        install::commit(self.group, &self.snapshots, &self.gate, snapshot, &self.map).await
+        install::commit(self.group, &self.snapshots, &self.commit_guard, snapshot, &self.map).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<GroupSnapshot>> {
         if let Some(pinned) = self.pin.get() {
-            return whole(pinned).map(Some);
+            return to_group_snapshot(pinned).map(Some);
         }
         let (group, snapshots) = (self.group, self.snapshots.clone());
-        snapshots.current(group).map(whole).transpose()
+        snapshots.current(group).map(to_group_snapshot).transpose()
     }
 }
 
@@ -356,8 +357,8 @@ fn initial_map(group: GroupId) -> TtlMap {
     if group == META_GROUP { TtlMap::owning_all() } else { TtlMap::new() }
 }
 
-/// Returns whether applying an entry takes a good part of a millisecond.
-fn takes_long(entry: &RaftEntry) -> bool {
+/// Returns whether applying an entry takes a significant fraction of a millisecond.
+fn is_slow_to_apply(entry: &RaftEntry) -> bool {
     let Payload::Normal(packed) = &entry.payload else { return false };
     packed.len() >= LONG_ENTRY_COMMANDS || packed.as_bytes().len() >= LONG_ENTRY_BYTES
 }
@@ -365,17 +366,17 @@ fn takes_long(entry: &RaftEntry) -> bool {
 /// Frees the content of a map in small steps, because other threads wait for the allocator while it returns
 /// memory to the system.
 fn free(mut dropped: Dropped) {
-    quorate_alloc::give_back_parts(|| dropped.free(FREED_AT_ONCE_BYTES));
+    quorate_alloc::trim_incrementally(|| dropped.free(FREED_AT_ONCE_BYTES));
 }
 
 /// Converts a stored snapshot to openraft's type.
-fn whole(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
+fn to_group_snapshot(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
     Ok(Snapshot { meta: meta::snapshot_meta(&snapshot)?, snapshot })
 }
 
-/// Runs `work`, which takes long or waits for the disk, on a thread that may block.
+/// Runs slow or disk-bound work on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    quorate_base::blocking::run(work).await.map_err(io::Error::other)?
+    quorate_base::blocking::run(operation).await.map_err(io::Error::other)?
 }

@@ -19,13 +19,13 @@ pub(super) struct ApplyTracker {
 
 impl ApplyTracker {
     /// Records that the command at this position of an entry is applied next, or that no command is.
-    pub(super) fn note(&mut self, entry: LogId, command: Option<(usize, &Command)>) {
+    pub(super) fn record(&mut self, entry: LogId, command: Option<(usize, &Command)>) {
         let Some((position, command)) = command else {
             self.current = None;
             return;
         };
         let address = CommandAddress::new(self.group, entry, position);
-        self.current = Some((address, Command::NAMES[command.place()], is_skippable(self.group, command)));
+        self.current = Some((address, Command::NAMES[command.kind_index()], is_skippable(self.group, command)));
         #[cfg(any(test, feature = "simulation"))]
         crate::seeded_panic::seeded_panic(command);
     }

@@ -1,9 +1,8 @@
-//! Keeps one snapshot for openraft while it is being sent to a follower.
+//! Snapshot pinning: keeps openraft on the same snapshot while it is being sent to a follower.
 //!
-//! openraft asks for the current snapshot before each attempt to send one. If it got a newer one for the
-//! second attempt, that could not continue where the first one stopped. A slow follower would then never
-//! receive a whole snapshot. openraft does not depend on which snapshot a follower gets. It only uses the
-//! report of what that snapshot covers.
+//! openraft requests the current snapshot before each attempt to send one. With a newer snapshot, a retry
+//! could not resume where the previous attempt stopped, and a slow follower would never receive a complete
+//! one. openraft does not care which snapshot a follower gets; it only uses the reported last log id.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 
 use quorate_snapshots::StoredSnapshot;
 
-/// A snapshot that openraft gets instead of the current one while it is set. Clones share it.
+/// While set, overrides the snapshot that openraft sees as current. Clones share it.
 #[derive(Clone, Default)]
 pub struct SnapshotPin(Arc<Mutex<Option<StoredSnapshot>>>);
 

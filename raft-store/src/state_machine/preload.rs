@@ -1,5 +1,5 @@
-//! Builds the maps of all groups while a starting node still reads its log. Reading the log keeps one core
-//! busy.
+//! Snapshot preloading: builds the maps of all groups at startup, in parallel with WAL recovery, which uses
+//! only one core.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,24 +18,23 @@ use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
 /// A map, and the id of the snapshot it was built from.
 pub(super) type Loaded = (SnapshotId, TtlMap);
 
-/// The maps that are being built from the groups' current snapshots. They stay here until the groups take
-/// them.
+/// The maps being preloaded from the groups' current snapshots, until the groups take them.
 #[derive(Debug, Default)]
-pub struct Loads(Mutex<BTreeMap<GroupId, JoinHandle<Option<Loaded>>>>);
+pub struct SnapshotPreloads(Mutex<BTreeMap<GroupId, JoinHandle<Option<Loaded>>>>);
 
-impl Loads {
+impl SnapshotPreloads {
     /// Begins to build the map of every group's current snapshot, as many at a time as there are cores. Needs
     /// tokio's runtime.
     pub fn begin(store: &SnapshotStore) -> Self {
-        let turns = Arc::new(Semaphore::new(cores()));
+        let permits = Arc::new(Semaphore::new(cores()));
         let current = store.groups().into_iter().filter_map(|group| Some((group, store.current(group)?)));
         let begin = |(group, snapshot): (GroupId, StoredSnapshot)| {
-            let turns = turns.clone();
+            let permits = permits.clone();
             let loading = tokio::spawn(async move {
-                let _turn = turns.acquire().await;
+                let _permit = permits.acquire().await;
                 let loading = blocking::run(move || {
                     let loaded = load(&snapshot, readers(), &[]);
-                    snapshot.rest();
+                    snapshot.close_if_unused();
                     Some((snapshot.id(), loaded.ok()?))
                 });
                 loading.await.ok()?
@@ -45,9 +44,8 @@ impl Loads {
         Self(Mutex::new(current.map(begin).collect()))
     }
 
-    /// Waits for the map of `group`, and returns it. Returns `None` if it was taken already, if there is
-    /// none, or if the snapshot is not whole. In the last case the caller gets the error when it loads the
-    /// snapshot again.
+    /// Waits for the map of `group` and returns it. Returns `None` if it was already taken, if there is none,
+    /// or if loading failed. In the last case the caller gets the error when it loads the snapshot itself.
     pub(super) async fn take(&self, group: GroupId) -> Option<Loaded> {
         let loading = self.0.lock().remove(&group)?;
         loading.await.ok()?

@@ -1,4 +1,4 @@
-//! Restores the state at a start from what is on disk. openraft continues from there.
+//! State machine restore at startup, from the snapshot and the committed log. openraft continues from there.
 
 use std::io;
 use std::pin::pin;
@@ -6,24 +6,24 @@ use std::pin::pin;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
 
-use super::{GroupStateMachine, Loads, blocking, catch_apply_panic, initial_map, install};
+use super::{GroupStateMachine, SnapshotPreloads, blocking, catch_apply_panic, initial_map, install};
 use quorate_base::GroupId;
 use quorate_base::blocking::free;
 use quorate_state::command::Command;
 use quorate_base::key::Key;
-use quorate_base::limits::REPLAYED_BYTES;
-use quorate_state::map::{Decoded, TtlMap};
+use quorate_base::limits::REPLAY_BATCH_BYTES;
+use quorate_state::map::{ReplayEntry, TtlMap};
 use crate::GroupLog;
 use crate::repair::CommandAddress;
 use crate::types::*;
 use quorate_snapshots::SnapshotStore;
 
-/// The number of parts of a log that are decoded ahead while another one is applied.
+/// The number of log batches that are decoded ahead while another is applied.
 const DECODED_AHEAD: usize = 1;
 
-/// The decoded entries of one part of a log.
-struct RestoredPart {
-    entries: Vec<Decoded>,
+/// The decoded entries of one batch of the log.
+struct DecodedBatch {
+    entries: Vec<ReplayEntry>,
     /// The log ID of each of these entries.
     ids: Vec<LogId>,
     /// The last change of the membership among the entries.
@@ -32,14 +32,15 @@ struct RestoredPart {
 }
 
 impl GroupStateMachine {
-    /// Loads the group's current snapshot, whose map may be among `loads`. Then applies the entries after it
-    /// that `log` knows to be committed. Must be called before openraft gets both. Otherwise openraft would
-    /// read these entries twice, once only for memberships, and apply them one by one.
+    /// Loads the group's current snapshot, using the map in `preloads` if it is there, and then applies the
+    /// following entries that `log` knows to be committed. Must be called before openraft gets either.
+    /// Otherwise openraft would read these entries twice (once just for memberships) and apply them one by
+    /// one.
     ///
     /// # Errors
     /// If the log or the snapshot cannot be read.
-    pub async fn restore(&mut self, log: &mut GroupLog, loads: &Loads) -> io::Result<()> {
-        self.restore_exempting(log, loads, &[]).await
+    pub async fn restore(&mut self, log: &mut GroupLog, preloads: &SnapshotPreloads) -> io::Result<()> {
+        self.restore_exempting(log, preloads, &[]).await
     }
 
     /// Does the same as [`Self::restore`], but accepts invalid values for the `exempt` keys.
@@ -49,10 +50,10 @@ impl GroupStateMachine {
     pub async fn restore_exempting(
         &mut self,
         log: &mut GroupLog,
-        loads: &Loads,
+        preloads: &SnapshotPreloads,
         exempt: &[Key],
     ) -> io::Result<()> {
-        let loaded = loads.take(self.group).await;
+        let loaded = preloads.take(self.group).await;
         if let Some(Snapshot { meta, snapshot }) = self.get_current_snapshot().await?
             && meta.last_log_id > self.last_applied()
         {
@@ -69,21 +70,21 @@ impl GroupStateMachine {
         }
         let next = self.last_applied().map_or(0, |last| last.index + 1);
         let end = log.read_committed().await?.map_or(0, |last| last.index + 1);
-        let parts = log.parts(next, end, REPLAYED_BYTES);
-        let decoded = parts.map(|entries| async { blocking(|| RestoredPart::decode(entries?)).await });
+        let batches = log.read_batches(next, end, REPLAY_BATCH_BYTES);
+        let decoded = batches.map(|entries| async { blocking(|| DecodedBatch::decode(entries?)).await });
         let mut decoded = pin!(decoded.buffered(1 + DECODED_AHEAD));
-        while let Some(part) = decoded.try_next().await? {
-            self.replay(part).await?;
+        while let Some(batch) = decoded.try_next().await? {
+            self.replay(batch).await?;
         }
         Ok(())
     }
 
-    async fn replay(&mut self, RestoredPart { entries, ids, members, last }: RestoredPart) -> io::Result<()> {
+    async fn replay(&mut self, DecodedBatch { entries, ids, members, last }: DecodedBatch) -> io::Result<()> {
         let (map, group) = (self.map.clone(), self.group);
         let replayed = blocking(move || {
             let mut map = map.write();
             catch_apply_panic(group, |tracker| {
-                map.replay_observed(&entries, |entry, command| tracker.note(ids[entry], command));
+                map.replay_observed(&entries, |entry, command| tracker.record(ids[entry], command));
             })?;
             Ok((entries, map.take_dropped()))
         });
@@ -109,11 +110,11 @@ pub async fn replay_offline(
     let (mut map, mut next) = (initial_map(group), 0);
     if let Some(snapshot) = snapshots.current(group) {
         map = install::load(&snapshot, install::readers(), exempt)?;
-        next = snapshot.covers().last.map_or(0, |last| last.index + 1);
+        next = snapshot.metadata().last.map_or(0, |last| last.index + 1);
     }
     let end = log.get_log_state().await?.last_log_id.map_or(0, |last| last.index + 1);
-    let mut parts = pin!(log.parts(next, end, REPLAYED_BYTES));
-    while let Some(entries) = parts.try_next().await? {
+    let mut batches = pin!(log.read_batches(next, end, REPLAY_BATCH_BYTES));
+    while let Some(entries) = batches.try_next().await? {
         for RaftEntry { log_id, payload } in entries {
             let Payload::Normal(packed) = payload else { continue };
             catch_apply_panic(group, |tracker| {
@@ -121,7 +122,7 @@ pub async fn replay_offline(
                     if let Some((position, command)) = command {
                         before(CommandAddress::new(group, log_id, position), command);
                     }
-                    tracker.note(log_id, command);
+                    tracker.record(log_id, command);
                 })
             })??;
             drop(map.take_dropped());
@@ -130,23 +131,23 @@ pub async fn replay_offline(
     Ok(map)
 }
 
-impl RestoredPart {
+impl DecodedBatch {
     fn decode(entries: Vec<RaftEntry>) -> io::Result<Self> {
-        let mut part =
+        let mut batch =
             Self { entries: Vec::with_capacity(entries.len()), ids: Vec::new(), members: None, last: None };
         for RaftEntry { log_id, payload } in entries {
             match payload {
                 Payload::Normal(packed) => {
-                    part.entries.push(Decoded::read(packed)?);
-                    part.ids.push(log_id);
+                    batch.entries.push(ReplayEntry::read(packed)?);
+                    batch.ids.push(log_id);
                 }
                 Payload::Blank => {}
                 Payload::Membership(members) => {
-                    part.members = Some(StoredMembership::new(Some(log_id), members));
+                    batch.members = Some(StoredMembership::new(Some(log_id), members));
                 }
             }
-            part.last = Some(log_id);
+            batch.last = Some(log_id);
         }
-        Ok(part)
+        Ok(batch)
     }
 }

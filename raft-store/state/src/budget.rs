@@ -1,7 +1,8 @@
 //! The byte budget of a reply.
 //!
-//! A short request can ask for a huge reply, such as `SRANDMEMBER key -1000000`. Code that builds a reply therefore
-//! charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the first error.
+//! A short request can produce a huge reply, such as `SRANDMEMBER key -1000000`. Code that builds a reply
+//! therefore charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the
+//! first error.
 //!
 //! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`, the pending
 //! entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work up to the limit.

@@ -1,38 +1,39 @@
-//! The segment that is being written, and the room in it.
+//! The active WAL segment, to which new batches are appended.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::disk::DiskFile;
-use crate::frame::{HEADER_BYTES, Home};
+use crate::frame::{HEADER_BYTES, SegmentId};
 use crate::options::{BULK_BATCH_BYTES, PAGE_BYTES, ZERO_FILL_CHUNK};
-use crate::segment::Zeros;
+use crate::segment::ZeroFill;
 
 /// The segment that is being written.
 #[derive(Debug)]
-pub(crate) struct SegmentHead {
-    pub(crate) home: Home,
+pub(crate) struct ActiveSegment {
+    pub(crate) segment_id: SegmentId,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) offset: u64,
     /// The size of the file in bytes.
     size: u64,
     /// The number of batches that this process wrote to it, and the offset of the first one.
     batches: u64,
-    began_at: u64,
+    start_offset: u64,
     /// The offset up to which the file is known to have been written, with batches or zeros.
     written_to: u64,
 }
 
-impl SegmentHead {
+impl ActiveSegment {
     /// Continues `file` at `offset`.
-    pub(crate) fn new(home: Home, file: Arc<dyn DiskFile>, offset: u64, zeros: Zeros) -> io::Result<Self> {
+    pub(crate) fn new(segment_id: SegmentId, file: Arc<dyn DiskFile>, offset: u64, zeros: ZeroFill) -> io::Result<Self> {
         let size = file.size()?;
-        let written_to = if zeros == Zeros::Written { size } else { offset };
-        Ok(Self { home, file, offset, size, batches: 0, began_at: offset, written_to })
+        let written_to = if zeros == ZeroFill::Written { size } else { offset };
+        Ok(Self { segment_id, file, offset, size, batches: 0, start_offset: offset, written_to })
     }
 
-    /// Writes a batch at the offset, padded with zeros to the end of its last page, and moves on to where the padding begins. Where
-    /// zeros were skipped, a small batch writes more of them, so that the next syncs are as quick as elsewhere.
+    /// Appends a batch, padded with zeros to a page boundary. The next batch overwrites the padding. If the
+    /// segment was not zero-filled, a small batch also zero-fills the next chunk, to keep the following syncs
+    /// fast.
     pub(crate) fn write(&mut self, batch: &mut Vec<u8>) -> io::Result<()> {
         let (bytes, end) = (batch.len() as u64, self.offset + batch.len() as u64);
         let padded_end = end.next_multiple_of(PAGE_BYTES).min(self.size).max(end);
@@ -46,18 +47,18 @@ impl SegmentHead {
         Ok(())
     }
 
-    /// Takes what was just synced out of the system's cache, if the segment grows by bulk. Pages that are used again cost a third
-    /// of new ones, and readers find recent entries in the log's own memory.
+    /// During bulk writes, drops the synced data from the page cache. Reusing pages costs a third as much as
+    /// allocating new ones, and readers find recent entries in the log's own cache.
     pub(crate) fn uncache_bulk(&self) {
         if self.offset > self.written_to {
             self.file.uncache(self.offset);
         }
     }
 
-    /// Returns what suits the segments to come, if they are written as this one was.
-    pub(crate) fn next_zeros(&self) -> Zeros {
-        let is_bulk = self.offset - self.began_at >= self.batches.max(1) * BULK_BATCH_BYTES;
-        if is_bulk { Zeros::Skipped } else { Zeros::Written }
+    /// Returns whether future segments should be zero-filled, based on this segment's average batch size.
+    pub(crate) fn next_zeros(&self) -> ZeroFill {
+        let is_bulk = self.offset - self.start_offset >= self.batches.max(1) * BULK_BATCH_BYTES;
+        if is_bulk { ZeroFill::Skipped } else { ZeroFill::Written }
     }
 
     /// Returns whether nothing was written to the segment yet.
@@ -65,14 +66,14 @@ impl SegmentHead {
         self.offset == HEADER_BYTES as u64
     }
 
-    /// Returns the bytes that still fit in addition to `bytes`.
-    pub(crate) fn room(&self, bytes: usize) -> usize {
+    /// Returns the free bytes that would remain after writing `bytes`.
+    pub(crate) fn remaining_after(&self, bytes: usize) -> usize {
         usize::try_from(self.size.saturating_sub(self.offset)).unwrap_or(usize::MAX).saturating_sub(bytes)
     }
 
-    /// Returns whether `bytes` fit and leave `left` bytes free.
-    pub(crate) fn fits(&self, bytes: usize, left: u64) -> bool {
-        self.offset + bytes as u64 + left <= self.size
+    /// Returns whether `bytes` fit and leave `reserved` bytes free.
+    pub(crate) fn fits(&self, bytes: usize, reserved: u64) -> bool {
+        self.offset + bytes as u64 + reserved <= self.size
     }
 }
 
@@ -83,23 +84,23 @@ mod tests {
     const SIZE: usize = 2 * ZERO_FILL_CHUNK;
     const BULK: [u8; BULK_BATCH_BYTES as usize] = [1; BULK_BATCH_BYTES as usize];
 
-    /// Returns a segment in which all that was not written is 9.
-    fn head(zeros: Zeros) -> SegmentHead {
+    /// Returns a segment whose unwritten bytes are all 9.
+    fn head(zeros: ZeroFill) -> ActiveSegment {
         let file = Arc::new(tempfile::tempfile().unwrap());
         file.write_at(0, &vec![9; SIZE]).unwrap();
-        SegmentHead::new(Home { salt: 0, segment: 1 }, file, 0, zeros).unwrap()
+        ActiveSegment::new(SegmentId { salt: 0, segment: 1 }, file, 0, zeros).unwrap()
     }
 
     /// Returns the runs of equal bytes, each with its length.
-    fn content(head: &SegmentHead) -> Vec<(u8, usize)> {
+    fn content(head: &ActiveSegment) -> Vec<(u8, usize)> {
         let mut bytes = vec![0; head.file.size().unwrap() as usize];
         head.file.read_at(0, &mut bytes).unwrap();
         bytes.chunk_by(u8::eq).map(|run| (run[0], run.len())).collect()
     }
 
     #[test]
-    fn zeros_that_were_skipped_follow_small_batches_only_and_end_with_the_file() {
-        let mut head = head(Zeros::Skipped);
+    fn lazy_zero_fill_follows_only_small_batches_and_stops_at_eof() {
+        let mut head = head(ZeroFill::Skipped);
         head.write(&mut BULK.into()).unwrap();
         assert_eq!(content(&head), [(1, BULK.len()), (9, SIZE - BULK.len())]);
         (0..2).for_each(|_| head.write(&mut vec![2; 8]).unwrap());
@@ -111,18 +112,18 @@ mod tests {
     }
 
     #[test]
-    fn only_large_batches_let_the_next_segments_skip_their_zeros() {
-        let mut head = head(Zeros::Written);
-        assert_eq!(head.next_zeros(), Zeros::Written);
+    fn only_large_batches_disable_zero_fill() {
+        let mut head = head(ZeroFill::Written);
+        assert_eq!(head.next_zeros(), ZeroFill::Written);
         head.write(&mut BULK.into()).unwrap();
-        assert_eq!(head.next_zeros(), Zeros::Skipped);
+        assert_eq!(head.next_zeros(), ZeroFill::Skipped);
         head.write(&mut vec![2; 8]).unwrap();
-        assert_eq!((head.next_zeros(), content(&head)[3].0), (Zeros::Written, 9));
+        assert_eq!((head.next_zeros(), content(&head)[3].0), (ZeroFill::Written, 9));
     }
 
     #[test]
-    fn a_write_ends_with_a_page_and_the_next_batch_follows_without_a_gap() {
-        let (mut head, page) = (head(Zeros::Written), PAGE_BYTES as usize);
+    fn writes_are_page_padded_and_batches_contiguous() {
+        let (mut head, page) = (head(ZeroFill::Written), PAGE_BYTES as usize);
         head.write(&mut vec![1; 8]).unwrap();
         assert_eq!(content(&head), [(1, 8), (0, page - 8), (9, SIZE - page)]);
         head.write(&mut vec![2; page]).unwrap();

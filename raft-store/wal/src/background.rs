@@ -1,4 +1,4 @@
-//! A small thread that makes the next segment ahead of time, and removes old ones.
+//! The background thread that preallocates the next WAL segment and removes old ones.
 
 use std::fmt::Debug;
 use std::io;
@@ -8,23 +8,23 @@ use std::thread::JoinHandle;
 
 use crate::disk::DiskFile;
 use crate::options::PREPARE_RETRY;
-use crate::segment::{Pool, Retired, Zeros};
-use crate::preallocate::{SegmentSource, Supply, SupplyState};
+use crate::segment::{SegmentPool, Retired, ZeroFill};
+use crate::preallocate::{SegmentSource, Preallocator, PreallocatorState};
 
-/// The thread that makes and removes segments.
+/// Handle to the thread that preallocates and removes segments.
 #[derive(Debug)]
-pub(crate) struct Background {
-    supply: Arc<Supply>,
+pub(crate) struct SegmentThread {
+    supply: Arc<Preallocator>,
     segment_bytes: u64,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Background {
-    /// Starts the thread. It first makes the segment `next`, unless that is ready. It calls `wake` after each
-    /// attempt.
+impl SegmentThread {
+    /// Starts the thread. It first preallocates segment `next`, unless that already exists, and calls `wake`
+    /// after each attempt.
     pub(crate) fn start(
-        supply: Arc<Supply>,
-        pool: Pool,
+        supply: Arc<Preallocator>,
+        pool: SegmentPool,
         next: u64,
         segment_bytes: u64,
         wake: Box<dyn Fn() + Send>,
@@ -35,8 +35,8 @@ impl Background {
     }
 }
 
-impl SegmentSource for Background {
-    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
+impl SegmentSource for SegmentThread {
+    fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>> {
         self.supply.take(segment, bytes, zeros, self.segment_bytes)
     }
 
@@ -49,7 +49,7 @@ impl SegmentSource for Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for SegmentThread {
     fn drop(&mut self) {
         self.supply.state.lock().closing = true;
         self.supply.work.notify_one();
@@ -60,42 +60,42 @@ impl Drop for Background {
     }
 }
 
-/// A source of segments without a thread, for tests and simulation. Each call does its work at once.
+/// A segment source for tests and simulation that does its work synchronously, without a thread.
 #[cfg(any(test, feature = "simulation"))]
 #[derive(Debug)]
-pub(crate) struct Inline {
+pub(crate) struct InlineSource {
     worker: BackgroundWorker,
     segment_bytes: u64,
 }
 
 #[cfg(any(test, feature = "simulation"))]
-impl Inline {
-    pub(crate) fn new(supply: Arc<Supply>, pool: Pool, next: u64, segment_bytes: u64) -> Self {
+impl InlineSource {
+    pub(crate) fn new(supply: Arc<Preallocator>, pool: SegmentPool, next: u64, segment_bytes: u64) -> Self {
         let mut worker = BackgroundWorker::new(supply, pool, next, segment_bytes, Box::new(|| ()));
-        worker.work();
+        worker.run_ready_jobs();
         Self { worker, segment_bytes }
     }
 }
 
 #[cfg(any(test, feature = "simulation"))]
-impl SegmentSource for Inline {
-    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
+impl SegmentSource for InlineSource {
+    fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let supply = self.worker.supply.clone();
         let taken = supply.take(segment, bytes, zeros, self.segment_bytes)?;
-        // Here the delay between two attempts always counts as over.
-        self.worker.tried = None;
-        self.worker.work();
+        // Skip the retry delay.
+        self.worker.last_attempt = None;
+        self.worker.run_ready_jobs();
         if taken.is_some() { Ok(taken) } else { supply.take(segment, bytes, zeros, self.segment_bytes) }
     }
 
     fn retire(&mut self, retired: Retired) {
         self.worker.supply.retire(retired);
-        self.worker.work();
+        self.worker.run_ready_jobs();
     }
 
     fn retry(&mut self) {
-        self.worker.tried = None;
-        self.worker.work();
+        self.worker.last_attempt = None;
+        self.worker.run_ready_jobs();
     }
 
     fn is_full(&self) -> bool {
@@ -109,11 +109,11 @@ enum Job {
 }
 
 struct BackgroundWorker {
-    supply: Arc<Supply>,
-    pool: Pool,
+    supply: Arc<Preallocator>,
+    pool: SegmentPool,
     wake: Box<dyn Fn() + Send>,
-    /// The segment that was tried last, and its bytes. There is a delay before it is tried again.
-    tried: Option<(u64, u64)>,
+    /// The number and size of the segment that was last attempted. It is retried only after a delay.
+    last_attempt: Option<(u64, u64)>,
     /// Whether segments may still be removed. After a failed removal none is removed until the next start, so
     /// that there is never a gap.
     removing: bool,
@@ -127,16 +127,16 @@ impl Debug for BackgroundWorker {
 
 impl BackgroundWorker {
     fn new(
-        supply: Arc<Supply>,
-        pool: Pool,
+        supply: Arc<Preallocator>,
+        pool: SegmentPool,
         next: u64,
         segment_bytes: u64,
         wake: Box<dyn Fn() + Send>,
     ) -> Self {
-        if supply.state.lock().made.is_none() {
-            supply.want(next, segment_bytes);
+        if supply.state.lock().ready.is_none() {
+            supply.request(next, segment_bytes);
         }
-        Self { supply, pool, wake, tried: None, removing: true }
+        Self { supply, pool, wake, last_attempt: None, removing: true }
     }
 
     fn run(mut self) {
@@ -150,24 +150,24 @@ impl BackgroundWorker {
         let supply = self.supply.clone();
         let mut state = supply.state.lock();
         loop {
-            let job = next_job(&mut state, self.tried);
+            let job = next_job(&mut state, self.last_attempt);
             if job.is_some() || state.closing {
                 return job;
             }
-            if state.wanted.is_none() {
+            if state.requested.is_none() {
                 supply.work.wait(&mut state);
             } else if supply.work.wait_for(&mut state, PREPARE_RETRY).timed_out() {
-                self.tried = None;
+                self.last_attempt = None;
             }
         }
     }
 
-    /// Does all jobs that can be done now.
+    /// Runs all jobs that are ready.
     #[cfg(any(test, feature = "simulation"))]
-    fn work(&mut self) {
+    fn run_ready_jobs(&mut self) {
         let supply = self.supply.clone();
         let next = |tried| next_job(&mut supply.state.lock(), tried);
-        while let Some(job) = next(self.tried) {
+        while let Some(job) = next(self.last_attempt) {
             self.perform(job);
         }
     }
@@ -177,22 +177,22 @@ impl BackgroundWorker {
             Job::Retire(retired) => self.retire(retired),
             Job::Prepare(segment, bytes) => {
                 let zeros = self.supply.state.lock().zeros;
-                let made = self.pool.prepare(segment, bytes, zeros);
-                self.supply.note(&self.pool, (segment, bytes), made);
-                self.tried = Some((segment, bytes));
+                let result = self.pool.prepare(segment, bytes, zeros);
+                self.supply.record_attempt(&self.pool, (segment, bytes), result);
+                self.last_attempt = Some((segment, bytes));
                 (self.wake)();
             }
         }
     }
 
     fn retire(&mut self, retired: Retired) {
-        // The removal may have freed room.
-        self.tried = None;
+        // The removal may free disk space, so retry preallocation without delay.
+        self.last_attempt = None;
         let segment = retired.segment;
         if self.removing
             && let Err(error) = self.pool.retire(retired)
         {
-            tracing::warn!(segment, %error, "cannot remove a log segment; the disk fills up");
+            tracing::warn!(segment, %error, "cannot remove a log segment; old segments accumulate until the node restarts");
             self.removing = false;
         }
     }
@@ -205,9 +205,10 @@ impl Drop for BackgroundWorker {
     }
 }
 
-/// Returns the next job. Removals come first, because they free room. No segment is made once the log closes.
-fn next_job(state: &mut SupplyState, tried: Option<(u64, u64)>) -> Option<Job> {
-    let wanted = state.wanted.filter(|&wanted| tried != Some(wanted) && !state.closing);
+/// Returns the next job. Removals come first because they free space. No segment is preallocated once the log
+/// is closing.
+fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
+    let requested = state.requested.filter(|&requested| last_attempt != Some(requested) && !state.closing);
     let retired = state.retired.pop_front().map(Job::Retire);
-    retired.or(wanted.map(|(segment, bytes)| Job::Prepare(segment, bytes)))
+    retired.or(requested.map(|(segment, bytes)| Job::Prepare(segment, bytes)))
 }

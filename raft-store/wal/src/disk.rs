@@ -1,5 +1,5 @@
-//! The smallest file system interface that the log needs, and its real implementation. An implementation that
-//! injects faults is in `testing`.
+//! The minimal file system interface that the WAL needs, and its real implementation. Tests use `FaultyDisk`
+//! to inject faults.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -39,12 +39,12 @@ pub trait DiskFile: Debug + Send + Sync {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`. The file grows if necessary.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Allocates the first `bytes` of the file, or fails at once if there is too little room. Does nothing on
-    /// a file system that cannot allocate.
+    /// Preallocates the first `bytes` of the file, or fails immediately if free space is insufficient. Does
+    /// nothing on a file system without preallocation.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
     /// Returns once everything written, and the length of the file, is on disk.
     fn sync_data(&self) -> io::Result<()>;
-    /// Lets the system drop what is synced of the first `bytes` from its cache. This is only a hint.
+    /// Hints that the synced part of the first `bytes` may be dropped from the page cache.
     fn uncache(&self, _bytes: u64) {}
 }
 
@@ -68,9 +68,8 @@ impl FsDisk {
             OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK_FILE))
         })()
         .map_err(WalError::io(&name))?;
-        // A child process keeps the locks of this process, even those just released, until it executes its
-        // command. The snapshot database starts a child at every open. So a lock that is taken is tried
-        // again, a bounded number of times.
+        // A forked child inherits this process's locks, even ones just released, until it calls exec. sled
+        // spawns a child on every open, so a busy lock is retried a limited number of times.
         for _ in 0..LOCK_TRIES_MAX {
             match file.try_lock() {
                 Ok(()) => return Ok(Self { dir: dir.to_owned(), _lock: file }),
@@ -117,8 +116,8 @@ impl Disk for FsDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let found = rustix::fs::statvfs(&self.dir)?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        let stats = rustix::fs::statvfs(&self.dir)?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 }
 

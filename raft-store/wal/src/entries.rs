@@ -1,18 +1,18 @@
-//! The positions of one group's entries on disk. Each takes 12 bytes of memory. They are stored in chunks, by
-//! index.
+//! The on-disk positions of one group's WAL entries, stored in chunks by log index. Each takes 12 bytes of
+//! memory.
 //!
-//! The indexes of a log that was read back whole have no gap. During recovery there may be gaps, because
-//! entries that were moved to the head of the log come after their successors. So every slot may be empty.
+//! A fully recovered log has no gaps. During recovery there may be gaps, because entries relocated by
+//! compaction are read after their successors, so any slot may be empty.
 
 use std::collections::BTreeMap;
 
-use crate::term_runs::Leaders;
+use crate::term_runs::TermRuns;
 use crate::record::{EntryId, LogPosition};
 
 /// The number of entries in a chunk.
 const CHUNK: u64 = 256;
 
-/// A [`LogPosition`] in less memory. An empty slot, without an entry, has a `len` of 0.
+/// A compact [`LogPosition`]. An empty slot has a `len` of 0.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct EntrySlot {
     segment: u32,
@@ -51,7 +51,7 @@ fn free(freed: &mut Freed, slot: EntrySlot) {
 pub(crate) struct Entries {
     /// The chunks, by index divided by [`CHUNK`]. Every chunk has an entry, and its last slot is not empty.
     chunks: BTreeMap<u64, Vec<EntrySlot>>,
-    leaders: Leaders,
+    leaders: TermRuns,
     count: u64,
 }
 
@@ -118,36 +118,36 @@ impl Entries {
     pub(crate) fn truncate(&mut self, from: u64) -> Freed {
         let mut removed = self.chunks.split_off(&(from / CHUNK));
         if let Some(mut slots) = removed.remove(&(from / CHUNK)) {
-            let kept = slots.len().min((from % CHUNK) as usize);
-            removed.insert(from / CHUNK, slots.split_off(kept));
-            let kept = slots.iter().rposition(|slot| slot.len > 0).map_or(0, |last| last + 1);
-            slots.truncate(kept);
-            if kept > 0 {
+            let retained = slots.len().min((from % CHUNK) as usize);
+            removed.insert(from / CHUNK, slots.split_off(retained));
+            let retained = slots.iter().rposition(|slot| slot.len > 0).map_or(0, |last| last + 1);
+            slots.truncate(retained);
+            if retained > 0 {
                 self.chunks.insert(from / CHUNK, slots);
             }
         }
         self.leaders.truncate(from);
-        self.forget(&removed)
+        self.release(&removed)
     }
 
     /// Removes entries below `first`.
     pub(crate) fn purge(&mut self, first: u64) -> Freed {
-        let kept = self.chunks.split_off(&(first / CHUNK));
-        let mut removed = std::mem::replace(&mut self.chunks, kept);
+        let retained = self.chunks.split_off(&(first / CHUNK));
+        let mut removed = std::mem::replace(&mut self.chunks, retained);
         if let Some(slots) = self.chunks.get_mut(&(first / CHUNK)) {
             let below = slots.len().min((first % CHUNK) as usize);
-            let gone = slots[..below].to_vec();
+            let purged_slots = slots[..below].to_vec();
             slots[..below].fill(EntrySlot::default());
             if below == slots.len() {
                 self.chunks.remove(&(first / CHUNK));
             }
-            removed.insert(first / CHUNK, gone);
+            removed.insert(first / CHUNK, purged_slots);
         }
         self.leaders.purge(first);
-        self.forget(&removed)
+        self.release(&removed)
     }
 
-    fn forget(&mut self, removed: &BTreeMap<u64, Vec<EntrySlot>>) -> Freed {
+    fn release(&mut self, removed: &BTreeMap<u64, Vec<EntrySlot>>) -> Freed {
         let mut freed = Freed::new();
         for slot in removed.values().flatten().filter(|slot| slot.len > 0) {
             self.count -= 1;
@@ -198,16 +198,16 @@ mod tests {
             assert_eq!(entries.get(index), model.get(&index).copied(), "{index}");
         }
         for (start, end) in [(0, u64::MAX), (7, 7), (9, 3), (5, CHUNK), (CHUNK + 3, 2 * CHUNK + 1)] {
-            let wanted = model.iter().filter(|(index, _)| (start..end).contains(*index));
-            assert!(entries.positions(start, end).eq(wanted.map(|(&index, &(_, at))| (index, at))));
+            let expected = model.iter().filter(|(index, _)| (start..end).contains(*index));
+            assert!(entries.positions(start, end).eq(expected.map(|(&index, &(_, at))| (index, at))));
         }
     }
 
     proptest! {
-        /// Compares `Entries` with a plain map: in any order, with gaps, and with entries that replace those
-        /// of another leader.
+        /// Compares `Entries` with a `BTreeMap`, with inserts in any order, gaps, and entries that replace
+        /// another leader's.
         #[test]
-        fn it_is_a_map(steps in prop::collection::vec(step(), 1..60)) {
+        fn behaves_like_a_map(steps in prop::collection::vec(step(), 1..60)) {
             let (mut entries, mut model) = (Entries::default(), BTreeMap::new());
             for (nth, step) in steps.into_iter().enumerate() {
                 match step {
@@ -217,15 +217,15 @@ mod tests {
                         assert_eq!(entries.insert(id(index, term), at), old);
                     }
                     Step::Truncate(from) => {
-                        let gone = model.split_off(&from);
-                        let gone = gone.into_values().map(|(_, at)| (at.segment, at.len.into()));
-                        assert_eq!(sums(entries.truncate(from)), sums(gone));
+                        let removed = model.split_off(&from);
+                        let removed = removed.into_values().map(|(_, at)| (at.segment, at.len.into()));
+                        assert_eq!(sums(entries.truncate(from)), sums(removed));
                     }
                     Step::Purge(first) => {
-                        let kept = model.split_off(&first);
-                        let gone = std::mem::replace(&mut model, kept);
-                        let gone = gone.into_values().map(|(_, at)| (at.segment, at.len.into()));
-                        assert_eq!(sums(entries.purge(first)), sums(gone));
+                        let retained = model.split_off(&first);
+                        let removed = std::mem::replace(&mut model, retained);
+                        let removed = removed.into_values().map(|(_, at)| (at.segment, at.len.into()));
+                        assert_eq!(sums(entries.purge(first)), sums(removed));
                     }
                 }
                 check(&entries, &model);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_may_be_as_high_as_they_get() {
+    fn supports_the_maximum_index() {
         let mut entries = Entries::default();
         let at = LogPosition { segment: 1, offset: 2, len: 3 };
         entries.insert(id(u64::MAX, 1), at);
@@ -253,7 +253,7 @@ mod tests {
             entries.chunks.values().map(|slots| slots.capacity() * size_of::<EntrySlot>()).sum();
         assert_eq!(bytes as u64, 12 * entries.len());
         assert_eq!(entries.leaders, {
-            let mut one = Leaders::default();
+            let mut one = TermRuns::default();
             one.set(0, (1, 1), None);
             one
         });

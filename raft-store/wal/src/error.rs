@@ -1,4 +1,4 @@
-//! The errors of a log that cannot be opened or used.
+//! WAL errors.
 
 use std::borrow::Cow;
 use std::io;
@@ -23,24 +23,24 @@ pub enum WalError {
         /// The error of the file system.
         source: io::Error,
     },
-    /// An older or a newer program wrote a segment.
-    #[error("{file}: log format {version} is not known to this program, which reads format {known} only")]
+    /// A segment was written by an older or newer version of Quorate.
+    #[error("{file}: unsupported log format {version}; this binary reads only format {supported}")]
     UnknownVersion {
         /// The segment file.
         file: String,
         /// The format version that the file names.
         version: u32,
-        /// The format version that this program reads and writes.
-        known: u32,
+        /// The format version that this binary reads and writes.
+        supported: u32,
     },
-    /// Bytes are damaged in a way that a crash cannot explain.
+    /// Corruption that a crash cannot explain.
     #[error("{file} is damaged at byte {offset}: {what}")]
     Corrupt {
         /// The segment file.
         file: String,
         /// The offset of the damage in the file, in bytes.
         offset: u64,
-        /// What is wrong there. It names the groups concerned if the records can still be read.
+        /// A description of the corruption, with the affected groups if their records are still readable.
         what: Cow<'static, str>,
     },
     /// A segment between two others is missing.
@@ -49,7 +49,7 @@ pub enum WalError {
         /// The file that should be there.
         file: String,
     },
-    /// Every batch is valid, but none of them has an entry that should be between others.
+    /// All batches are valid, but a group's log has a gap.
     #[error("group {group}: entry {index} is missing from the log")]
     Hole {
         /// The group.
@@ -57,8 +57,8 @@ pub enum WalError {
         /// The index of the entry.
         index: u64,
     },
-    /// The disk had no room for operations that still waited when the log was closed.
-    #[error("the log was closed with writes waiting for room: {0}")]
+    /// The log was closed while operations were still waiting for disk space.
+    #[error("the log was closed with writes waiting for disk space: {0}")]
     Full(String),
     /// A write or sync has failed earlier. The log no longer works.
     #[error("the log has failed: {0}")]
@@ -72,36 +72,36 @@ impl WalError {
     }
 }
 
-/// Adds to an I/O error what was being done, and where.
-pub(crate) fn while_doing(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
+/// Prefixes an I/O error with the action that failed.
+pub(crate) fn io_context(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{what}: {error}"))
 }
 
-/// Returns whether an error says that the disk, or a quota, has no room. Waiting can cure such an error.
-pub(crate) fn is_no_room(error: &io::Error) -> bool {
+/// Returns whether the error is a full disk or an exceeded quota. Such an error can be retried.
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// The first failure of a log, which all later callers get.
+/// The log's first failure, which is returned to all later callers.
 #[derive(Debug, Clone)]
 pub(crate) struct LogFailure {
     kind: io::ErrorKind,
-    why: Arc<str>,
+    reason: Arc<str>,
 }
 
 impl LogFailure {
     /// Stores `error`.
     pub(crate) fn new(error: &io::Error) -> Self {
-        Self { kind: error.kind(), why: error.to_string().into() }
+        Self { kind: error.kind(), reason: error.to_string().into() }
     }
 
     /// Returns the failure as an error for one caller.
     pub(crate) fn to_io(&self) -> io::Error {
-        io::Error::new(self.kind, WalError::Failed(self.why.to_string()))
+        io::Error::new(self.kind, WalError::Failed(self.reason.to_string()))
     }
 
     /// Returns the failure for [`crate::SharedLog::health`].
     pub(crate) fn to_wal(&self) -> WalError {
-        WalError::Failed(self.why.to_string())
+        WalError::Failed(self.reason.to_string())
     }
 }

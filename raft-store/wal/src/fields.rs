@@ -1,4 +1,4 @@
-//! Reads the fields of records without copying them.
+//! Zero-copy decoding of WAL record fields.
 
 use crate::record::EntryId;
 use quorate_base::GroupId;
@@ -19,14 +19,14 @@ pub(crate) struct FieldReader<'a>(pub(super) &'a [u8]);
 impl<'a> FieldReader<'a> {
     pub(crate) fn take(&mut self, need: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) =
-            self.0.split_at_checked(need).ok_or(DecodeError::Short { need, have: self.0.len() })?;
+            self.0.split_at_checked(need).ok_or(DecodeError::UnexpectedEnd { need, have: self.0.len() })?;
         self.0 = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (taken, rest) =
-            self.0.split_first_chunk().ok_or(DecodeError::Short { need: N, have: self.0.len() })?;
+            self.0.split_first_chunk().ok_or(DecodeError::UnexpectedEnd { need: N, have: self.0.len() })?;
         self.0 = rest;
         Ok(*taken)
     }

@@ -1,14 +1,14 @@
-//! The outer format: a segment's header and the frames of its batches.
+//! The WAL file format: segment headers and batch framing.
 //!
 //! ```text
 //! segment  magic 8 | version 4 | crc 4 | number 8 | salt 8 | batch | batch | … | anything
-//! batch    magic 4 | crc of the head 4 | salt 8 | segment 8 | number 8 | length 4 | crc of the records 4
+//! batch    magic 4 | header crc 4 | salt 8 | segment 8 | number 8 | length 4 | records crc 4
 //!          | records | padding to 8
 //! ```
-//! Integers are little-endian. The first line of a batch is its head. The checksum of a head covers all of
-//! the head after it, so a head is valid only in its own segment of its own log. Batches that remain from an
-//! earlier use of the file have the number of another segment. Data that a client stores cannot contain the
-//! salt, because no client ever sees it. Batches are numbered without gaps across segments.
+//! Integers are little-endian. The first line of a batch is its header. The header checksum covers the rest
+//! of the header, so a header is valid only in its own segment of its own log. Batches left over in a
+//! recycled file have a different segment number. Client data cannot imitate a header, because clients never
+//! see the salt. Batches are numbered consecutively across segments.
 
 use std::io;
 
@@ -16,21 +16,22 @@ use crate::error::WalError;
 
 /// The size of a segment's header in bytes.
 pub(crate) const HEADER_BYTES: usize = 32;
-/// The size of a batch's head in bytes. The records follow it.
-pub(crate) const FRAME_BYTES: usize = 40;
+/// The size of a batch header in bytes. The records follow it.
+pub(crate) const BATCH_HEADER_BYTES: usize = 40;
 /// The alignment of batches: they start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QRWAL\r\n\0";
 const BATCH_MAGIC: [u8; 4] = *b"QRBa";
-/// The magic of a batch that was written while the one before it was not synced. No single byte makes it the other one.
+/// The magic number of a batch written before the previous batch was synced. It differs from `BATCH_MAGIC` in
+/// more than one byte.
 const UNSYNCED_MAGIC: [u8; 4] = *b"QRud";
 const VERSION: u32 = 2;
 const SUFFIX: &str = ".wal";
 
-/// The segment and the log that a batch belongs to.
+/// Identifies a segment of a particular log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Home {
+pub(crate) struct SegmentId {
     /// The salt of the log.
     pub(crate) salt: u64,
     /// The number of the segment.
@@ -42,70 +43,70 @@ pub(crate) fn segment_name(segment: u64) -> String {
     format!("{segment:020}{SUFFIX}")
 }
 
-/// Returns the segment that a file name stands for.
-pub(crate) fn segment_of(name: &str) -> Option<u64> {
+/// Parses the segment number from a file name.
+pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
     let number = name.strip_suffix(SUFFIX)?.parse().ok()?;
     (segment_name(number) == name).then_some(number)
 }
 
 /// Returns the header of a segment.
-pub(crate) fn header(home: Home) -> [u8; HEADER_BYTES] {
+pub(crate) fn header(segment_id: SegmentId) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
     bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    bytes[16..24].copy_from_slice(&home.segment.to_le_bytes());
-    bytes[24..32].copy_from_slice(&home.salt.to_le_bytes());
+    bytes[16..24].copy_from_slice(&segment_id.segment.to_le_bytes());
+    bytes[24..32].copy_from_slice(&segment_id.salt.to_le_bytes());
     let crc = crc32fast::hash(&bytes[16..]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// Checks that `bytes` start with the header of `segment`, and returns the log it belongs to.
-pub(crate) fn check_header(segment: u64, bytes: &[u8]) -> Result<Home, WalError> {
+/// Checks that `bytes` start with the header of `segment`, and returns the segment's id.
+pub(crate) fn check_header(segment: u64, bytes: &[u8]) -> Result<SegmentId, WalError> {
     let file = segment_name(segment);
-    let Some(found) = bytes.get(..HEADER_BYTES).filter(|found| found[..8] == SEGMENT_MAGIC) else {
-        return Err(WalError::Corrupt { file, offset: 0, what: "this is no log segment".into() });
+    let Some(actual) = bytes.get(..HEADER_BYTES).filter(|actual| actual[..8] == SEGMENT_MAGIC) else {
+        return Err(WalError::Corrupt { file, offset: 0, what: "not a log segment (bad magic number)".into() });
     };
-    let version = u32_at(found, 8);
+    let version = u32_at(actual, 8);
     if version != VERSION {
-        return Err(WalError::UnknownVersion { file, version, known: VERSION });
+        return Err(WalError::UnknownVersion { file, version, supported: VERSION });
     }
-    let home = Home { salt: u64_at(found, 24), segment };
-    if found != header(home) {
+    let segment_id = SegmentId { salt: u64_at(actual, 24), segment };
+    if actual != header(segment_id) {
         return Err(WalError::Corrupt {
             file,
             offset: 0,
-            what: "the segment's header does not check".into(),
+            what: "invalid segment header".into(),
         });
     }
-    Ok(home)
+    Ok(segment_id)
 }
 
-/// Empties `buffer` and reserves space for the head of a batch. The records follow.
+/// Clears `buffer` and reserves space for a batch header.
 pub(crate) fn begin(buffer: &mut Vec<u8>) {
     buffer.clear();
-    buffer.resize(FRAME_BYTES, 0);
+    buffer.resize(BATCH_HEADER_BYTES, 0);
 }
 
-/// Fills in the head of a batch whose records are all in `buffer`, and pads the batch.
-pub(crate) fn seal(buffer: &mut Vec<u8>, home: Home, batch: u64) -> io::Result<()> {
-    let length = u32::try_from(buffer.len() - FRAME_BYTES)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a batch of more than 4 GiB"))?;
-    let records = crc32fast::hash(&buffer[FRAME_BYTES..]);
+/// Fills in the header of the batch in `buffer`, and pads the batch.
+pub(crate) fn seal(buffer: &mut Vec<u8>, segment_id: SegmentId, batch: u64) -> io::Result<()> {
+    let length = u32::try_from(buffer.len() - BATCH_HEADER_BYTES)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "log batch exceeds 4 GiB"))?;
+    let records = crc32fast::hash(&buffer[BATCH_HEADER_BYTES..]);
     buffer[..4].copy_from_slice(&BATCH_MAGIC);
-    buffer[8..16].copy_from_slice(&home.salt.to_le_bytes());
-    buffer[16..24].copy_from_slice(&home.segment.to_le_bytes());
+    buffer[8..16].copy_from_slice(&segment_id.salt.to_le_bytes());
+    buffer[16..24].copy_from_slice(&segment_id.segment.to_le_bytes());
     buffer[24..32].copy_from_slice(&batch.to_le_bytes());
     buffer[32..36].copy_from_slice(&length.to_le_bytes());
     buffer[36..40].copy_from_slice(&records.to_le_bytes());
-    let head = crc32fast::hash(&buffer[8..FRAME_BYTES]);
+    let head = crc32fast::hash(&buffer[8..BATCH_HEADER_BYTES]);
     buffer[4..8].copy_from_slice(&head.to_le_bytes());
     buffer.resize(buffer.len().next_multiple_of(ALIGN), 0);
     Ok(())
 }
 
-/// Notes in a sealed batch that the one before it is not synced yet.
-pub(crate) fn follow_unsynced(batch: &mut [u8]) {
+/// Marks a sealed batch as written before the previous batch was synced.
+pub(crate) fn mark_previous_unsynced(batch: &mut [u8]) {
     batch[..4].copy_from_slice(&UNSYNCED_MAGIC);
 }
 
@@ -113,21 +114,21 @@ fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(&BATCH_MAGIC) || bytes.starts_with(&UNSYNCED_MAGIC)
 }
 
-/// The intact head of a batch.
+/// A valid batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FrameHead {
+pub(crate) struct BatchHeader {
     /// The number of the batch.
     pub(crate) batch: u64,
-    /// Whether every earlier batch was whole on disk when this one was written.
+    /// Whether all earlier batches were durable when this one was written.
     pub(crate) follows_sync: bool,
     length: u32,
     records: u32,
 }
 
-impl FrameHead {
+impl BatchHeader {
     /// Returns the size of the whole batch in bytes, without padding.
     pub(crate) fn batch_bytes(&self) -> usize {
-        (self.length as usize).saturating_add(FRAME_BYTES)
+        (self.length as usize).saturating_add(BATCH_HEADER_BYTES)
     }
 }
 
@@ -144,43 +145,43 @@ pub(crate) struct LogFrame {
     pub(crate) end: usize,
 }
 
-/// Returns the head at `at`, if there is an intact one that belongs to `home`.
-pub(crate) fn head(home: Home, bytes: &[u8], at: usize) -> Option<FrameHead> {
-    let head = bytes.get(at..at + FRAME_BYTES)?;
-    if !has_magic(head) || u64_at(head, 8) != home.salt || u64_at(head, 16) != home.segment {
+/// Returns the batch header at `at`, if it is valid and belongs to `segment_id`.
+pub(crate) fn batch_header(segment_id: SegmentId, bytes: &[u8], at: usize) -> Option<BatchHeader> {
+    let header_bytes = bytes.get(at..at + BATCH_HEADER_BYTES)?;
+    if !has_magic(header_bytes) || u64_at(header_bytes, 8) != segment_id.salt || u64_at(header_bytes, 16) != segment_id.segment {
         return None;
     }
-    let intact = crc32fast::hash(&head[8..]) == u32_at(head, 4);
-    intact.then(|| FrameHead {
-        batch: u64_at(head, 24),
-        follows_sync: head.starts_with(&BATCH_MAGIC),
-        length: u32_at(head, 32),
-        records: u32_at(head, 36),
+    let intact = crc32fast::hash(&header_bytes[8..]) == u32_at(header_bytes, 4);
+    intact.then(|| BatchHeader {
+        batch: u64_at(header_bytes, 24),
+        follows_sync: header_bytes.starts_with(&BATCH_MAGIC),
+        length: u32_at(header_bytes, 32),
+        records: u32_at(header_bytes, 36),
     })
 }
 
-/// Returns the batch at the start of `bytes`, if there is one that belongs to `home` and its checksums are
-/// right.
-pub(crate) fn parse(home: Home, bytes: &[u8]) -> Option<LogFrame> {
-    let head = head(home, bytes, 0)?;
-    let (records, records_end) = (FRAME_BYTES, head.batch_bytes());
+/// Returns the batch at the start of `bytes`, if it belongs to `segment_id` and its checksums match.
+pub(crate) fn parse(segment_id: SegmentId, bytes: &[u8]) -> Option<LogFrame> {
+    let head = batch_header(segment_id, bytes, 0)?;
+    let (records, records_end) = (BATCH_HEADER_BYTES, head.batch_bytes());
     if crc32fast::hash(bytes.get(records..records_end)?) != head.records {
         return None;
     }
     Some(LogFrame { batch: head.batch, records, records_end, end: records_end.next_multiple_of(ALIGN) })
 }
 
-/// Returns the first intact head of `home` at or after `from`, and its offset. Needs one pass, whatever the
-/// bytes are.
-pub(crate) fn next_head(home: Home, bytes: &[u8], from: usize) -> Option<(usize, FrameHead)> {
-    // A segment that is not full ends with megabytes of zeros, and a start reads them all.
+/// Returns the first valid batch header of `segment_id` at or after `from`, and its offset. Runs in linear
+/// time on any input.
+pub(crate) fn next_batch_header(segment_id: SegmentId, bytes: &[u8], from: usize) -> Option<(usize, BatchHeader)> {
+    // Skip zero blocks quickly: a partly filled segment ends with megabytes of zeros, and recovery scans them
+    // all.
     const ZEROS: [u8; 4 << 10] = [0; _];
     let blocks = bytes.get(from..)?.chunks(ZEROS.len()).zip((from..).step_by(ZEROS.len()));
-    let places = blocks
+    let candidates = blocks
         .filter(|(block, _)| **block != ZEROS)
         .flat_map(|(block, at)| block.as_chunks::<ALIGN>().0.iter().zip((at..).step_by(ALIGN)));
-    let mut marked = places.filter(|(place, _)| has_magic(*place));
-    marked.find_map(|(_, at)| head(home, bytes, at).map(|head| (at, head)))
+    let mut marked = candidates.filter(|(candidate, _)| has_magic(*candidate));
+    marked.find_map(|(_, at)| batch_header(segment_id, bytes, at).map(|head| (at, head)))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -195,71 +196,71 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const HOME: Home = Home { salt: 77, segment: 3 };
+    const SEGMENT_ID: SegmentId = SegmentId { salt: 77, segment: 3 };
 
-    fn batch(home: Home, number: u64, records: &[u8]) -> Vec<u8> {
+    fn batch(segment_id: SegmentId, number: u64, records: &[u8]) -> Vec<u8> {
         let mut buffer = Vec::new();
         begin(&mut buffer);
         buffer.extend_from_slice(records);
-        seal(&mut buffer, home, number).unwrap();
+        seal(&mut buffer, segment_id, number).unwrap();
         buffer
     }
 
     #[test]
-    fn a_batch_is_valid_in_its_own_segment_of_its_own_log_only() {
-        let bytes = batch(HOME, 9, b"hello");
-        let frame = parse(HOME, &bytes).unwrap();
+    fn batch_is_valid_only_in_its_own_segment_and_log() {
+        let bytes = batch(SEGMENT_ID, 9, b"hello");
+        let frame = parse(SEGMENT_ID, &bytes).unwrap();
         assert_eq!((frame.batch, &bytes[frame.records..frame.records_end]), (9, &b"hello"[..]));
         assert_eq!(frame.end, bytes.len());
-        assert_eq!(parse(Home { segment: 4, ..HOME }, &bytes), None);
-        assert_eq!(parse(Home { salt: 78, ..HOME }, &bytes), None);
+        assert_eq!(parse(SegmentId { segment: 4, ..SEGMENT_ID }, &bytes), None);
+        assert_eq!(parse(SegmentId { salt: 78, ..SEGMENT_ID }, &bytes), None);
     }
 
     #[test]
-    fn every_flipped_bit_is_seen() {
-        let bytes = batch(HOME, 9, b"hello");
-        for bit in 0..(FRAME_BYTES + 5) * 8 {
+    fn every_bit_flip_is_detected() {
+        let bytes = batch(SEGMENT_ID, 9, b"hello");
+        for bit in 0..(BATCH_HEADER_BYTES + 5) * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(parse(HOME, &damaged), None, "bit {bit}");
-            assert_eq!(head(HOME, &damaged, 0).is_some(), bit >= FRAME_BYTES * 8, "bit {bit}");
+            assert_eq!(parse(SEGMENT_ID, &damaged), None, "bit {bit}");
+            assert_eq!(batch_header(SEGMENT_ID, &damaged, 0).is_some(), bit >= BATCH_HEADER_BYTES * 8, "bit {bit}");
         }
     }
 
     #[test]
-    fn a_head_is_found_behind_anything_but_a_copy_of_it_is_none() {
+    fn header_scan_skips_garbage_and_forged_headers() {
         let mut bytes = vec![0xa5; 16];
-        bytes.extend(batch(Home { salt: 0, ..HOME }, 9, b"made by a client"));
+        bytes.extend(batch(SegmentId { salt: 0, ..SEGMENT_ID }, 9, b"made by a client"));
         let at = bytes.len();
-        bytes.extend(batch(HOME, 9, b"hello"));
-        assert_eq!(next_head(HOME, &bytes, 0).map(|(at, head)| (at, head.batch)), Some((at, 9)));
-        assert_eq!(next_head(HOME, &bytes, at + ALIGN), None);
+        bytes.extend(batch(SEGMENT_ID, 9, b"hello"));
+        assert_eq!(next_batch_header(SEGMENT_ID, &bytes, 0).map(|(at, head)| (at, head.batch)), Some((at, 9)));
+        assert_eq!(next_batch_header(SEGMENT_ID, &bytes, at + ALIGN), None);
     }
 
     #[test]
-    fn a_head_is_found_behind_any_number_of_zeros() {
+    fn header_scan_skips_any_number_of_zeros() {
         for at in (ALIGN..10_000).step_by(ALIGN) {
-            let bytes = [vec![0; at], batch(HOME, 9, b"hello"), vec![0; 5_000]].concat();
-            assert_eq!(next_head(HOME, &bytes, ALIGN).map(|(at, _)| at), Some(at));
+            let bytes = [vec![0; at], batch(SEGMENT_ID, 9, b"hello"), vec![0; 5_000]].concat();
+            assert_eq!(next_batch_header(SEGMENT_ID, &bytes, ALIGN).map(|(at, _)| at), Some(at));
         }
     }
 
     #[test]
-    fn another_version_is_named_with_its_file() {
+    fn unsupported_version_error_names_the_file() {
         for version in [1, 3] {
-            let mut bytes = header(Home { segment: 7, salt: 1 });
+            let mut bytes = header(SegmentId { segment: 7, salt: 1 });
             bytes[8] = version;
             let error = check_header(7, &bytes).unwrap_err().to_string();
-            let wanted =
-                format!("00000000000000000007.wal: log format {version} is not known to this program");
-            assert!(error.starts_with(&wanted), "{error}");
+            let expected =
+                format!("00000000000000000007.wal: unsupported log format {version}");
+            assert!(error.starts_with(&expected), "{error}");
         }
     }
 
     #[test]
     fn only_canonical_names_are_segments() {
-        assert_eq!(segment_of(&segment_name(12)), Some(12));
-        assert_eq!(segment_of("12.wal"), None);
-        assert_eq!(segment_of("00000000000000000012.tmp"), None);
+        assert_eq!(parse_segment_name(&segment_name(12)), Some(12));
+        assert_eq!(parse_segment_name("12.wal"), None);
+        assert_eq!(parse_segment_name("00000000000000000012.tmp"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A histogram with fixed buckets, each twice as wide as the one before. Prometheus can use it as it is.
+//! A Prometheus-compatible histogram with fixed power-of-two buckets.
 
 /// The number of buckets in a histogram. Values above the last bound are only in the count and the sum.
 const BUCKETS: usize = 20;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_in_the_first_bucket_whose_bound_it_does_not_exceed() {
+    fn value_is_counted_in_the_smallest_matching_bucket() {
         let mut sizes = Sizes::default();
         for value in [0, 1, 256, 257, 512, 513, 128 << 20, (128 << 20) + 1] {
             sizes.record(value);

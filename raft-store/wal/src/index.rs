@@ -1,9 +1,9 @@
-//! The index of what the disk holds: each group's vote, last purge and entry positions, and the segments that
-//! are still needed.
+//! The WAL's in-memory index: each group's vote, last purge and entry positions, and which segments are still
+//! live.
 //!
 //! Only [`Index::apply`] changes it. The writer calls it once a batch is durable, and recovery calls it when
-//! it reads the same batch back. So writer and recovery agree by construction, and the index is ahead of the disk
-//! only by appends whose sync is deferred.
+//! it reads the same batch. Both therefore build the same state, and the index is ahead of the disk only by
+//! deferred appends.
 
 use std::collections::BTreeMap;
 
@@ -12,29 +12,29 @@ use bytes::Bytes;
 use crate::deferred_sync::DeferringGroups;
 use crate::entries::{Entries, Freed};
 use crate::error::WalError;
-use crate::segment_usage::Live;
+use crate::segment_usage::SegmentUsage;
 use crate::record::{Effect, EntryId, RECORD_BYTES_MAX};
 use quorate_base::GroupId;
 
-/// What the disk holds of one group.
+/// The on-disk state of one group.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct GroupIndex {
     /// The last durable vote.
     pub(crate) vote: Option<Bytes>,
     /// The last entry purged.
     pub(crate) purged: Option<EntryId>,
-    /// The positions of the entries, by log index. During recovery, entries that were moved to the head of
-    /// the log may still be absent.
+    /// The entry positions by log index. During recovery, entries relocated by compaction may still be
+    /// missing.
     pub(crate) entries: Entries,
     /// The last entry known to be committed. The entry itself may be removed already, or not be here yet.
     committed: Option<EntryId>,
 }
 
-/// What the disk holds of all groups.
+/// The on-disk state of all groups.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Index {
     groups: BTreeMap<GroupId, GroupIndex>,
-    live: Live,
+    live: SegmentUsage,
     deferring: DeferringGroups,
 }
 
@@ -45,7 +45,7 @@ impl Index {
     }
 
     /// Returns the bytes of live entries, by segment.
-    pub(crate) fn live(&self) -> &Live {
+    pub(crate) fn live(&self) -> &SegmentUsage {
         &self.live
     }
 
@@ -112,16 +112,16 @@ impl Index {
         self.groups.values().map(bytes).sum::<usize>() + RECORD_BYTES_MAX
     }
 
-    /// Checks that each group's entries follow its last purge, and each other, without a gap. This is true of
-    /// every log that was read back whole.
+    /// Checks that each group's entries are contiguous and directly follow its last purge, as they must after
+    /// a complete recovery.
     pub(crate) fn check(&self) -> Result<(), WalError> {
         for (&group, state) in &self.groups {
-            let found = state.entries.first();
-            let first = state.purged.map(|id| id.index.saturating_add(1)).or(found).unwrap_or(0);
+            let actual = state.entries.first();
+            let first = state.purged.map(|id| id.index.saturating_add(1)).or(actual).unwrap_or(0);
             let end = state.entries.last().map_or(first, |last| last.saturating_add(1));
-            if found.is_some_and(|found| found != first) || state.entries.len() != end - first {
-                let places = state.entries.positions(first, end);
-                let wrong = (first..).zip(places).find(|(index, (found, _))| index != found);
+            if actual.is_some_and(|actual| actual != first) || state.entries.len() != end - first {
+                let positions = state.entries.positions(first, end);
+                let wrong = (first..).zip(positions).find(|(index, (actual, _))| index != actual);
                 return Err(WalError::Hole { group, index: wrong.map_or(end, |(index, _)| index) });
             }
         }
@@ -130,11 +130,10 @@ impl Index {
 }
 
 impl GroupIndex {
-    /// Returns the last entry known to be committed, if the log holds it. An entry's id also identifies all
-    /// entries before it (Raft's log matching). So whatever was truncated or appended since, an entry with
-    /// this id is the one that was committed.
+    /// Returns the last entry known to be committed, if the log contains it. By Raft's log matching property,
+    /// an entry with the same id is the committed one, regardless of later truncations and appends.
     pub(crate) fn committed(&self) -> Option<EntryId> {
-        self.committed.filter(|id| self.entries.get(id.index).is_some_and(|(found, _)| found == *id))
+        self.committed.filter(|id| self.entries.get(id.index).is_some_and(|(stored, _)| stored == *id))
     }
 
     fn purge(&mut self, upto: EntryId) -> Freed {
@@ -168,17 +167,17 @@ mod tests {
     #[test]
     fn a_segment_is_live_until_its_last_entry_is_purged_truncated_or_moved() {
         let mut index = index([entry(1, 1), entry(2, 1), entry(3, 1), entry(4, 2)]);
-        assert_eq!((index.live.of(1), index.live.total()), (30, 40));
+        assert_eq!((index.live.bytes_in(1), index.live.total()), (30, 40));
         index.apply(Effect::Purge { group: 1, upto: id(1) });
         index.apply(entry(2, 3));
-        assert_eq!((index.live.of(1), index.live.of(3)), (10, 10));
+        assert_eq!((index.live.bytes_in(1), index.live.bytes_in(3)), (10, 10));
         index.apply(Effect::Truncate { group: 1, from: 3 });
-        assert_eq!((index.live.of(1), index.live.of(2), index.live.total()), (0, 0, 10));
+        assert_eq!((index.live.bytes_in(1), index.live.bytes_in(2), index.live.total()), (0, 0, 10));
         assert!(index.check().is_ok());
     }
 
     #[test]
-    fn moved_entries_fill_the_gap_an_old_segment_left() {
+    fn relocated_entries_fill_the_gap_of_a_removed_segment() {
         let mut index = index([Effect::Purge { group: 1, upto: id(1) }, entry(4, 2)]);
         assert!(matches!(index.check(), Err(WalError::Hole { group: 1, index: 2 })));
         index.apply(entry(2, 3));

@@ -1,37 +1,30 @@
-//! The shared write-ahead log of all groups of a node.
+//! The write-ahead log (WAL), shared by all Raft groups of a node.
 //!
-//! Purpose: the entries, votes, truncations and purges of every group go through one writer thread. It takes
-//! everything that waits, writes it as one batch, calls `fdatasync` once and then reports back. The log knows
-//! nothing of openraft: an entry is an id, a kind and bytes, and a vote is bytes.
+//! The entries, votes, truncations and purges of every group go through one writer thread. It writes all
+//! queued operations as one batch, calls `fdatasync` once (group commit), and then runs the callbacks. The
+//! WAL is independent of openraft: an entry is an id, a kind and a payload, and a vote is opaque bytes.
 //!
-//! Assumptions: [`Disk`] tells the truth about `sync_data`, and no other process writes to the directory (a
-//! lock file ensures that).
+//! Assumptions: [`Disk`] implements `sync_data` correctly, and no other process writes to the directory
+//! (enforced by a lock file).
 //!
 //! Guarantees:
-//! - Everything reaches the disk in the order it was enqueued. Nothing is reported durable before it is.
-//!   Only an append that asks for it is reported before its sync (`deferred`).
-//! - A batch is on disk whole or not at all. After a crash the log ends at a batch boundary.
-//! - Damage that a crash cannot explain is never served: the log refuses to open, and names the file and the
-//!   offset. Only damage to the last batch looks like a torn write. A batch stops being the last one when the
-//!   log is idle for a second, or closed.
-//! - A full disk causes no failure. The log reports it ([`SharedLog::full`]) and goes on while its prepared
-//!   space lasts. Then callers wait, and the log continues by itself once there is room. Votes, truncations
-//!   and purges have a reserve.
-//! - The first failed write or sync ends the log for good. The kernel may have dropped the data, so a second
-//!   `fdatasync` that succeeds proves nothing (Rebello et al., "Can Applications Recover from fsync
+//! - Operations reach the disk in the order they were enqueued, and are reported complete only once durable.
+//!   The exception is a deferred append, which completes before its sync.
+//! - Batches are atomic. After a crash the log ends at a batch boundary.
+//! - Corruption that a crash cannot explain is never served: opening fails with the file name and offset.
+//!   Only corruption of the last batch is indistinguishable from a torn write, so the log appends an empty
+//!   batch (a seal) when it is idle for a second or closed.
+//! - A full disk is not a failure. The log reports it ([`SharedLog::full`]) and keeps writing into
+//!   preallocated space. When that runs out, callers wait, and writing resumes automatically once space is
+//!   free. Votes, truncations and purges have reserved space.
+//! - The first failed write or sync fails the log permanently. The kernel may have dropped the data, so a
+//!   successful retry of `fdatasync` proves nothing (Rebello et al., "Can Applications Recover from fsync
 //!   Failures?", 2020).
-//! - Votes are never forgotten. A group that lags cannot keep old segments on disk: its entries are moved to
-//!   the head of the log, the segment being written.
+//! - Votes are never lost. A lagging group cannot pin old segments: compaction copies its entries to the
+//!   active segment.
 //!
-//! Parts:
-//! - `frame` and `record` define the format.
-//! - `index` is what the disk holds, with 12 bytes for each entry (`entries`, `leaders`), and by segment
-//!   (`live`, `moving`).
-//! - `memory` and `view` are what callers see.
-//! - `recover` and `reading` read a directory back.
-//! - `writer` makes batches. `segment` makes files, and `background` does so ahead of time.
-//! - `driver` and `log` add the threads. Everything else runs without any. `stepped` is a whole log without
-//!   threads, for simulation.
+//! Only the writer and segment preallocation use threads. For simulation, `LogSteps` drives the same code
+//! without them.
 
 mod background;
 mod deferred_sync;
@@ -73,7 +66,7 @@ pub use disk::{Disk, DiskFile, FsDisk};
 pub use error::WalError;
 pub use histogram::{Durations, Histogram, Numbers, Sizes};
 pub use log::SharedLog;
-pub use state::Done;
+pub use state::OnDurable;
 pub use options::{APPEND_BYTES_MAX, WalOptions};
 pub use record::{EntryId, LogEntry};
 pub use stats::{GroupStats, WalStats};

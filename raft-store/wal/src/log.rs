@@ -1,4 +1,4 @@
-//! The public side of the log: a handle, a bounded queue, and the thread that drives the writer.
+//! The WAL's public API: a shared handle with a bounded queue in front of the writer thread.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -12,20 +12,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{SemaphorePermit, oneshot};
 
-use crate::background::Background;
+use crate::background::SegmentThread;
 use crate::disk::{Disk, FsDisk};
-use crate::driver::{Driven, LogShared};
+use crate::driver::{Driver, LogShared};
 use crate::error::WalError;
-use crate::read::{FoundSegment, load_all};
-use crate::frame::segment_of;
-use crate::state::{Callback, Done, LogChange, LogOperation, Memory, closed};
+use crate::read::{EntryLocation, load_all};
+use crate::frame::parse_segment_name;
+use crate::state::{Callback, OnDurable, LogChange, LogOperation, WalState, closed};
 use crate::options::WalOptions;
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
 use crate::stats::{GroupStats, WalStats};
 use quorate_base::{GroupId, blocking};
 
-/// The log of a node. Clones share it, and dropping the last one closes it.
+/// A node's write-ahead log. Clones share the log, and dropping the last one closes it.
 #[derive(Clone)]
 pub struct SharedLog {
     inner: Arc<Inner>,
@@ -37,7 +37,7 @@ struct Inner {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Wakes the log's thread when it is dropped, so also if its caller is cancelled.
+/// Wakes the writer thread on drop, so the wake-up happens even if the caller is cancelled.
 struct WakeWriter<'a>(&'a LogShared);
 
 impl Drop for WakeWriter<'_> {
@@ -46,8 +46,8 @@ impl Drop for WakeWriter<'_> {
     }
 }
 
-/// Goes to the end of the scheduler's queue. tokio's `yield_now` would wait for a poll of the sockets too.
-async fn let_ready_tasks_run() {
+/// Yields to the back of the scheduler's run queue. tokio's `yield_now` would also wait for an I/O poll.
+async fn yield_to_ready_tasks() {
     let mut has_waited = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_waited, true) {
@@ -68,13 +68,13 @@ impl SharedLog {
         Self::open_with(dir, options, &|_, _| ())
     }
 
-    /// Returns whether `dir` already holds a log. A caller that expects an existing log must not open the
-    /// directory if there is none: a new log would have forgotten its votes.
-    pub fn is_in(dir: &Path) -> io::Result<bool> {
+    /// Returns whether `dir` contains a log. A caller that expects an existing log must check this before
+    /// opening: a newly created log would have lost its votes.
+    pub fn exists(dir: &Path) -> io::Result<bool> {
         match std::fs::read_dir(dir) {
             Ok(mut files) => Ok(files.any(|file| {
                 file.is_ok_and(|file| {
-                    file.file_name().to_str().is_some_and(|name| segment_of(name).is_some())
+                    file.file_name().to_str().is_some_and(|name| parse_segment_name(name).is_some())
                 })
             })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -83,7 +83,7 @@ impl SharedLog {
     }
 
     /// Opens the log like [`Self::open`]. Calls `progress` every few MiB with the bytes read so far and the
-    /// bytes in all.
+    /// total.
     pub fn open_with(dir: &Path, options: WalOptions, progress: &dyn Fn(u64, u64)) -> Result<Self, WalError> {
         Self::start(Arc::new(FsDisk::lock(dir)?), options, progress)
     }
@@ -98,25 +98,25 @@ impl SharedLog {
         options: WalOptions,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Self, WalError> {
-        let options = options.bounded();
+        let options = options.clamped();
         let recovered = recover(&*disk, &options, progress)?;
         Self::run(disk, options, recovered).map_err(WalError::io("starting the log"))
     }
 
-    /// Starts the two threads of a log that was read back.
+    /// Starts the two threads of a recovered log.
     fn run(disk: Arc<dyn Disk>, options: WalOptions, recovered: Recovered) -> io::Result<Self> {
         let (shared, writer) = LogShared::begin(disk, options, recovered, |shared, pool, next| {
             let (waker, supply) = (shared.clone(), shared.supply.clone());
             let wake = Box::new(move || waker.wake());
-            Ok(Box::new(Background::start(supply, pool, next, options.segment_bytes, wake)?))
+            Ok(Box::new(SegmentThread::start(supply, pool, next, options.segment_bytes, wake)?))
         })?;
-        let driven = Driven(shared.clone());
-        let thread = std::thread::Builder::new().name("wal".into()).spawn(move || driven.run(writer))?;
-        Ok(Self::of(shared, Some(thread)))
+        let driver = Driver(shared.clone());
+        let thread = std::thread::Builder::new().name("wal".into()).spawn(move || driver.run(writer))?;
+        Ok(Self::from_shared(shared, Some(thread)))
     }
 
     /// Returns a handle to the log of `shared`. Closing the log joins `thread`.
-    pub(crate) fn of(shared: Arc<LogShared>, thread: Option<JoinHandle<()>>) -> Self {
+    pub(crate) fn from_shared(shared: Arc<LogShared>, thread: Option<JoinHandle<()>>) -> Self {
         Self { inner: Arc::new(Inner { shared, has_thread: thread.is_some(), thread: Mutex::new(thread) }) }
     }
 
@@ -135,43 +135,44 @@ impl SharedLog {
     /// If this returns an error, nothing was appended and `done` is not called. That happens if the entries
     /// leave a gap, if they take more than [`crate::APPEND_BYTES_MAX`] bytes, or if the log has failed or is
     /// closed.
-    pub async fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: Done) -> io::Result<()> {
+    pub async fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: OnDurable) -> io::Result<()> {
         self.submit(LogChange::Append { group, entries, deferred: false }, Some(done)).await
     }
 
-    /// Appends entries like [`Self::append`], but may call `done` as soon as they would survive the end of the process.
-    /// Their sync begins within [`WalOptions::sync_within`].
+    /// Appends entries like [`Self::append`], but may call `done` before the sync, once the entries would
+    /// survive a process crash. The sync starts within [`WalOptions::sync_within`].
     pub async fn append_deferred(
         &self,
         group: GroupId,
         entries: Vec<LogEntry>,
-        done: Done,
+        done: OnDurable,
     ) -> io::Result<()> {
         self.submit(LogChange::Append { group, entries, deferred: true }, Some(done)).await
     }
 
-    /// Returns whether deferred appends of a group may be missing, because the machine lost power or a sync failed. This
-    /// holds over restarts, until [`Self::recovered`]. Meanwhile the group's syncs are not deferred.
-    pub fn may_have_forgotten(&self, group: GroupId) -> bool {
+    /// Returns whether a group may have lost deferred appends to a power loss or a failed sync. The flag
+    /// persists across restarts until [`Self::mark_recovered`] clears it. While it is set, the group's syncs are
+    /// not deferred.
+    pub fn may_have_lost_entries(&self, group: GroupId) -> bool {
         let memory = self.memory();
         memory.index.deferring().get(group).is_some_and(|boot| boot != memory.boot)
     }
 
-    /// Notes that nobody relies any more on what a group may have forgotten. This is durable on return.
-    pub async fn recovered(&self, group: GroupId) -> io::Result<()> {
+    /// Records that nothing depends any longer on the entries that a group may have lost. This is durable on
+    /// return.
+    pub async fn mark_recovered(&self, group: GroupId) -> io::Result<()> {
         self.submit_and_wait(LogChange::Recovered { group }).await
     }
 
-    /// Notes that a group has committed `id` and all entries before it. The group's next append writes this
-    /// to disk, so it costs no write of its own. After a crash the log may therefore know an earlier
-    /// committed entry, or none.
+    /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append,
+    /// so after a crash the log may report an earlier committed entry, or none.
     pub fn commit(&self, group: GroupId, id: EntryId) {
         if let Some(view) = self.memory().view.groups.get_mut(&group) {
             view.committed = Some(id);
         }
     }
 
-    /// Returns the last entry of a group that is known on disk to be committed, if the log holds that entry.
+    /// Returns a group's last durably recorded committed entry, if the log contains that entry.
     pub fn committed(&self, group: GroupId) -> io::Result<Option<EntryId>> {
         let memory = self.memory();
         memory.check()?;
@@ -183,9 +184,8 @@ impl SharedLog {
         self.submit_and_wait(LogChange::Vote { group, vote }).await
     }
 
-    /// Removes a group's entries from index `from` on. This is durable on return, because the caller may then
-    /// make something else durable elsewhere: a snapshot that replaces the entries must never exist together
-    /// with them.
+    /// Removes a group's entries from index `from` on. This is durable on return, because the caller may next
+    /// persist a snapshot that replaces them, and the two must never coexist on disk.
     pub async fn truncate(&self, group: GroupId, from: u64) -> io::Result<()> {
         self.submit_and_wait(LogChange::Truncate { group, from }).await
     }
@@ -204,7 +204,7 @@ impl SharedLog {
 
     async fn submit_and_wait(&self, change: LogChange) -> io::Result<()> {
         let (saved, wait) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
+        let done: OnDurable = Box::new(move |result| {
             // The caller may be gone. The change is valid nevertheless.
             let _ = saved.send(result);
         });
@@ -212,10 +212,10 @@ impl SharedLog {
         wait.await.map_err(|_| closed())?
     }
 
-    async fn submit(&self, change: LogChange, done: Option<Done>) -> io::Result<()> {
+    async fn submit(&self, change: LogChange, done: Option<OnDurable>) -> io::Result<()> {
         let shared = &self.inner.shared;
-        // Votes, truncations, purges and clears are not charged. Their callers wait for the result, or rarely
-        // ask for one. A queue full of entries must not keep them out, least of all on a full disk.
+        // Only appends use queue capacity. Other operations are rare or awaited by their callers, and a queue
+        // full of entries must not block them, especially on a full disk.
         let charged = match &change {
             LogChange::Append { .. } => change.cost().min(shared.options.queue_bytes),
             LogChange::Vote { .. }
@@ -238,16 +238,16 @@ impl SharedLog {
         // The permits are returned once the operation is complete.
         permit.into_iter().for_each(SemaphorePermit::forget);
         if is_first && self.inner.has_thread {
-            // Other groups that are ready to append do so first. They then share the wake-up and the sync.
+            // Group commit: let other ready groups enqueue their appends first, so that they share the
+            // wake-up and the sync.
             let _wake = WakeWriter(shared);
-            let_ready_tasks_run().await;
+            yield_to_ready_tasks().await;
         }
         Ok(())
     }
 
-    /// Returns the entries of `start..end` that the log has, in order. They take up to `bytes_max` bytes in
-    /// all, but at least one is returned if there is any. Entries that are no longer in memory are read from
-    /// disk and verified.
+    /// Returns the available entries of `start..end` in order, up to `bytes_max` bytes in total, but at least
+    /// one if there is any. Entries that are not cached are read from disk and verified.
     pub fn read(&self, group: GroupId, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<LogEntry>> {
         load_all(self.memory().find(group, start, end, bytes_max)?)
     }
@@ -261,15 +261,15 @@ impl SharedLog {
         end: u64,
         bytes_max: u64,
     ) -> io::Result<Vec<LogEntry>> {
-        let found = self.memory().find(group, start, end, bytes_max)?;
-        if !found.iter().any(FoundSegment::is_stored) {
-            return found.into_iter().map(FoundSegment::load).collect();
+        let locations = self.memory().find(group, start, end, bytes_max)?;
+        if !locations.iter().any(EntryLocation::is_stored) {
+            return locations.into_iter().map(EntryLocation::load).collect();
         }
-        blocking::run(|| load_all(found)).await.map_err(io::Error::other)?
+        blocking::run(|| load_all(locations)).await.map_err(io::Error::other)?
     }
 
-    /// Returns a group's last purged entry, and its last entry. The second is the purged one if there is no
-    /// other.
+    /// Returns a group's last purged entry and its last entry. If the log is empty, the last entry is the
+    /// purged one.
     pub fn bounds(&self, group: GroupId) -> io::Result<(Option<EntryId>, Option<EntryId>)> {
         let memory = self.memory();
         memory.check()?;
@@ -309,23 +309,22 @@ impl SharedLog {
         self.memory().failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_wal()))
     }
 
-    /// Returns why the log cannot grow and how many bytes the disk lacks, or `None` if the log can grow.
-    /// While the log is full, callers should write less if they can. Prepared space still accepts writes;
-    /// once it is used up, writes wait. The log recovers by itself when there is room. This costs one atomic
-    /// load while there is room.
+    /// Returns why the log cannot grow and how much disk space is missing, or `None` if it can grow. While
+    /// the log is full, callers should write less. Writes use the remaining preallocated space and then wait,
+    /// resuming automatically when space is freed. Costs one atomic load when the disk is not full.
     pub fn full(&self) -> Option<String> {
         self.inner.shared.supply.full()
     }
 
-    /// Writes everything that waits, and stops the log. Later operations fail. Operations that still wait for
-    /// room fail too, and this returns [`WalError::Full`].
+    /// Writes all queued operations and stops the log. Later operations fail. If operations are still waiting
+    /// for disk space, they fail too and this returns [`WalError::Full`].
     pub fn close(&self) -> Result<(), WalError> {
         self.inner.close();
         self.health()?;
-        self.memory().unwritten.clone().map_or(Ok(()), |why| Err(WalError::Full(why)))
+        self.memory().unwritten.clone().map_or(Ok(()), |reason| Err(WalError::Full(reason)))
     }
 
-    fn memory(&self) -> parking_lot::MutexGuard<'_, Memory> {
+    fn memory(&self) -> parking_lot::MutexGuard<'_, WalState> {
         self.inner.shared.memory.lock()
     }
 }

@@ -1,25 +1,25 @@
-//! A log without threads. Its owner decides when a batch reaches the disk.
+//! A manually driven WAL without threads, for tests and simulation. The owner decides when a batch is
+//! written.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::background::Inline;
+use crate::background::InlineSource;
 use crate::disk::Disk;
-use crate::driver::{Driven, LogShared};
+use crate::driver::{Driver, LogShared};
 use crate::error::WalError;
 use crate::log::SharedLog;
 use crate::options::WalOptions;
 use crate::recover::recover;
 use crate::writer::Writer;
 
-/// The steps of a log, which replace its threads. Dropping this value has the effect of a killed process:
-/// operations that wait are never written.
+/// Drives a log manually, in place of its threads. Dropping this value simulates a process crash: queued
+/// operations are never written.
 ///
-/// Each call does all its work before it returns, and calls the callbacks of complete operations. In a
-/// simulation, call these functions in the world of the log's node, because the log reads the clock of that
-/// world.
+/// Each call is synchronous and runs the callbacks of completed operations. In a simulation, call these
+/// methods in the world of the log's node, because the log reads that world's clock.
 pub struct LogSteps {
-    driven: Driven,
+    driver: Driver,
     writer: Writer,
 }
 
@@ -33,27 +33,27 @@ impl SharedLog {
     /// Opens a log like [`Self::open_on`], but without threads. Only the steps write anything.
     /// [`Self::close`] only ends the log for its callers; [`LogSteps::finish`] does the rest.
     pub fn open_stepped(disk: Arc<dyn Disk>, options: WalOptions) -> Result<(Self, LogSteps), WalError> {
-        let options = options.bounded();
+        let options = options.clamped();
         let recovered = recover(&*disk, &options, &|_, _| ())?;
         let inline = |shared: &Arc<LogShared>, pool, next| {
-            Ok(Box::new(Inline::new(shared.supply.clone(), pool, next, options.segment_bytes)) as _)
+            Ok(Box::new(InlineSource::new(shared.supply.clone(), pool, next, options.segment_bytes)) as _)
         };
         let (shared, writer) =
             LogShared::begin(disk, options, recovered, inline).map_err(WalError::io("starting the log"))?;
-        Ok((Self::of(shared.clone(), None), LogSteps { driven: Driven(shared), writer }))
+        Ok((Self::from_shared(shared.clone(), None), LogSteps { driver: Driver(shared), writer }))
     }
 }
 
 impl LogSteps {
-    /// Writes and syncs what waits, as one batch, or as much of it as has room. Returns `false` if there was
+    /// Writes and syncs the queued operations as one batch, or as many as fit. Returns `false` if there was
     /// nothing to do.
     pub fn step(&mut self) -> bool {
         let busy = !self.is_idle();
         if busy {
-            self.driven.complete(self.writer.flush(&self.driven.0.memory));
+            self.driver.complete(self.writer.flush(&self.driver.0.memory));
         }
         if self.is_sync_due() {
-            self.driven.complete(self.writer.sync(&self.driven.0.memory));
+            self.driver.complete(self.writer.sync(&self.driver.0.memory));
         }
         busy
     }
@@ -64,38 +64,38 @@ impl LogSteps {
 
     /// Returns whether [`Self::step`] has nothing to do.
     pub fn is_idle(&self) -> bool {
-        !self.driven.0.memory.lock().has_work() && !self.is_sync_due()
+        !self.driver.0.memory.lock().has_work() && !self.is_sync_due()
     }
 
     /// Returns the number of the last operation enqueued, if it is not written yet, and whether a caller
     /// waits for it.
     #[cfg(any(test, feature = "simulation"))]
     pub fn newest(&self) -> Option<(u64, bool)> {
-        let memory = self.driven.0.memory.lock();
+        let memory = self.driver.0.memory.lock();
         memory.queue.back().map(|operation| (operation.number, operation.done.is_awaited()))
     }
 
-    /// Frees old segments and marks the last batch as synced, unless operations wait. A log with threads
-    /// does this by itself when it has been idle for a second.
+    /// Compacts old segments and seals the log, unless operations are pending. A threaded log does this
+    /// automatically after one idle second.
     pub fn seal(&mut self) {
-        let mut goes_on = self.is_idle() && self.driven.0.memory.lock().waiting.is_empty();
-        while goes_on {
-            self.driven.complete(self.driven.rest(&mut self.writer));
-            goes_on = self.writer.compacts();
+        let mut has_more = self.is_idle() && self.driver.0.memory.lock().waiting.is_empty();
+        while has_more {
+            self.driver.complete(self.driver.idle_step(&mut self.writer));
+            has_more = self.writer.is_compacting();
         }
     }
 
-    /// Tries again to make the next segment. The next step then checks whether waiting operations have room.
-    /// A log with threads does this by itself every second while its disk is full.
+    /// Retries preallocating the next segment, so that the next step retries stalled operations. A threaded
+    /// log does this every second while its disk is full.
     pub fn retry(&mut self) {
-        self.writer.retry(&self.driven.0.memory);
+        self.writer.retry(&self.driver.0.memory);
     }
 
-    /// Closes the log as its thread would. Writes what waits, seals the log, and fails the operations that
-    /// still wait for room.
+    /// Closes the log as its thread would: writes queued operations, seals the log, and fails the operations
+    /// still waiting for disk space.
     pub fn finish(mut self) {
-        self.driven.0.memory.lock().closing = true;
+        self.driver.0.memory.lock().closing = true;
         while self.step() {}
-        self.driven.end(&mut self.writer);
+        self.driver.shutdown(&mut self.writer);
     }
 }

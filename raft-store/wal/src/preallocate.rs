@@ -1,7 +1,8 @@
-//! Supplies the writer with its next segment, which `background` makes ahead of time.
+//! WAL segment preallocation: the state through which the background thread supplies the writer with its next
+//! segment.
 //!
-//! A full disk is not a failure here. The segment that cannot be made is a separate file, which holds nothing
-//! acknowledged. The log reports that it is full, and tries again until there is room.
+//! A full disk is not a failure here, because the segment that cannot be created is a separate file without
+//! acknowledged data. The log reports that it is full and retries until space is free.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -12,65 +13,66 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Condvar, Mutex};
 
 use crate::disk::DiskFile;
-use crate::error::{LogFailure, is_no_room, while_doing};
+use crate::error::{LogFailure, is_disk_full, io_context};
 use crate::frame::segment_name;
-use crate::segment::{Pool, Retired, Zeros};
+use crate::segment::{SegmentPool, Retired, ZeroFill};
 
 /// The source of the writer's segments.
 pub(crate) trait SegmentSource: Debug + Send {
-    /// Returns the segment `segment`, of at least `bytes`, or `None` while it is not ready. Its number is one
-    /// higher than that of the last segment. Fails if the segment cannot be made for any reason except lack
-    /// of room. `zeros` is for the segments that are made from now on.
-    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>>;
+    /// Returns segment number `segment`, of at least `bytes`, or `None` if it is not ready yet. The number
+    /// must directly follow the previous segment's. Fails if the segment cannot be created for any reason
+    /// other than a full disk. `zeros` applies to segments created from now on.
+    fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>>;
     /// Accepts a segment that is no longer needed. Segments come in order.
     fn retire(&mut self, retired: Retired);
-    /// Tries again to make the next segment, if no thread does so by itself.
+    /// Retries preallocating the next segment, for sources without a thread.
     #[cfg(any(test, feature = "simulation"))]
     fn retry(&mut self) {}
-    /// Returns whether the next segment cannot be made because the disk has no room.
+    /// Returns whether the next segment cannot be created because the disk is full.
     fn is_full(&self) -> bool;
 }
 
-/// The state that the log shares with the thread that makes segments.
+/// The state that the log shares with the segment preallocation thread.
 #[derive(Debug, Default)]
-pub(crate) struct Supply {
-    pub(crate) state: Mutex<SupplyState>,
+pub(crate) struct Preallocator {
+    pub(crate) state: Mutex<PreallocatorState>,
     pub(crate) work: Condvar,
     pub(crate) full: AtomicBool,
 }
 
-/// The segments that are wanted, ready, and to be removed.
+/// The segments that are requested, ready, and to be removed.
 #[derive(Debug, Default)]
-pub(crate) struct SupplyState {
-    /// The segment to make next, and its size in bytes.
-    pub(crate) wanted: Option<(u64, u64)>,
-    pub(crate) zeros: Zeros,
-    pub(crate) made: Option<Arc<dyn DiskFile>>,
+pub(crate) struct PreallocatorState {
+    /// The number and size in bytes of the segment to preallocate next.
+    pub(crate) requested: Option<(u64, u64)>,
+    pub(crate) zeros: ZeroFill,
+    pub(crate) ready: Option<Arc<dyn DiskFile>>,
     /// The segments to remove: at most as many as the log had.
     pub(crate) retired: VecDeque<Retired>,
-    /// Why the disk has no room for the wanted segment.
-    shortage: Option<String>,
-    /// Why the wanted segment could not be made, if not for lack of room.
+    /// Why the requested segment does not fit on the disk.
+    disk_full_reason: Option<String>,
+    /// Why the requested segment could not be created, if not because of a full disk.
     failure: Option<LogFailure>,
     prepared: u64,
     pub(crate) closing: bool,
-    /// Whether the thread that makes segments has ended.
+    /// Whether the preallocation thread has exited.
     pub(crate) ended: bool,
 }
 
-impl Supply {
+impl Preallocator {
     /// Creates the state. `ready` is the segment that was already prepared when the log was opened, if there
     /// was one.
     pub(crate) fn new(ready: Option<Arc<dyn DiskFile>>) -> Self {
-        Self { state: Mutex::new(SupplyState { made: ready, ..SupplyState::default() }), ..Self::default() }
+        Self { state: Mutex::new(PreallocatorState { ready, ..PreallocatorState::default() }), ..Self::default() }
     }
 
-    /// Returns why the log cannot make another segment. This costs next to nothing while it can.
+    /// Returns why the log cannot create another segment, if the disk is full. Otherwise costs one atomic
+    /// load.
     pub(crate) fn full(&self) -> Option<String> {
         if !self.full.load(Ordering::Acquire) {
             return None;
         }
-        self.state.lock().shortage.clone()
+        self.state.lock().disk_full_reason.clone()
     }
 
     /// Returns the number of segments made since the log was opened.
@@ -79,78 +81,77 @@ impl Supply {
     }
 
     /// Requests a segment.
-    pub(crate) fn want(&self, segment: u64, bytes: u64) {
-        self.want_in(&mut self.state.lock(), segment, bytes);
+    pub(crate) fn request(&self, segment: u64, bytes: u64) {
+        self.request_locked(&mut self.state.lock(), segment, bytes);
     }
 
-    fn want_in(&self, state: &mut SupplyState, segment: u64, bytes: u64) {
-        if state.wanted != Some((segment, bytes)) {
-            state.wanted = Some((segment, bytes));
+    fn request_locked(&self, state: &mut PreallocatorState, segment: u64, bytes: u64) {
+        if state.requested != Some((segment, bytes)) {
+            state.requested = Some((segment, bytes));
             self.work.notify_one();
         }
     }
 
-    /// Records the result of an attempt to make a segment.
-    pub(crate) fn note(&self, pool: &Pool, wanted: (u64, u64), made: io::Result<Arc<dyn DiskFile>>) {
-        let (segment, bytes) = wanted;
+    /// Records the result of an attempt to preallocate a segment.
+    pub(crate) fn record_attempt(&self, pool: &SegmentPool, requested: (u64, u64), result: io::Result<Arc<dyn DiskFile>>) {
+        let (segment, bytes) = requested;
         let mut state = self.state.lock();
-        let (was_full, had_failed) = (state.shortage.is_some(), state.failure.is_some());
-        (state.shortage, state.failure) = (None, None);
-        match made {
+        let (was_full, had_failed) = (state.disk_full_reason.is_some(), state.failure.is_some());
+        (state.disk_full_reason, state.failure) = (None, None);
+        match result {
             Ok(file) => {
-                state.made = Some(file);
+                state.ready = Some(file);
                 state.prepared += 1;
-                state.wanted = state.wanted.filter(|now| *now != wanted);
+                state.requested = state.requested.filter(|now| *now != requested);
                 if was_full {
-                    tracing::info!("the log has room again");
+                    tracing::info!("the log has free disk space again");
                 }
             }
-            Err(error) if is_no_room(&error) => {
-                let why = pool.shortage(bytes, &error);
+            Err(error) if is_disk_full(&error) => {
+                let reason = pool.disk_full_message(bytes, &error);
                 if !was_full {
-                    tracing::error!(%why, "the disk is full: the log takes what still fits");
+                    tracing::error!(%reason, "the disk is full; the log accepts writes until its preallocated space runs out");
                 }
-                state.shortage = Some(why);
+                state.disk_full_reason = Some(reason);
             }
             Err(error) => {
-                let error = while_doing(format!("preparing {}", segment_name(segment)))(error);
+                let error = io_context(format!("preparing {}", segment_name(segment)))(error);
                 if !had_failed {
                     tracing::warn!(%error, "cannot prepare a log segment; trying again");
                 }
                 state.failure = Some(LogFailure::new(&error));
             }
         }
-        self.full.store(state.shortage.is_some(), Ordering::Release);
+        self.full.store(state.disk_full_reason.is_some(), Ordering::Release);
     }
 }
 
-impl Supply {
-    /// Implements [`SegmentSource::take`]. It checks for a segment and requests one under the same lock.
-    /// Otherwise a segment that is made in between would be requested again.
+impl Preallocator {
+    /// Implements [`SegmentSource::take`]. The check and the request happen under one lock; otherwise a
+    /// segment that becomes ready in between would be requested twice.
     pub(crate) fn take(
         &self,
         segment: u64,
         bytes: u64,
-        zeros: Zeros,
+        zeros: ZeroFill,
         segment_bytes: u64,
     ) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let mut state = self.state.lock();
         state.zeros = zeros;
-        // The ready segment must not be used while a larger one is made in its place, because it will be
-        // replaced.
-        let replaced = state.wanted.is_some_and(|(wanted, _)| wanted == segment);
-        let size = state.made.as_ref().map(|file| file.size()).transpose()?;
+        // The ready segment must not be used while a larger one is being created to replace it.
+        let replaced = state.requested.is_some_and(|(requested, _)| requested == segment);
+        let size = state.ready.as_ref().map(|file| file.size()).transpose()?;
         if !replaced && size.is_some_and(|size| size >= bytes) {
-            self.want_in(&mut state, segment + 1, segment_bytes);
-            return Ok(state.made.take());
+            self.request_locked(&mut state, segment + 1, segment_bytes);
+            return Ok(state.ready.take());
         }
         if let Some(failure) = &state.failure {
             return Err(failure.to_io());
         }
         if state.ended {
-            return Err(io::Error::other("the thread that prepares log segments has ended"));
+            return Err(io::Error::other("the thread that preallocates log segments has exited"));
         }
-        self.want_in(&mut state, segment, bytes.max(segment_bytes));
+        self.request_locked(&mut state, segment, bytes.max(segment_bytes));
         Ok(None)
     }
 

@@ -1,7 +1,7 @@
-//! The inner format: the records within a batch, and the effect of each on the [`crate::index::Index`].
+//! WAL records: their encoding within a batch, and the effect of each on the [`super::index::Index`].
 //!
-//! A record is one byte for its kind, followed by its fields. Writer and recovery derive the same [`Effect`]s
-//! from it. So the state of a running log cannot differ from what recovery finds after a crash.
+//! A record is a one-byte kind followed by its fields. The writer and recovery derive the same [`Effect`]s
+//! from it, so the state of a running log always matches what recovery finds after a crash.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -72,7 +72,7 @@ pub(crate) struct LogPosition {
 /// The effect of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// An entry has this position. It is a new entry, or one that was moved to the head of the log.
+    /// An entry is stored at this position. It is either new or relocated by compaction.
     Entry { group: GroupId, id: EntryId, at: LogPosition },
     /// A group has this vote.
     Vote { group: GroupId, vote: Bytes },
@@ -90,7 +90,7 @@ pub(crate) enum Effect {
     Checkpoint,
 }
 
-/// A batch that is being made: its bytes, and its effects once it is durable.
+/// A batch under construction: its bytes, and the effects to apply once it is durable.
 #[derive(Debug)]
 pub(crate) struct LogBatch {
     segment: u64,
@@ -133,7 +133,7 @@ impl LogBatch {
     pub(crate) fn push(&mut self, effect: Effect) {
         let out = &mut self.bytes;
         match &effect {
-            Effect::Entry { .. } => unreachable!("entries come with their payload, by LogBatch::entry"),
+            Effect::Entry { .. } => unreachable!("entries are added with their payload by LogBatch::entry"),
             Effect::Vote { group, vote } => {
                 begin(out, VOTE, *group);
                 // The length fits: votes take tens of bytes, and `enqueue` bounds them like every other
@@ -165,7 +165,7 @@ impl LogBatch {
 }
 
 fn too_large() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, "a log entry of more than 4 GiB")
+    io::Error::new(io::ErrorKind::InvalidInput, "log entry exceeds 4 GiB")
 }
 
 fn begin(out: &mut Vec<u8>, kind: u8, group: GroupId) {
@@ -241,19 +241,19 @@ pub(crate) fn groups_in(records: &[u8]) -> Vec<GroupId> {
 pub(crate) fn read_entry(record: &Bytes, group: GroupId, id: EntryId) -> Result<LogEntry, DecodeError> {
     let mut input = FieldReader(record);
     if input.u8()? != ENTRY {
-        return Err(DecodeError::Invalid("log record: no entry"));
+        return Err(DecodeError::Invalid("log record: not an entry"));
     }
-    let found = input.entry()?;
+    let fields = input.entry()?;
     if !input.0.is_empty() {
         return Err(DecodeError::Trailing(input.0.len()));
     }
-    if found.crc != crc32fast::hash(&record[CRC_FROM..]) {
+    if fields.crc != crc32fast::hash(&record[CRC_FROM..]) {
         return Err(DecodeError::Invalid("checksum of a log entry"));
     }
-    if (found.group, found.id) != (group, id) {
-        return Err(DecodeError::Invalid("log entry: another one is in its place"));
+    if (fields.group, fields.id) != (group, id) {
+        return Err(DecodeError::Invalid("log entry: unexpected group or id at this position"));
     }
-    Ok(LogEntry { id, kind: found.kind, payload: record.slice_ref(found.payload) })
+    Ok(LogEntry { id, kind: fields.kind, payload: record.slice_ref(fields.payload) })
 }
 
 fn unknown_kind(kind: u8) -> DecodeError {
@@ -279,17 +279,17 @@ mod tests {
     }
 
     #[test]
-    fn recovery_reads_the_effects_the_writer_meant() {
+    fn decoded_effects_match_written_effects() {
         let batch = batch();
-        let records = &batch.bytes[frame::FRAME_BYTES..];
+        let records = &batch.bytes[frame::BATCH_HEADER_BYTES..];
         let mut effects = Vec::new();
-        for_each_effect(4, 96 + frame::FRAME_BYTES as u64, records, |effect| effects.push(effect)).unwrap();
+        for_each_effect(4, 96 + frame::BATCH_HEADER_BYTES as u64, records, |effect| effects.push(effect)).unwrap();
         assert_eq!(effects, batch.effects);
         assert_eq!(groups_in(&records[..records.len() - 3]), [1]);
     }
 
     #[test]
-    fn an_entry_is_read_back_from_its_position_or_refused() {
+    fn entry_read_rejects_corruption_and_wrong_group() {
         let batch = batch();
         let Effect::Entry { at, .. } = &batch.effects[2] else { panic!("an entry") };
         let start = (at.offset - 96) as usize;

@@ -1,14 +1,14 @@
-//! Reads a log directory back into an [`Index`], and prepares the end of the log for new batches.
+//! WAL recovery: rebuilds the [`Index`] from a log directory and prepares the tail for new batches.
 //!
-//! A batch is written only after the one before it was synced. So a crash can damage only the last batch, and
-//! an intact head of a batch proves that all batches before it were whole on disk. The log ends at the first
-//! place that holds no valid batch. If there is the head of a later batch anywhere after that place, it is
-//! damage, and the log is refused. A last batch that is damaged looks the same as a torn one. Therefore the
-//! log writes an empty batch after it when it is idle or closed (`writer`), and from then on it is no longer
-//! the last.
+//! A batch is written only after the previous one was synced. A crash can therefore tear only the last batch,
+//! and a valid batch header proves that all earlier batches were durable. The log ends at the first offset
+//! without a valid batch. If a later batch header exists anywhere after that offset, the log is corrupt and
+//! recovery fails. A corrupt last batch is indistinguishable from a torn one, so the writer appends an empty
+//! batch (a seal) when the log is idle or closed.
 //!
-//! Batches that follow a deferred sync are the exception, and their heads say so. They prove nothing, and a crash may
-//! keep any of them. Those behind the end of the log are erased, so that they cannot continue it later.
+//! Batches written after a deferred sync are the exception, and their headers are marked. They prove nothing
+//! about earlier batches, and any subset of them may survive a crash. Those beyond the end of the log are
+//! erased, so that a later recovery cannot mistake them for a continuation.
 
 use quorate_base::mutant;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::deferred_sync::Boot;
 use crate::disk::{Disk, DiskFile};
 use crate::error::WalError;
 use crate::frame;
-use crate::frame::{FRAME_BYTES, HEADER_BYTES, Home, LogFrame, check_header, next_head, segment_name, segment_of};
+use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, LogFrame, check_header, next_batch_header, segment_name, parse_segment_name};
 use crate::index::Index;
 use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
 use crate::segment_reader::{Window, read_all};
@@ -31,10 +31,10 @@ use quorate_base::GroupId;
 const FIRST_SEGMENT: u64 = 1;
 const FIRST_BATCH: u64 = 1;
 
-/// A function that is called with the bytes read so far and the bytes in all.
+/// A progress callback that receives the bytes read so far and the total.
 pub(crate) type ReportProgress<'a> = &'a dyn Fn(u64, u64);
 
-/// A log that was read back.
+/// The result of recovery.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     /// The content of the log.
@@ -42,16 +42,16 @@ pub(crate) struct Recovered {
     /// The segments of the log. New batches go to the last one.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     /// The salt of the log, and the segment to continue.
-    pub(crate) home: Home,
+    pub(crate) segment_id: SegmentId,
     /// The offset in that segment at which the next batch begins.
     pub(crate) offset: u64,
     /// The number of the next batch.
     pub(crate) next_batch: u64,
     /// Whether the last batch is an empty one.
     pub(crate) sealed: bool,
-    /// The segment after the last one, if it was prepared. It holds nothing yet.
+    /// The preallocated, still empty segment after the last one, if it exists.
     pub(crate) prepared: Option<Arc<dyn DiskFile>>,
-    /// The names of files that may become segments.
+    /// The names of files that can be recycled as segments.
     pub(crate) spares: Vec<String>,
     pub(crate) boot: Boot,
 }
@@ -63,10 +63,10 @@ pub(crate) fn recover(
     progress: ReportProgress,
 ) -> Result<Recovered, WalError> {
     let names = disk.list().map_err(WalError::io("the log directory"))?;
-    let boot = Boot::of(options.boot_id, &names);
-    let (segments, spares) = sort_out(disk, names)?;
+    let boot = Boot::current(options.boot_id, &names);
+    let (segments, spares) = classify_files(disk, names)?;
     let Some(&oldest) = segments.first() else {
-        return empty(disk, spares, boot, options);
+        return create_empty(disk, spares, boot, options);
     };
     let mut files = BTreeMap::new();
     for segment in segments {
@@ -74,15 +74,15 @@ pub(crate) fn recover(
         files.insert(segment, disk.open(&name).map_err(WalError::io(&name))?);
     }
     let mut scan = SegmentScan::new(oldest);
-    read_all(&files, progress, |segment, window| scan.segment(segment, window))?;
+    read_all(&files, progress, |segment, window| scan.scan_segment(segment, window))?;
     scan.finish()?;
-    let prepared = cut(disk, &scan, &mut files, options.segment_bytes)?;
-    let SegmentScan { index, home, offset, next_batch, last, .. } = scan;
-    let sealed = last.is_some_and(|(from, to)| to - from == FRAME_BYTES);
-    Ok(Recovered { index, files, home, offset: offset as u64, next_batch, sealed, prepared, spares, boot })
+    let prepared = truncate_tail(disk, &scan, &mut files, options.segment_bytes)?;
+    let SegmentScan { index, segment_id, offset, next_batch, last, .. } = scan;
+    let sealed = last.is_some_and(|(from, to)| to - from == BATCH_HEADER_BYTES);
+    Ok(Recovered { index, files, segment_id, offset: offset as u64, next_batch, sealed, prepared, spares, boot })
 }
 
-fn empty(
+fn create_empty(
     disk: &dyn Disk,
     spares: Vec<String>,
     boot: Boot,
@@ -91,13 +91,13 @@ fn empty(
     for spare in spares {
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
-    let home = Home { salt: options.salt, segment: FIRST_SEGMENT };
-    let file = segment::create(disk, home, options.segment_bytes, segment::Zeros::Written)
+    let segment_id = SegmentId { salt: options.salt, segment: FIRST_SEGMENT };
+    let file = segment::create(disk, segment_id, options.segment_bytes, segment::ZeroFill::Written)
         .map_err(WalError::io(&segment_name(FIRST_SEGMENT)))?;
     Ok(Recovered {
         index: Index::default(),
         files: BTreeMap::from([(FIRST_SEGMENT, file)]),
-        home,
+        segment_id,
         offset: HEADER_BYTES as u64,
         next_batch: FIRST_BATCH,
         sealed: false,
@@ -107,12 +107,12 @@ fn empty(
     })
 }
 
-/// Returns the existing segments, in order, and the spares. Removes segments that were not complete.
-fn sort_out(disk: &dyn Disk, names: Vec<String>) -> Result<(Vec<u64>, Vec<String>), WalError> {
+/// Returns the sorted segment numbers and the spare files. Removes incomplete segments.
+fn classify_files(disk: &dyn Disk, names: Vec<String>) -> Result<(Vec<u64>, Vec<String>), WalError> {
     for name in names.iter().filter(|name| name.ends_with(UNFINISHED_SUFFIX)) {
         disk.remove(name).map_err(WalError::io(name))?;
     }
-    let mut segments: Vec<u64> = names.iter().filter_map(|name| segment_of(name)).collect();
+    let mut segments: Vec<u64> = names.iter().filter_map(|name| parse_segment_name(name)).collect();
     segments.sort_unstable();
     for pair in segments.windows(2) {
         if pair[1] != pair[0] + 1 {
@@ -122,25 +122,26 @@ fn sort_out(disk: &dyn Disk, names: Vec<String>) -> Result<(Vec<u64>, Vec<String
     Ok((segments, names.into_iter().filter(|name| name.ends_with(SPARE_SUFFIX)).collect()))
 }
 
-/// The part of the log that was read so far.
+/// The state of the recovery scan.
 #[derive(Debug)]
 struct SegmentScan {
     index: Index,
     oldest: u64,
     /// The end of the log: the segment and the offset after the last valid batch.
-    home: Home,
+    segment_id: SegmentId,
     offset: usize,
     next_batch: u64,
-    /// The start and the end of the last valid batches: those that are not known to be synced.
+    /// The byte range of the last valid batches: those not known to be synced.
     last: Option<(usize, usize)>,
-    /// The offsets of batches behind the end of the log that followed a deferred sync.
+    /// The offsets of batches beyond the end of the log that were written after a deferred sync.
     strays: Vec<usize>,
-    /// The first place with an intact head but no valid batch. It is a torn batch unless another one follows.
+    /// The first position with a valid header but an invalid batch. It is a torn write unless a valid batch
+    /// follows.
     broken: Option<(u64, usize)>,
-    /// The highest batch number in an intact head.
+    /// The highest batch number in any valid header.
     newest: u64,
-    /// The groups whose records can be read after the last valid batch of each segment. An error message
-    /// names them if that place is damaged.
+    /// The groups whose records are readable after the last valid batch of each segment, for corruption error
+    /// messages.
     groups: BTreeMap<u64, Vec<GroupId>>,
 }
 
@@ -149,7 +150,7 @@ impl SegmentScan {
         Self {
             index: Index::default(),
             oldest,
-            home: Home { salt: 0, segment: oldest },
+            segment_id: SegmentId { salt: 0, segment: oldest },
             offset: HEADER_BYTES,
             next_batch: FIRST_BATCH,
             last: None,
@@ -160,36 +161,38 @@ impl SegmentScan {
         }
     }
 
-    fn segment(&mut self, segment: u64, window: &mut Window<'_>) -> Result<(), WalError> {
+    fn scan_segment(&mut self, segment: u64, window: &mut Window<'_>) -> Result<(), WalError> {
         if segment > SEGMENT_NUMBER_MAX || u32::try_from(window.size()).is_err() {
-            return Err(corrupt(segment, 0, "no log makes a segment so large, or so many of them"));
+            return Err(corrupt(segment, 0, "segment size or number exceeds the maximum"));
         }
-        let home = check_header(segment, window.at(0, HEADER_BYTES)?)?;
+        let segment_id = check_header(segment, window.at(0, HEADER_BYTES)?)?;
         if segment == self.oldest {
-            self.home = home;
-        } else if home.salt != self.home.salt {
-            return Err(corrupt(segment, 0, "a segment of another log"));
+            self.segment_id = segment_id;
+        } else if segment_id.salt != self.segment_id.salt {
+            return Err(corrupt(segment, 0, "the segment belongs to a different log"));
         }
         let mut at = HEADER_BYTES;
-        while let Some(head) = frame::head(home, window.at(at, FRAME_BYTES)?, 0) {
+        while let Some(head) = frame::batch_header(segment_id, window.at(at, BATCH_HEADER_BYTES)?, 0) {
             let bytes = window.at(at, head.batch_bytes())?;
-            let Some(frame) = frame::parse(home, bytes) else { break };
-            self.batch(home, at, frame, &bytes[frame.records..frame.records_end])?;
+            let Some(frame) = frame::parse(segment_id, bytes) else { break };
+            self.apply_batch(segment_id, at, frame, &bytes[frame.records..frame.records_end])?;
             let unsynced = self.last.filter(|_| !head.follows_sync);
             self.last = Some((unsynced.map_or(at, |(from, _)| from), at + frame.records_end));
             at += frame.end;
         }
-        self.rest(home, at, window)
+        self.scan_tail(segment_id, at, window)
     }
 
     /// Applies a valid batch at `at` with these records.
-    fn batch(&mut self, home: Home, at: usize, frame: LogFrame, records: &[u8]) -> Result<(), WalError> {
-        let segment = home.segment;
+    fn apply_batch(&mut self, segment_id: SegmentId, at: usize, frame: LogFrame, records: &[u8]) -> Result<(), WalError> {
+        let segment = segment_id.segment;
+        // A torn write is always the last write, so a valid batch after an invalid one means corruption.
         if let Some((segment, at)) = self.broken {
-            return Err(self.damage(segment, at, "no valid batch here, but one in a later segment"));
+            return Err(self.corruption_at(segment, at, "invalid batch followed by a valid one in a later segment"));
         }
         if self.last.is_none() && !(segment == self.oldest && starts_with_checkpoint(records)) {
-            // The oldest batch must hold every vote, because the segments that held them before are removed.
+            // The oldest batch must contain every vote, because the segments that originally recorded them
+            // were removed.
             return Err(corrupt(
                 self.oldest,
                 HEADER_BYTES,
@@ -197,7 +200,7 @@ impl SegmentScan {
             ));
         }
         if self.last.is_some() && frame.batch != self.next_batch {
-            return Err(self.damage(self.home.segment, self.offset, "a batch is missing here"));
+            return Err(self.corruption_at(self.segment_id.segment, self.offset, "a batch is missing here"));
         }
         let index = &mut self.index;
         let apply = |effect| {
@@ -206,44 +209,47 @@ impl SegmentScan {
             }
         };
         for_each_effect(segment, (at + frame.records) as u64, records, apply).map_err(|error| {
-            corrupt(segment, at, format!("a valid batch with a record that is none: {error}"))
+            corrupt(segment, at, format!("invalid record in a batch with a valid checksum: {error}"))
         })?;
         self.next_batch = frame.batch + 1;
         self.newest = self.newest.max(frame.batch);
-        (self.home, self.offset) = (home, at + frame.end);
+        (self.segment_id, self.offset) = (segment_id, at + frame.end);
         Ok(())
     }
 
-    /// Examines what follows the last valid batch of a segment: nothing, remains of an earlier use of the
-    /// file, or damage.
-    fn rest(&mut self, home: Home, at: usize, window: &mut Window<'_>) -> Result<(), WalError> {
-        let broken = frame::head(home, window.at(at, FRAME_BYTES)?, 0).map_or(0, |head| head.batch_bytes());
-        let records = window.at(at, broken.max(READ_BYTES))?.get(FRAME_BYTES..).unwrap_or_default();
-        self.groups.insert(home.segment, groups_in(records));
+    /// Scans the bytes after a segment's last valid batch, which may be zeros, leftovers in a recycled file,
+    /// or corruption.
+    fn scan_tail(&mut self, segment_id: SegmentId, at: usize, window: &mut Window<'_>) -> Result<(), WalError> {
+        let broken = frame::batch_header(segment_id, window.at(at, BATCH_HEADER_BYTES)?, 0).map_or(0, |head| head.batch_bytes());
+        let records = window.at(at, broken.max(READ_BYTES))?.get(BATCH_HEADER_BYTES..).unwrap_or_default();
+        self.groups.insert(segment_id.segment, groups_in(records));
         let mut from = at;
         loop {
-            let bytes = window.at(from, FRAME_BYTES)?;
-            let Some(last) = bytes.len().checked_sub(FRAME_BYTES) else { return Ok(()) };
-            let Some((behind, head)) = next_head(home, bytes, 0) else {
+            let bytes = window.at(from, BATCH_HEADER_BYTES)?;
+            let Some(last) = bytes.len().checked_sub(BATCH_HEADER_BYTES) else { return Ok(()) };
+            let Some((distance, head)) = next_batch_header(segment_id, bytes, 0) else {
                 from += last / frame::ALIGN * frame::ALIGN + frame::ALIGN;
                 continue;
             };
-            if from + behind == at {
+            // A header right at the end of the log may be a torn write. A later one is harmless only if it
+            // was written after a deferred sync; otherwise it proves that the invalid batch had been durable.
+            if from + distance == at {
                 self.newest = self.newest.max(head.batch);
-            } else if !head.follows_sync && self.last.is_some() && home == self.home {
-                self.strays.push(from + behind);
+            } else if !head.follows_sync && self.last.is_some() && segment_id == self.segment_id {
+                self.strays.push(from + distance);
             } else {
                 // The first batch of a segment is never deferred, so it was synced too.
-                return Err(self.damage(home.segment, at, "no valid batch here, but one behind it"));
+                return Err(self.corruption_at(segment_id.segment, at, "invalid batch followed by a later batch"));
             }
-            self.broken.get_or_insert((home.segment, at));
-            from += behind + frame::ALIGN;
+            self.broken.get_or_insert((segment_id.segment, at));
+            from += distance + frame::ALIGN;
         }
     }
 
     fn finish(&self) -> Result<(), WalError> {
+        // A torn batch has the number `next_batch`. A higher number means that durable batches are missing.
         if self.newest > self.next_batch {
-            return Err(self.damage(self.home.segment, self.offset, "a batch is missing here"));
+            return Err(self.corruption_at(self.segment_id.segment, self.offset, "a batch is missing here"));
         }
         if self.last.is_none() && self.oldest != FIRST_SEGMENT {
             return Err(corrupt(self.oldest, HEADER_BYTES, "the oldest segment has no valid batch"));
@@ -251,12 +257,12 @@ impl SegmentScan {
         self.index.check()
     }
 
-    /// Returns the error for damage at a place that should hold a batch. It names the groups of the records
-    /// that can be read there.
-    fn damage(&self, segment: u64, offset: usize, what: &str) -> WalError {
+    /// Returns the corruption error for a position that should contain a batch, with the groups whose records
+    /// are readable there.
+    fn corruption_at(&self, segment: u64, offset: usize, what: &str) -> WalError {
         match self.groups.get(&segment).filter(|groups| !groups.is_empty()) {
             Some(groups) => {
-                corrupt(segment, offset, format!("{what}; records of groups {groups:?} can be read there"))
+                corrupt(segment, offset, format!("{what}; affected groups: {groups:?}"))
             }
             None => corrupt(segment, offset, what.to_owned()),
         }
@@ -267,24 +273,24 @@ fn corrupt(segment: u64, offset: usize, what: impl Into<std::borrow::Cow<'static
     WalError::Corrupt { file: segment_name(segment), offset: offset as u64, what: what.into() }
 }
 
-/// Cuts the log off after the last valid batch. Makes that batch and the names of all segments durable,
-/// because the previous process may have been killed just before it did. Keeps the next segment if it was
-/// prepared, because a full disk might have no room for another.
+/// Truncates the log after the last valid batch. Makes that batch and all segment names durable, because the
+/// previous process may have been killed before it did. Keeps a preallocated next segment, because a full
+/// disk might not fit a new one.
 ///
-/// The last batch is written again before the sync. After a failed sync the kernel may have the batch in its
-/// cache although the disk never got it, and a sync alone would not write it again.
-fn cut(
+/// The last batch is rewritten before the sync. After a failed sync it may be in the page cache but not on
+/// disk, and a sync alone would not write it again.
+fn truncate_tail(
     disk: &dyn Disk,
     scan: &SegmentScan,
     files: &mut BTreeMap<u64, Arc<dyn DiskFile>>,
     segment_bytes: u64,
 ) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
     let mut prepared = None;
-    for (segment, file) in files.split_off(&(scan.home.segment + 1)).into_iter().rev() {
+    for (segment, file) in files.split_off(&(scan.segment_id.segment + 1)).into_iter().rev() {
         let name = segment_name(segment);
-        let whole = file.size().map_err(WalError::io(&name))? >= segment_bytes;
-        if segment == scan.home.segment + 1 && whole {
-            let blanked = segment::blank(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());
+        let is_full_size = file.size().map_err(WalError::io(&name))? >= segment_bytes;
+        if segment == scan.segment_id.segment + 1 && is_full_size {
+            let blanked = segment::erase_batch_header(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());
             blanked.map_err(WalError::io(&name))?;
             prepared = Some(file);
         } else {
@@ -292,23 +298,23 @@ fn cut(
         }
     }
     disk.sync_dir().map_err(WalError::io("the log directory"))?;
-    if let Some(file) = files.get(&scan.home.segment) {
-        renew(scan, &**file).map_err(WalError::io(&segment_name(scan.home.segment)))?;
+    if let Some(file) = files.get(&scan.segment_id.segment) {
+        rewrite_tail(scan, &**file).map_err(WalError::io(&segment_name(scan.segment_id.segment)))?;
     }
     Ok(prepared)
 }
 
-fn renew(scan: &SegmentScan, file: &dyn DiskFile) -> io::Result<()> {
+fn rewrite_tail(scan: &SegmentScan, file: &dyn DiskFile) -> io::Result<()> {
     if let Some((from, to)) = scan.last {
         let mut batch = vec![0; to - from];
         file.read_at(from as u64, &mut batch)?;
         file.write_at(from as u64, &batch)?;
     }
     if let Some((segment, at)) = scan.broken {
-        tracing::warn!(file = segment_name(segment), at, "cutting a torn batch off the end of the log");
+        tracing::warn!(file = segment_name(segment), at, "truncating a torn batch at the end of the log");
     }
     for &at in scan.strays.iter().chain([&scan.offset]) {
-        segment::blank(file, at as u64)?;
+        segment::erase_batch_header(file, at as u64)?;
     }
     file.sync_data()
 }

@@ -1,5 +1,5 @@
-//! Reads segments from start to end, in small parts. The bytes are still in the processor's cache when they
-//! are checked, and the buffer is reused. Reading whole segments took twice as long, even on two threads.
+//! Sequential, buffered reading of WAL segments during recovery. The reused buffer is small enough to stay in
+//! the CPU cache until it is checksummed. Reading whole segments took twice as long, even on two threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::frame::segment_name;
 use crate::options::READ_BYTES;
 use crate::recover::ReportProgress;
 
-/// A part of a segment that is in memory. It moves towards the end of the segment.
+/// A sliding read window over a segment. It only moves forward.
 pub(crate) struct Window<'a> {
     file: &'a dyn DiskFile,
     segment: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Window<'a> {
     /// The number of bytes in the buffer that were read.
     filled: usize,
     /// Called with the number of bytes of the segment that were read so far.
-    tell: &'a dyn Fn(usize),
+    on_progress: &'a dyn Fn(usize),
 }
 
 /// Calls `check` for each of `files`, in order, until it fails.
@@ -34,11 +34,11 @@ pub(crate) fn read_all(
         Ok(file.size().map_err(WalError::io(&segment_name(segment)))? as usize)
     };
     let sizes = files.iter().map(size).collect::<Result<Vec<usize>, WalError>>()?;
-    let all = sizes.iter().map(|&size| size as u64).sum();
+    let total = sizes.iter().map(|&size| size as u64).sum();
     let (mut before, mut buffer) = (0, Vec::new());
     for ((&segment, file), size) in files.iter().zip(sizes) {
-        let tell = |read| progress(before + read as u64, all);
-        let mut window = Window { file: &**file, segment, size, start: 0, buffer, filled: 0, tell: &tell };
+        let on_progress = |read| progress(before + read as u64, total);
+        let mut window = Window { file: &**file, segment, size, start: 0, buffer, filled: 0, on_progress: &on_progress };
         check(segment, &mut window)?;
         buffer = window.buffer;
         before += size as u64;
@@ -53,31 +53,31 @@ impl Window<'_> {
     }
 
     /// Returns the bytes from `at` on: at least `len` of them, unless the segment ends first. Later calls
-    /// must not ask for bytes before `at`.
+    /// must not use a lower `at`.
     pub(crate) fn at(&mut self, at: usize, len: usize) -> Result<&[u8], WalError> {
-        let wanted = (at + len).min(self.size);
-        if wanted > self.start + self.filled {
+        let needed_end = (at + len).min(self.size);
+        if needed_end > self.start + self.filled {
             self.advance(at);
-            let least = (wanted - self.start).max(READ_BYTES.min(self.size - self.start));
-            if self.buffer.len() < least {
-                self.buffer.resize(least, 0);
+            let min_len = (needed_end - self.start).max(READ_BYTES.min(self.size - self.start));
+            if self.buffer.len() < min_len {
+                self.buffer.resize(min_len, 0);
             }
             let end = self.buffer.len().min(self.size - self.start);
             let read =
                 self.file.read_at((self.start + self.filled) as u64, &mut self.buffer[self.filled..end]);
             read.map_err(WalError::io(&segment_name(self.segment)))?;
             self.filled = end;
-            (self.tell)(self.start + end);
+            (self.on_progress)(self.start + end);
         }
         Ok(self.buffer[..self.filled].get(at - self.start..).unwrap_or_default())
     }
 
     /// Drops the bytes before `at` from the buffer.
     fn advance(&mut self, at: usize) {
-        let gone = (at - self.start).min(self.filled);
-        self.buffer.copy_within(gone..self.filled, 0);
-        self.start += gone;
-        self.filled -= gone;
+        let consumed = (at - self.start).min(self.filled);
+        self.buffer.copy_within(consumed..self.filled, 0);
+        self.start += consumed;
+        self.filled -= consumed;
     }
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_shows_what_stands_there_however_it_moves() {
+    fn window_returns_file_contents_for_any_stride() {
         let bytes: Vec<u8> = (0..1000_u32).map(|n| (n * n / 7) as u8).collect();
         let file = FaultyDisk::default().create("file").unwrap();
         file.write_at(0, &bytes).unwrap();

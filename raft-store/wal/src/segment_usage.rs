@@ -1,4 +1,4 @@
-//! The segments that still hold needed entries, and the groups of these entries.
+//! WAL segment usage: the live bytes of each group in each segment.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use quorate_base::GroupId;
 
 /// The bytes of live entries, by segment and then by group. A segment without live entries is not listed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct SegmentUsage {
     segments: BTreeMap<u64, Segment>,
     total: u64,
 }
@@ -18,7 +18,7 @@ struct Segment {
     groups: BTreeMap<GroupId, u64>,
 }
 
-impl Live {
+impl SegmentUsage {
     /// Adds an entry of `bytes`.
     pub(crate) fn add(&mut self, segment: u64, group: GroupId, bytes: u64) {
         let live = self.segments.entry(segment).or_default();
@@ -46,7 +46,7 @@ impl Live {
     }
 
     /// Returns the live bytes in a segment.
-    pub(crate) fn of(&self, segment: u64) -> u64 {
+    pub(crate) fn bytes_in(&self, segment: u64) -> u64 {
         self.segments.get(&segment).map_or(0, |live| live.bytes)
     }
 

@@ -1,29 +1,29 @@
-//! Decides which operations may be written while there is no room for all that wait, as on a full disk.
+//! Disk-full handling for the WAL: decides which operations may bypass those that are waiting for space.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::state::{LogChange, LogOperation};
-use crate::options::{RESERVE_BYTES_MAX, RESERVE_PARTS};
+use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};
 use quorate_base::GroupId;
 
-/// Returns the bytes at the end of a segment that only [`WaitingForRoom::ahead`] may use.
+/// Returns the bytes reserved at the end of a segment for operations admitted by [`StalledQueue::push_or_bypass`].
 pub(crate) fn reserve(segment_bytes: u64) -> u64 {
-    (segment_bytes / RESERVE_PARTS).min(RESERVE_BYTES_MAX)
+    (segment_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
 }
 
-/// The operations that found no room. Each operation is checked once, however many come after it.
+/// The operations that are waiting for disk space. Each operation is examined only once.
 #[derive(Default)]
-pub(crate) struct WaitingForRoom {
-    /// The operations, in the order they came.
+pub(crate) struct StalledQueue {
+    /// The operations in arrival order.
     operations: VecDeque<LogOperation>,
-    /// The lowest log index that waits, by group. Only a purge below it may go ahead. If it is 0, no
-    /// operation of the group may.
+    /// The lowest stalled log index of each group. Only a purge below it may bypass the queue. If it is 0,
+    /// nothing may.
     groups: BTreeMap<GroupId, u64>,
     /// An upper bound of the bytes that the operations take in a batch.
     bytes: usize,
 }
 
-impl WaitingForRoom {
+impl StalledQueue {
     /// Returns whether no operation waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.operations.is_empty()
@@ -40,28 +40,28 @@ impl WaitingForRoom {
         self.bytes
     }
 
-    /// Adds the operations of `new` that must wait, and returns those that may go ahead. These take up to
-    /// `room` bytes. A vote, truncation, purge or clear may go ahead if no operation of its group waits
-    /// before it. A purge may also go ahead if only appends of its group wait, and it ends below the first
-    /// entry that waits. A node needs these operations to stay a voter and to free space.
+    /// Queues the operations of `new` that must wait, and returns those that may bypass the queue, up to
+    /// `free_bytes` in total. A vote, truncation, purge or clear may bypass it if its group has no stalled
+    /// operation. A purge may also bypass stalled appends that begin after its end. A node needs these
+    /// operations to keep voting and to free space.
     ///
-    /// The order within each group stays the same, except for purges and appends whose result does not depend
-    /// on their order. Groups do not depend on each other.
-    pub(crate) fn ahead(&mut self, new: VecDeque<LogOperation>, room: usize) -> VecDeque<LogOperation> {
-        let (mut ahead, mut left) = (VecDeque::new(), room);
+    /// This preserves the order within each group, except between purges and appends that commute. Groups are
+    /// independent.
+    pub(crate) fn push_or_bypass(&mut self, new: VecDeque<LogOperation>, free_bytes: usize) -> VecDeque<LogOperation> {
+        let (mut bypassing, mut remaining) = (VecDeque::new(), free_bytes);
         for operation in new {
             let bytes = operation.change.stored_bytes();
-            if bytes <= left && self.may_pass(&operation.change) {
-                left -= bytes;
-                ahead.push_back(operation);
+            if bytes <= remaining && self.may_bypass(&operation.change) {
+                remaining -= bytes;
+                bypassing.push_back(operation);
             } else {
                 self.add(operation, bytes);
             }
         }
-        ahead
+        bypassing
     }
 
-    fn may_pass(&self, change: &LogChange) -> bool {
+    fn may_bypass(&self, change: &LogChange) -> bool {
         let first = self.groups.get(&change.group());
         match change {
             LogChange::Append { .. } => false,
@@ -80,7 +80,7 @@ impl WaitingForRoom {
         self.operations.push_back(operation);
     }
 
-    /// Takes all operations, in the order they came.
+    /// Takes all operations in arrival order.
     pub(crate) fn take(&mut self) -> VecDeque<LogOperation> {
         std::mem::take(self).operations
     }
@@ -125,15 +125,15 @@ mod tests {
     }
 
     #[test]
-    fn votes_go_ahead_but_never_of_their_own_group_nor_past_the_room_there_is() {
-        let mut waiting = WaitingForRoom::default();
-        let first = waiting.ahead([append(1, 1), vote(2, 2), vote(3, 1)].into(), 1000);
+    fn votes_bypass_only_other_groups_and_within_free_space() {
+        let mut waiting = StalledQueue::default();
+        let first = waiting.push_or_bypass([append(1, 1), vote(2, 2), vote(3, 1)].into(), 1000);
         assert_eq!((numbers(&first), waiting.bytes()), (vec![2], 77 + 40));
-        let second = waiting.ahead([vote(4, 1), vote(5, 3), vote(6, 4), vote(7, 4), vote(8, 2)].into(), 99);
+        let second = waiting.push_or_bypass([vote(4, 1), vote(5, 3), vote(6, 4), vote(7, 4), vote(8, 2)].into(), 99);
         assert_eq!(numbers(&second), [5, 6], "two have 80 bytes");
-        assert!(waiting.ahead([vote(9, 4), vote(10, 2)].into(), 1000).is_empty(), "7 and 8 wait before them");
+        assert!(waiting.push_or_bypass([vote(9, 4), vote(10, 2)].into(), 1000).is_empty(), "7 and 8 wait before them");
         assert_eq!(numbers(&waiting.take()), [1, 3, 4, 7, 8, 9, 10]);
         assert!(waiting.is_empty() && waiting.bytes() == 0);
-        assert_eq!(numbers(&waiting.ahead([vote(11, 1)].into(), 1000)), [11]);
+        assert_eq!(numbers(&waiting.push_or_bypass([vote(11, 1)].into(), 1000)), [11]);
     }
 }

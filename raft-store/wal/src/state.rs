@@ -1,8 +1,8 @@
-//! The whole state of the log, behind one lock: what callers see, what the disk holds, and what waits for the
-//! writer.
+//! The WAL's in-memory state, behind one lock: the entries visible to callers, the on-disk index, and the
+//! write queue.
 //!
-//! A change becomes visible and joins the queue in one step. So the order of the queue is the order that
-//! callers saw. Nothing here accesses the disk.
+//! A change becomes visible and is enqueued in one step, so the queue order is the order that callers
+//! observed. Nothing here performs I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -14,31 +14,31 @@ use crate::deferred_sync::Boot;
 use crate::disk::DiskFile;
 use crate::entries::Entries;
 use crate::error::LogFailure;
-use crate::read::FoundSegment;
+use crate::read::EntryLocation;
 use crate::index::Index;
 use crate::options::{APPEND_BYTES_MAX, OPERATION_COST};
 use crate::record::{Effect, EntryId, LogEntry, LogPosition, RECORD_BYTES_MAX};
-use crate::space::WaitingForRoom;
+use crate::space::StalledQueue;
 use crate::segment::Retired;
 use crate::stats::WalStats;
-use crate::view::{Cached, KeptEntries, View};
+use crate::view::{Cached, CacheLimits, View};
 use quorate_base::GroupId;
 
 /// A callback that is called once: when an operation is durable, or when it has failed. It runs on the
 /// writer's thread, so it must not block.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A [`Done`] that is called in any case. If a panic drops it, it is called with an error.
-pub(crate) struct Callback(Option<Done>);
+/// A [`OnDurable`] callback that is always called. If it is dropped by a panic, it is called with an error.
+pub(crate) struct Callback(Option<OnDurable>);
 
 impl Callback {
     /// Creates a callback that calls `done` once, if there is one.
-    pub(crate) fn new(done: Option<Done>) -> Self {
+    pub(crate) fn new(done: Option<OnDurable>) -> Self {
         Self(done)
     }
 
     /// Calls the callback with `result`.
-    pub(crate) fn tell(mut self, result: io::Result<()>) {
+    pub(crate) fn complete(mut self, result: io::Result<()>) {
         if let Some(done) = self.0.take() {
             done(result);
         }
@@ -60,7 +60,7 @@ impl Drop for Callback {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err(io::Error::other(
-                "the log's thread has panicked: nobody knows whether this is on disk",
+                "the log's thread has panicked; the write may or may not be durable",
             )));
         }
     }
@@ -86,7 +86,7 @@ impl LogChange {
     /// Returns an upper bound of the bytes that the change takes in a batch.
     pub(crate) fn stored_bytes(&self) -> usize {
         match self {
-            // The group's last committed entry may be recorded together with the append, and its mark.
+            // An append may also write the group's commit record and its deferred-sync marker.
             Self::Append { entries, deferred, .. } => {
                 RECORD_BYTES_MAX * (1 + usize::from(*deferred))
                     + entries.iter().map(LogEntry::stored_bytes).sum::<usize>()
@@ -121,21 +121,21 @@ impl LogChange {
     }
 }
 
-/// A change that waits for the writer.
+/// A change that is queued for the writer.
 pub(crate) struct LogOperation {
     pub(crate) change: LogChange,
     pub(crate) done: Callback,
     /// The bytes that the operation was charged in the queue. They are returned when it is complete.
     pub(crate) charged: usize,
-    /// The number of the operation among all operations, from 1 on. [`Memory::enqueue`] sets it.
+    /// The number of the operation among all operations, from 1 on. [`WalState::enqueue`] sets it.
     pub(crate) number: u64,
     /// The time at which the operation was enqueued, by the log's clock.
     pub(crate) enqueued_ns: u64,
 }
 
-/// The whole state of the log.
+/// The log's in-memory state.
 #[derive(Default)]
-pub(crate) struct Memory {
+pub(crate) struct WalState {
     pub(crate) view: View,
     pub(crate) index: Index,
     pub(crate) boot: Boot,
@@ -151,15 +151,15 @@ pub(crate) struct Memory {
     /// durable.
     pub(crate) enqueued: u64,
     durable: u64,
-    /// The operations for which the writer found no room. All of them came before those in the queue.
-    pub(crate) waiting: WaitingForRoom,
-    /// Whether there may be room now.
+    /// The operations that are waiting for disk space. All of them precede those in the queue.
+    pub(crate) waiting: StalledQueue,
+    /// Whether the writer should check again for free space.
     pub(crate) retry: bool,
     /// Why operations were still unwritten when the log closed.
     pub(crate) unwritten: Option<String>,
 }
 
-impl Memory {
+impl WalState {
     /// Creates the state right after recovery.
     pub(crate) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>, boot: Boot) -> Self {
         Self { view: View::new(&index), index, files, boot, ..Self::default() }
@@ -193,7 +193,7 @@ impl Memory {
             return Err(closed());
         }
         if change.cost() > APPEND_BYTES_MAX {
-            let what = format!("group {}: one append of more than 1 GiB", change.group());
+            let what = format!("group {}: append exceeds the limit of 1 GiB", change.group());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         let stored = self.index.groups().get(&change.group()).map(|state| &state.entries);
@@ -218,25 +218,25 @@ impl Memory {
         start: u64,
         end: u64,
         bytes_max: u64,
-    ) -> io::Result<Vec<FoundSegment>> {
+    ) -> io::Result<Vec<EntryLocation>> {
         self.check()?;
         let Some(view) = self.view.groups.get(&group) else { return Ok(Vec::new()) };
         let stored = view.stored(start, end).map(|index| self.stored(group, index));
-        let cached = view.cached(start, end).map(|cached| Ok(FoundSegment::Cached(cached.entry.clone())));
-        let mut found = Vec::new();
+        let cached = view.cached(start, end).map(|cached| Ok(EntryLocation::Cached(cached.entry.clone())));
+        let mut locations = Vec::new();
         let mut bytes = 0;
         for next in stored.chain(cached) {
             let next = next?;
             bytes += next.stored_bytes();
-            if !found.is_empty() && bytes > bytes_max {
+            if !locations.is_empty() && bytes > bytes_max {
                 break;
             }
-            found.push(next);
+            locations.push(next);
         }
-        Ok(found)
+        Ok(locations)
     }
 
-    fn stored(&self, group: GroupId, index: u64) -> io::Result<FoundSegment> {
+    fn stored(&self, group: GroupId, index: u64) -> io::Result<EntryLocation> {
         self.entries(group)
             .and_then(|entries| entries.get(index))
             .and_then(|(id, at)| self.locate(group, id, at))
@@ -247,20 +247,19 @@ impl Memory {
         self.index.groups().get(&group).map(|state| &state.entries)
     }
 
-    /// Returns a group's last purged entry, and its last entry. The second is the purged one if there is no
-    /// other.
+    /// Returns a group's last purged entry and its last entry. If the log is empty, the last entry is the
+    /// purged one.
     pub(crate) fn bounds(&self, group: GroupId) -> (Option<EntryId>, Option<EntryId>) {
         let view = self.view.groups.get(&group);
         (view.and_then(|view| view.purged), view.and_then(|view| view.last(self.entries(group))))
     }
 
     /// Returns the record at a position, to be read without the lock.
-    pub(crate) fn locate(&self, group: GroupId, id: EntryId, at: LogPosition) -> Option<FoundSegment> {
-        self.files.get(&at.segment).map(|file| FoundSegment::Stored { group, id, at, file: file.clone() })
+    pub(crate) fn locate(&self, group: GroupId, id: EntryId, at: LogPosition) -> Option<EntryLocation> {
+        self.files.get(&at.segment).map(|file| EntryLocation::Stored { group, id, at, file: file.clone() })
     }
 
-    /// Returns the newly committed entries of the groups that append in `operations`: those that no batch has
-    /// recorded yet.
+    /// Takes the commit records that have not been written yet, for the groups that append in `operations`.
     pub(crate) fn take_commits(&mut self, operations: &VecDeque<LogOperation>) -> Vec<Effect> {
         let appending = operations.iter().filter_map(|operation| match operation.change {
             LogChange::Append { group, .. } => Some(group),
@@ -273,31 +272,34 @@ impl Memory {
         taken.collect()
     }
 
-    /// Returns whether the sync of all these operations may be deferred: they ask for it, and their groups are marked.
+    /// Returns whether the sync may be deferred: every operation is a deferred append of a group that already
+    /// has a durable marker for this boot.
     pub(crate) fn may_defer(&self, operations: &VecDeque<LogOperation>) -> bool {
         let is_marked = |group| self.index.deferring().get(group) == Some(self.boot);
         operations.iter().all(|operation| operation.change.deferring_group().is_some_and(is_marked))
     }
 
-    /// Returns the marks that these operations ask for. A group that may have forgotten entries keeps its old one.
-    pub(crate) fn new_marks(&self, operations: &VecDeque<LogOperation>) -> impl Iterator<Item = Effect> {
+    /// Returns the deferred-sync markers that these operations need. A group that may have lost entries keeps
+    /// its old marker.
+    pub(crate) fn new_markers(&self, operations: &VecDeque<LogOperation>) -> impl Iterator<Item = Effect> {
         let groups = operations.iter().filter_map(|operation| operation.change.deferring_group());
         let unmarked = groups.filter(|group| self.index.deferring().get(*group).is_none());
         unmarked.map(|group| Effect::Defers { group, boot: Some(self.boot) })
     }
 
-    /// Returns the records that follow a sync of everything, so that groups of this boot are no longer marked.
-    pub(crate) fn settled_marks(&self) -> impl ExactSizeIterator<Item = Effect> {
-        self.index.deferring().settled(self.boot)
+    /// Returns the records that clear the deferred-sync markers of this boot. Valid only after a full sync.
+    pub(crate) fn markers_after_sync(&self) -> impl ExactSizeIterator<Item = Effect> {
+        self.index.deferring().records_after_sync(self.boot)
     }
 
-    /// Applies the effects of a batch that is durable now. If `upto` is given, all operations up to that
-    /// number are durable. Returns the segments that are no longer needed: the oldest ones, never `head`.
-    pub(crate) fn settle(&mut self, upto: Option<u64>, effects: Vec<Effect>, head: u64) -> Vec<Retired> {
+    /// Applies the effects of a durable batch. If `upto` is given, all operations up to that number are
+    /// durable. Returns the oldest segments that are no longer needed, never including the active segment
+    /// `head`.
+    pub(crate) fn apply_batch(&mut self, upto: Option<u64>, effects: Vec<Effect>, head: u64) -> Vec<Retired> {
         self.durable = upto.unwrap_or(self.durable);
         effects.into_iter().for_each(|effect| self.index.apply(effect));
-        // Only the oldest segments may go, without leaving one out. A truncation in a later segment must not
-        // vanish before the entries it removes. Otherwise they would be back after a restart.
+        // Remove segments strictly oldest first. If a truncation record were removed before the entries it
+        // truncates, they would reappear after a restart.
         let index = &self.index;
         let oldest = self.files.keys().copied();
         let dead: Vec<u64> = oldest.take_while(|&s| s < head && index.live().is_dead(s)).collect();
@@ -308,13 +310,12 @@ impl Memory {
         dead.into_iter().filter_map(retire).collect()
     }
 
-    /// Removes entries from memory that are on disk and may not stay. The caller frees them once it holds no
-    /// lock.
-    pub(crate) fn evict(&mut self, kept: KeptEntries) -> Vec<Cached> {
-        self.view.evict(kept, self.durable)
+    /// Evicts durable entries that exceed the cache limits. The caller drops them after releasing the lock.
+    pub(crate) fn evict(&mut self, limits: CacheLimits) -> Vec<Cached> {
+        self.view.evict(limits, self.durable)
     }
 
-    /// Returns whether the writer has work: new operations, or possible room for waiting ones.
+    /// Returns whether the writer has work: new operations, or stalled ones to retry.
     pub(crate) fn has_work(&self) -> bool {
         !self.queue.is_empty() || (!self.waiting.is_empty() && self.retry)
     }
@@ -326,10 +327,10 @@ impl Memory {
         all
     }
 
-    /// Ends the log. Returns the operations that still waited.
+    /// Marks the log as permanently failed. Returns the pending operations.
     pub(crate) fn fail(&mut self, error: &io::Error) -> VecDeque<LogOperation> {
         if self.failure.is_none() {
-            tracing::error!(%error, "the log has failed: this node takes no more writes");
+            tracing::error!(%error, "the log has failed; this node accepts no more writes");
             self.failure = Some(LogFailure::new(error));
         }
         self.take_all()

@@ -1,8 +1,8 @@
-//! The statistics that the log keeps for metrics and policies.
+//! WAL statistics, for metrics and for snapshot and purge policies.
 
 use crate::histogram::{Durations, Numbers, Sizes};
 
-/// The share of one group in the log.
+/// One group's usage of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GroupStats {
     /// The number of entries since the last purge.
@@ -37,7 +37,7 @@ pub struct WalStats {
     pub operations: u64,
     /// The bytes written, including frames and moved entries.
     pub written_bytes: u64,
-    /// The bytes of entries moved to the head of the log to free old segments.
+    /// The bytes of entries that compaction copied to free old segments.
     pub relocated_bytes: u64,
     /// The total time of all syncs, in ns.
     pub sync_ns: u64,
@@ -45,7 +45,8 @@ pub struct WalStats {
     pub sync_ns_max: u64,
     /// The distribution of sync times, in ns.
     pub sync: Durations,
-    /// The distribution of the time that operations waited in the queue until their batch was begun, in ns.
+    /// The distribution of the time that operations waited in the queue before their batch was started, in
+    /// ns.
     pub wait: Durations,
     /// The distribution of the number of operations in a batch.
     pub batch_operations: Numbers,
@@ -53,7 +54,7 @@ pub struct WalStats {
     pub batch_bytes: Sizes,
 }
 
-/// The numbers of one batch, for [`WalStats::count_batch`].
+/// The measurements of one batch, for [`WalStats::count_batch`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchStats {
     pub(crate) operations: usize,
@@ -81,7 +82,7 @@ impl WalStats {
         self.batch_bytes.record(bytes as u64);
     }
 
-    /// Counts a sync that took so long.
+    /// Records a sync and its duration.
     pub(crate) fn count_sync(&mut self, sync_ns: u64) {
         self.sync_ns += sync_ns;
         self.sync_ns_max = self.sync_ns_max.max(sync_ns);

@@ -1,5 +1,5 @@
-//! The leader that appended each entry of a group, stored as runs. Neighbouring entries mostly have the same
-//! leader, so this costs next to nothing per entry.
+//! Run-length encoding of the term and leader of each WAL entry. Adjacent entries usually share both, so the
+//! cost per entry is negligible.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ type Leader = (u64, u64);
 /// The runs, by their first index. Each run ends where the next one begins. It may include indexes that have
 /// no entry.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(crate) struct Leaders(BTreeMap<u64, Leader>);
+pub(crate) struct TermRuns(BTreeMap<u64, Leader>);
 
-impl Leaders {
+impl TermRuns {
     /// Returns the leader of the entry at `index`. The result has no meaning if there is no such entry.
     pub(crate) fn get(&self, index: u64) -> Option<Leader> {
         self.0.range(..=index).next_back().map(|(_, &leader)| leader)

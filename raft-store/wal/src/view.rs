@@ -1,15 +1,14 @@
-//! The entries as callers see them: everything appended, durable or not, and recent payloads.
+//! The WAL's read view and entry cache: all appended entries, durable or not, with recent payloads in memory.
 //!
 //! ```text
 //!   purged │ first … … … … … … last │
-//!          │ stored    │ cached: on disk and in memory, or waiting for the writer,
-//!          │           │ which are in memory only and never evicted
+//!          │ stored    │ cached: on disk and in memory, or still queued for the writer
+//!          │           │ (in memory only, and never evicted)
 //! ```
-//! Payloads are evicted in the order they came, so the payloads in memory are those of a group's last
-//! entries. Of the other entries, only the range of indexes is kept here; their positions are in the
-//! [`Index`]. The index has them all: only durable entries are evicted, and a truncation or purge that waits
-//! for the writer is already applied here. Evicted payloads are returned to the caller, to be freed while no
-//! lock is held.
+//! Eviction is FIFO, so the cache always contains a suffix of each group's log. For older entries only the
+//! index range is kept here; their positions are in the [`Index`]. The index has all of them, because only
+//! durable entries are evicted, and queued truncations and purges are already applied to the view. Evicted
+//! payloads are returned to the caller, which frees them after releasing the lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -21,10 +20,10 @@ use crate::record::{EntryId, LogEntry};
 use crate::stats::GroupStats;
 use quorate_base::GroupId;
 
-/// The number of outdated operations that the eviction queue may hold before they are removed from it.
+/// The number of stale operations allowed in the eviction queue before it is swept.
 const EVICTION_SLACK: usize = 64;
-/// The memory of an entry besides its payload, in bytes: its place here, the payload's reference count, and
-/// what the allocator adds to both.
+/// The memory overhead of a cached entry in bytes: its queue slot, the payload's reference count, and
+/// allocator overhead.
 const CACHED_OVERHEAD_BYTES: u64 = size_of::<Cached>() as u64 + 56;
 
 /// An entry in memory.
@@ -52,12 +51,12 @@ struct Appended {
     at_ns: u64,
 }
 
-/// The limits for payloads that stay in memory.
+/// The limits of the entry cache.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct KeptEntries {
+pub(crate) struct CacheLimits {
     /// The most bytes that payloads may take, including the overhead of each.
     pub(crate) bytes_max: u64,
-    /// The earliest time at which a payload that stays was appended, by the log's clock.
+    /// Entries appended before this time, by the log's clock, are evicted.
     pub(crate) since_ns: u64,
 }
 
@@ -219,10 +218,10 @@ impl View {
     pub(crate) fn truncate(&mut self, group: GroupId, from: u64, entries: Option<&Entries>) {
         let view = self.groups.entry(group).or_default();
         let removed = view.cached.split_off(view.cached_below(from));
-        let kept = from.clamp(view.stored.start, view.stored.end);
-        let stored = kept..std::mem::replace(&mut view.stored.end, kept);
+        let boundary = from.clamp(view.stored.start, view.stored.end);
+        let stored = boundary..std::mem::replace(&mut view.stored.end, boundary);
         view.bytes -= entries.map_or(0, |entries| stored_bytes(entries, stored));
-        self.forget(group, removed);
+        self.account_removed(group, removed);
     }
 
     /// Removes entries up to `upto`, which may lie after the last one. `entries` are the group's entries on
@@ -234,21 +233,21 @@ impl View {
         }
         view.purged = Some(upto);
         let first = upto.index.saturating_add(1);
-        let kept = view.cached.split_off(view.cached_below(first));
-        let removed = std::mem::replace(&mut view.cached, kept);
-        let kept = first.clamp(view.stored.start, view.stored.end);
-        let stored = std::mem::replace(&mut view.stored.start, kept)..kept;
+        let retained = view.cached.split_off(view.cached_below(first));
+        let removed = std::mem::replace(&mut view.cached, retained);
+        let boundary = first.clamp(view.stored.start, view.stored.end);
+        let stored = std::mem::replace(&mut view.stored.start, boundary)..boundary;
         view.bytes -= entries.map_or(0, |entries| stored_bytes(entries, stored));
-        self.forget(group, removed);
+        self.account_removed(group, removed);
     }
 
     /// Removes everything of a group.
     pub(crate) fn clear(&mut self, group: GroupId) {
         let removed = self.groups.remove(&group).unwrap_or_default();
-        self.forget(group, removed.cached);
+        self.account_removed(group, removed.cached);
     }
 
-    fn forget(&mut self, group: GroupId, removed: VecDeque<Cached>) {
+    fn account_removed(&mut self, group: GroupId, removed: VecDeque<Cached>) {
         for cached in removed {
             if let Some(view) = self.groups.get_mut(&group) {
                 view.bytes -= cached.entry.stored_bytes() as u64;
@@ -258,12 +257,12 @@ impl View {
         }
     }
 
-    /// Removes the oldest payloads that `kept` does not allow to stay, and returns them. Only operations up
-    /// to `durable` are considered.
-    pub(crate) fn evict(&mut self, kept: KeptEntries, durable: u64) -> Vec<Cached> {
+    /// Evicts and returns the oldest payloads that exceed `limits`. Only operations up to `durable` are
+    /// evicted.
+    pub(crate) fn evict(&mut self, limits: CacheLimits, durable: u64) -> Vec<Cached> {
         let mut evicted = Vec::new();
         while let Some(&Appended { operation, group, at_ns }) = self.eviction.front()
-            && (self.cached_bytes > kept.bytes_max || at_ns < kept.since_ns)
+            && (self.cached_bytes > limits.bytes_max || at_ns < limits.since_ns)
             && operation <= durable
         {
             match self.groups.get_mut(&group).and_then(|view| view.evict(operation)) {

@@ -1,9 +1,9 @@
-//! Makes batches of the operations that wait, and writes them to disk. The writer has no thread. The caller
-//! of [`Writer::flush`] drives it: the log's own thread, a test or a simulation.
+//! The WAL writer: batches queued operations and writes them to disk. It has no thread; the caller of
+//! [`Writer::flush`] drives it, be that the log's thread, a test or a simulation.
 //!
-//! The writer never makes a file longer. It begins a batch only where all of it fits into allocated blocks.
-//! If there is no such place, operations keep waiting, except those that a node needs to stay a voter and to
-//! free space ([`room::WaitingForRoom`]).
+//! The writer never extends a file. It starts a batch only where all of it fits into preallocated blocks.
+//! Otherwise operations wait, except those that a node needs to keep voting and to free space (see
+//! `StalledQueue`).
 
 use quorate_base::mutant;
 use std::collections::VecDeque;
@@ -14,26 +14,26 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::disk::Disk;
-use crate::error::while_doing;
-use crate::completion::Flushed;
-use crate::read::FoundSegment;
+use crate::error::io_context;
+use crate::completion::Completions;
+use crate::read::EntryLocation;
 use crate::frame;
-use crate::frame::{ALIGN, FRAME_BYTES, HEADER_BYTES, Home, segment_name};
-use crate::active_segment::SegmentHead;
-use crate::state::{LogChange, LogOperation, Memory};
+use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
+use crate::active_segment::ActiveSegment;
+use crate::state::{LogChange, LogOperation, WalState};
 use crate::compaction;
-use crate::compaction::{Cursor, Movable};
-use crate::options::{BUFFER_KEPT_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
+use crate::compaction::{Cursor, Relocation};
+use crate::options::{BUFFER_RETAINED_BYTES, SEGMENT_NUMBER_MAX, WalOptions};
 use crate::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use crate::recover::Recovered;
 use crate::space;
-use crate::segment::Zeros;
+use crate::segment::ZeroFill;
 use crate::stats::BatchStats;
 use crate::preallocate::SegmentSource;
 use quorate_base::GroupId;
 
-/// An old segment is emptied once less than one part in this many of it is live.
-const SPARSE_PARTS: u64 = 4;
+/// An old segment is compacted once less than 1/N of it is live.
+const SPARSE_DIVISOR: u64 = 4;
 
 /// The only writer of a log.
 #[derive(Debug)]
@@ -41,76 +41,77 @@ pub(crate) struct Writer {
     options: WalOptions,
     disk: Arc<dyn Disk>,
     source: Box<dyn SegmentSource>,
-    head: SegmentHead,
-    /// Whether the segment after the head may lack its zeros.
-    next_zeros: Zeros,
+    active: ActiveSegment,
+    /// Whether the segment after the active one was zero-filled.
+    next_zeros: ZeroFill,
     next_batch: u64,
     /// Whether the last batch is an empty one.
     sealed: bool,
-    /// When the oldest batch was written that is not synced yet, by the log's clock.
+    /// When the oldest unsynced batch was written, by the log's clock.
     unsynced_since_ns: Option<u64>,
-    /// Whether the last flush found no room.
+    /// Whether the last flush ran out of disk space.
     stalled: bool,
-    /// The place up to which the oldest segment was emptied.
-    moved: Cursor,
-    /// Whether [`Self::compact`] has begun and has more to do, and nothing else was written since.
-    compacts: bool,
+    /// How far compaction has progressed in the oldest segment.
+    compaction_cursor: Cursor,
+    /// Whether [`Self::compact`] is in progress, with no other write since its last step.
+    compacting: bool,
     buffer: Vec<u8>,
 }
 
 impl Writer {
-    /// Creates a writer that continues a recovered log. Also returns the initial [`Memory`].
+    /// Creates a writer that continues a recovered log. Also returns the initial [`WalState`].
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         recovered: Recovered,
         source: Box<dyn SegmentSource>,
         options: WalOptions,
-    ) -> io::Result<(Self, Memory)> {
-        let Recovered { index, files, home, offset, next_batch, sealed, boot, .. } = recovered;
-        let file = files.get(&home.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
-        let head = SegmentHead::new(home, file, offset, Zeros::Written)?;
+    ) -> io::Result<(Self, WalState)> {
+        let Recovered { index, files, segment_id, offset, next_batch, sealed, boot, .. } = recovered;
+        let file = files.get(&segment_id.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let head = ActiveSegment::new(segment_id, file, offset, ZeroFill::Written)?;
         let (moved, buffer) = (Cursor::default(), Vec::new());
         let writer = Self {
             options,
             disk,
             source,
-            head,
-            next_zeros: Zeros::Written,
+            active: head,
+            next_zeros: ZeroFill::Written,
             next_batch,
             sealed,
             unsynced_since_ns: None,
             stalled: false,
-            moved,
-            compacts: false,
+            compaction_cursor: moved,
+            compacting: false,
             buffer,
         };
-        Ok((writer, Memory::new(index, files, boot)))
+        Ok((writer, WalState::new(index, files, boot)))
     }
 
-    /// Writes and syncs everything that waits, as one batch. If there is no room for all of it, writes only
-    /// the operations that may go ahead. A failure ends the log.
-    pub(crate) fn flush(&mut self, memory: &Mutex<Memory>) -> Flushed {
+    /// Writes and syncs all queued operations as one batch. If they do not all fit, writes only those that
+    /// may bypass the stalled ones. An error fails the log permanently.
+    pub(crate) fn flush(&mut self, memory: &Mutex<WalState>) -> Completions {
         let mut locked = memory.lock();
         locked.retry = false;
         if locked.queue.is_empty() && locked.waiting.is_empty() {
-            return Flushed::default();
+            return Completions::default();
         }
         let mut operations = std::mem::take(&mut locked.queue);
         drop(locked);
-        self.compacts = false;
+        self.compacting = false;
         match self.write(memory, &mut operations) {
-            Ok(()) => Flushed::new(operations, None),
+            Ok(()) => Completions::new(operations, None),
             Err(error) => self.fail(memory, operations, &error),
         }
     }
 
-    /// Ends the log. Fails `operations`, and all that wait.
+    /// Fails the log permanently, along with `operations` and all pending operations.
     fn fail(
         &mut self,
-        memory: &Mutex<Memory>,
+        memory: &Mutex<WalState>,
         mut operations: VecDeque<LogOperation>,
         error: &io::Error,
-    ) -> Flushed {
+    ) -> Completions {
+        // Acknowledged deferred appends may now be lost, so treat the failure like a reboot.
         if self.unsynced_since_ns.take().is_some() {
             let boot = memory.lock().boot;
             boot.end(&*self.disk);
@@ -119,81 +120,82 @@ impl Writer {
         let mut all = memory.waiting.take();
         all.append(&mut operations);
         all.append(&mut memory.fail(error));
-        Flushed::new(all, memory.failure.clone())
+        Completions::new(all, memory.failure.clone())
     }
 
     /// Returns the time until [`Self::sync`] is due, or `None` if everything is synced.
     pub(crate) fn sync_due_in(&self) -> Option<Duration> {
-        let since_ns = self.unsynced_since_ns.filter(|_| !mutant!(DeferForEver))?;
+        let since_ns = self.unsynced_since_ns.filter(|_| !mutant!(SkipDeferredSync))?;
         let waited = Duration::from_nanos((self.options.clock)().saturating_sub(since_ns));
         Some(self.options.sync_within.saturating_sub(waited))
     }
 
-    /// Syncs the batches whose sync was deferred. A failure ends the log.
-    pub(crate) fn sync(&mut self, memory: &Mutex<Memory>) -> Flushed {
+    /// Syncs the batches whose sync was deferred. An error fails the log permanently.
+    pub(crate) fn sync(&mut self, memory: &Mutex<WalState>) -> Completions {
         match self.sync_deferred(memory) {
-            Ok(()) => Flushed::default(),
+            Ok(()) => Completions::default(),
             Err(error) => self.fail(memory, VecDeque::new(), &error),
         }
     }
 
-    fn sync_deferred(&mut self, memory: &Mutex<Memory>) -> io::Result<()> {
+    fn sync_deferred(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
         if self.unsynced_since_ns.is_some() {
-            let synced = self.sync_head();
+            let synced = self.sync_active_segment();
             let sync_ns =
-                synced.map_err(while_doing(format!("syncing {}", segment_name(self.head.home.segment))))?;
+                synced.map_err(io_context(format!("syncing {}", segment_name(self.active.segment_id.segment))))?;
             memory.lock().stats.count_sync(sync_ns);
         }
         Ok(())
     }
 
     /// Syncs all that was written. Returns the time that it took, in ns.
-    fn sync_head(&mut self) -> io::Result<u64> {
+    fn sync_active_segment(&mut self) -> io::Result<u64> {
         let started = (self.options.clock)();
         if !mutant!(FlushedBeforeFsync) {
-            self.head.file.sync_data()?;
+            self.active.file.sync_data()?;
         }
         self.unsynced_since_ns = None;
         Ok((self.options.clock)().saturating_sub(started))
     }
 
     /// Writes operations, and leaves in `operations` those that it wrote. The others wait.
-    fn write(&mut self, memory: &Mutex<Memory>, operations: &mut VecDeque<LogOperation>) -> io::Result<()> {
-        let (moved, cursor) = self.movable(memory)?;
+    fn write(&mut self, memory: &Mutex<WalState>, operations: &mut VecDeque<LogOperation>) -> io::Result<()> {
+        let (moved, cursor) = self.entries_to_relocate(memory)?;
         let moved_bytes: usize = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
         let waiting_bytes = memory.lock().waiting.bytes();
-        self.stalled = !self.make_room(moved_bytes + waiting_bytes + stored_bytes(operations), memory)?;
+        self.stalled = !self.ensure_space(moved_bytes + waiting_bytes + stored_bytes(operations), memory)?;
         let new = std::mem::take(operations);
         if self.stalled {
-            let room = self.head.room(self.batch_bytes(0, memory));
-            *operations = memory.lock().waiting.ahead(new, room);
+            let free_bytes = self.active.remaining_after(self.batch_bytes(0, memory));
+            *operations = memory.lock().waiting.push_or_bypass(new, free_bytes);
             if operations.is_empty() { Ok(()) } else { self.write_batch(memory, &[], operations, None) }
         } else {
             *operations = memory.lock().waiting.take();
             operations.extend(new);
             let upto = operations.back().map(|operation| operation.number);
             self.write_batch(memory, &moved, operations, upto)?;
-            self.moved = cursor;
+            self.compaction_cursor = cursor;
             Ok(())
         }
     }
 
     fn write_batch(
         &mut self,
-        memory: &Mutex<Memory>,
+        memory: &Mutex<WalState>,
         moved: &[(GroupId, LogEntry)],
         operations: &VecDeque<LogOperation>,
         upto: Option<u64>,
     ) -> io::Result<()> {
-        let begun = (self.options.clock)();
+        let start_ns = (self.options.clock)();
         let mut batch = self.begin(memory);
         let mut locked = memory.lock();
         let commits = locked.take_commits(operations);
-        commits.into_iter().chain(locked.new_marks(operations)).for_each(|effect| batch.push(effect));
-        // Old segments go once a checkpoint or moved entries are written, so those have to be durable.
+        commits.into_iter().chain(locked.new_markers(operations)).for_each(|effect| batch.push(effect));
+        // Never defer the sync of a checkpoint or of relocated entries: old segments are removed right after
+        // they are written.
         let deferred = locked.may_defer(operations)
             && moved.is_empty()
-            && !self.head.is_fresh()
+            && !self.active.is_fresh()
             && !self.sync_due_in().unwrap_or(self.options.sync_within).is_zero();
         drop(locked);
         for (group, entry) in moved {
@@ -207,135 +209,136 @@ impl Writer {
         self.sealed = false;
         let mut memory = memory.lock();
         for operation in operations {
-            memory.stats.wait.record(begun.saturating_sub(operation.enqueued_ns));
+            memory.stats.wait.record(start_ns.saturating_sub(operation.enqueued_ns));
         }
         memory.stats.count_batch(BatchStats { operations: operations.len(), bytes, relocated, sync_ns });
-        let retired = memory.settle(upto, effects, self.head.home.segment);
-        let evicted = memory.evict(self.options.kept());
+        let retired = memory.apply_batch(upto, effects, self.active.segment_id.segment);
+        let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
         drop(evicted);
         retired.into_iter().for_each(|retired| self.source.retire(retired));
         Ok(())
     }
 
-    /// Writes a batch of moved entries only, if the log is long and nearly all dead. Otherwise a node that has become quiet would keep
-    /// all those segments, and remove them when it is busy again. A failure ends the log.
-    pub(crate) fn compact(&mut self, memory: &Mutex<Memory>) -> Flushed {
-        let written = self.write_moved(memory);
-        self.compacts = matches!(written, Ok(true));
-        written.map_or_else(|error| self.fail(memory, VecDeque::new(), &error), |_| Flushed::default())
+    /// Writes a batch of relocated entries only, if the log is long and mostly garbage. Otherwise an idle
+    /// node would keep all those segments until its next write. An error fails the log permanently.
+    pub(crate) fn compact(&mut self, memory: &Mutex<WalState>) -> Completions {
+        let written = self.compact_step(memory);
+        self.compacting = matches!(written, Ok(true));
+        written.map_or_else(|error| self.fail(memory, VecDeque::new(), &error), |_| Completions::default())
     }
 
-    /// Returns whether [`Self::compact`] should go on.
-    pub(crate) fn compacts(&self) -> bool {
-        self.compacts
+    /// Returns whether [`Self::compact`] has more to do.
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.compacting
     }
 
-    /// Returns whether it got any further.
-    fn write_moved(&mut self, memory: &Mutex<Memory>) -> io::Result<bool> {
+    /// Runs one compaction step. Returns whether it made progress.
+    fn compact_step(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
         let locked = memory.lock();
         // Large entries may fill new segments less than half. Those must not be moved again and again.
-        let sparse_below = self.options.segment_bytes * locked.files.len() as u64 / SPARSE_PARTS;
+        let sparse_below = self.options.segment_bytes * locked.files.len() as u64 / SPARSE_DIVISOR;
         if locked.failure.is_some() || locked.index.live().total() >= sparse_below {
             return Ok(false);
         }
         drop(locked);
-        let (moved, cursor) = self.movable(memory)?;
+        let (moved, cursor) = self.entries_to_relocate(memory)?;
         if moved.is_empty() {
-            return Ok(std::mem::replace(&mut self.moved, cursor) != cursor && !cursor.is_at_start());
+            return Ok(std::mem::replace(&mut self.compaction_cursor, cursor) != cursor && !cursor.is_at_start());
         }
-        if !self.make_room(moved.iter().map(|(_, entry)| entry.stored_bytes()).sum(), memory)? {
+        if !self.ensure_space(moved.iter().map(|(_, entry)| entry.stored_bytes()).sum(), memory)? {
             return Ok(false);
         }
         self.write_batch(memory, &moved, &VecDeque::new(), None)?;
-        self.moved = cursor;
+        self.compaction_cursor = cursor;
         Ok(true)
     }
 
-    /// Writes a batch without operations. It proves that the batch before it was whole on disk, so that later damage to
-    /// that batch is not mistaken for a torn write. Also evicts old entries from memory, because nobody has
-    /// asked for more for a while. Does nothing if the log is already sealed, or if there is no room. A
-    /// failure ends the log, and fails the operations that were enqueued meanwhile.
-    pub(crate) fn seal(&mut self, memory: &Mutex<Memory>) -> Flushed {
+    /// Writes an empty batch. It proves that the previous batch was durable, so later corruption of that
+    /// batch is not mistaken for a torn write. Also evicts expired entries from the cache, since the log is
+    /// idle. Does nothing if the log is already sealed or out of space. An error fails the log permanently,
+    /// along with any queued operations.
+    pub(crate) fn seal(&mut self, memory: &Mutex<WalState>) -> Completions {
         if self.is_sealed() || memory.lock().failure.is_some() {
-            return Flushed::default();
+            return Completions::default();
         }
         self.sealed = true;
         match self.write_seal(memory) {
-            Ok(()) => Flushed::default(),
+            Ok(()) => Completions::default(),
             Err(error) => self.fail(memory, VecDeque::new(), &error),
         }
     }
 
-    fn write_seal(&mut self, memory: &Mutex<Memory>) -> io::Result<()> {
+    fn write_seal(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
         self.sync_deferred(memory)?;
         let mut batch = self.begin(memory);
-        let room = self.head.room(FRAME_BYTES + ALIGN) / RECORD_BYTES_MAX;
-        memory.lock().settled_marks().take(room).for_each(|effect| batch.push(effect));
+        let records_max = self.active.remaining_after(BATCH_HEADER_BYTES + ALIGN) / RECORD_BYTES_MAX;
+        memory.lock().markers_after_sync().take(records_max).for_each(|effect| batch.push(effect));
         let (effects, bytes, sync_ns) = self.commit(batch, false)?;
         let mut memory = memory.lock();
         effects.into_iter().for_each(|effect| memory.index.apply(effect));
         memory.stats.count_batch(BatchStats { operations: 0, bytes, relocated: 0, sync_ns });
-        let evicted = memory.evict(self.options.kept());
+        let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
         drop(evicted);
         Ok(())
     }
 
-    /// Tries again to make the next segment, and makes the next flush check again whether there is room.
+    /// Retries preallocating the next segment, and makes the next flush check again for free space.
     #[cfg(any(test, feature = "simulation"))]
-    pub(crate) fn retry(&mut self, memory: &Mutex<Memory>) {
+    pub(crate) fn retry(&mut self, memory: &Mutex<WalState>) {
         self.source.retry();
         memory.lock().retry = true;
     }
 
     /// Returns whether [`Self::seal`] has nothing to do.
     pub(crate) fn is_sealed(&self) -> bool {
-        self.sealed || self.head.is_fresh() || !self.head.fits(FRAME_BYTES, 0)
+        self.sealed || self.active.is_fresh() || !self.active.fits(BATCH_HEADER_BYTES, 0)
     }
 
-    /// Begins the next segment unless records of `bytes` fit into the current one. Returns `false` while
-    /// neither has room.
-    fn make_room(&mut self, bytes: usize, memory: &Mutex<Memory>) -> io::Result<bool> {
-        if self.head.fits(self.batch_bytes(bytes, memory), space::reserve(self.options.segment_bytes)) {
+    /// Switches to the next segment unless records of `bytes` fit into the active one. Returns `false` if
+    /// they do not fit and the next segment is not ready.
+    fn ensure_space(&mut self, bytes: usize, memory: &Mutex<WalState>) -> io::Result<bool> {
+        if self.active.fits(self.batch_bytes(bytes, memory), space::reserve(self.options.segment_bytes)) {
             return Ok(true);
         }
-        let segment = self.head.home.segment + 1;
+        let segment = self.active.segment_id.segment + 1;
         if segment > SEGMENT_NUMBER_MAX {
-            return Err(io::Error::other("the log has used up all numbers of segments"));
+            return Err(io::Error::other("the log has run out of segment numbers"));
         }
-        let needed = HEADER_BYTES + FRAME_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
+        let needed = HEADER_BYTES + BATCH_HEADER_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
         let needed = needed as u64 + space::reserve(self.options.segment_bytes);
-        let later_zeros = self.head.next_zeros();
+        let later_zeros = self.active.next_zeros();
         let Some(file) = self.source.take(segment, needed, later_zeros)? else { return Ok(false) };
+        // Recovery relies on the old segment being durable before the first batch of the new one is written.
         self.sync_deferred(memory)?;
-        if self.head.is_fresh() {
+        if self.active.is_fresh() {
             self.write_batch(memory, &[], &VecDeque::new(), None)?;
         }
         memory.lock().files.insert(segment, file.clone());
         let zeros = std::mem::replace(&mut self.next_zeros, later_zeros);
-        self.head = SegmentHead::new(Home { segment, ..self.head.home }, file, HEADER_BYTES as u64, zeros)?;
+        self.active = ActiveSegment::new(SegmentId { segment, ..self.active.segment_id }, file, HEADER_BYTES as u64, zeros)?;
         Ok(true)
     }
 
     /// Returns an upper bound of the size of a batch with records of `bytes`.
-    fn batch_bytes(&self, bytes: usize, memory: &Mutex<Memory>) -> usize {
-        let checkpoint = if self.head.is_fresh() { checkpoint_bytes(memory) } else { 0 };
-        FRAME_BYTES + checkpoint + bytes + ALIGN
+    fn batch_bytes(&self, bytes: usize, memory: &Mutex<WalState>) -> usize {
+        let checkpoint = if self.active.is_fresh() { checkpoint_bytes(memory) } else { 0 };
+        BATCH_HEADER_BYTES + checkpoint + bytes + ALIGN
     }
 
-    /// Begins a batch at the head of the log. The first batch of a segment repeats every vote and purge, so
-    /// that the segments before it can be removed.
-    fn begin(&mut self, memory: &Mutex<Memory>) -> LogBatch {
+    /// Begins a batch in the active segment. The first batch of a segment is a checkpoint of every vote and
+    /// purge, so that earlier segments can be removed.
+    fn begin(&mut self, memory: &Mutex<WalState>) -> LogBatch {
         let buffer = std::mem::take(&mut self.buffer);
-        let mut batch = LogBatch::begin(self.head.home.segment, self.head.offset, buffer);
-        if self.head.is_fresh() {
+        let mut batch = LogBatch::begin(self.active.segment_id.segment, self.active.offset, buffer);
+        if self.active.is_fresh() {
             let memory = memory.lock();
             memory
                 .index
                 .checkpoint()
                 .into_iter()
-                .chain(memory.settled_marks())
+                .chain(memory.markers_after_sync())
                 .for_each(|effect| batch.push(effect));
         }
         batch
@@ -348,59 +351,59 @@ impl Writer {
         mut batch: LogBatch,
         deferred: bool,
     ) -> io::Result<(Vec<Effect>, usize, Option<u64>)> {
-        frame::seal(&mut batch.bytes, self.head.home, self.next_batch)?;
+        frame::seal(&mut batch.bytes, self.active.segment_id, self.next_batch)?;
         if self.unsynced_since_ns.is_some() {
-            frame::follow_unsynced(&mut batch.bytes);
+            frame::mark_previous_unsynced(&mut batch.bytes);
         }
-        let (bytes, offset, segment) = (batch.bytes.len(), self.head.offset, self.head.home.segment);
-        let place = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
-        mutant!(FlushedBeforeFsync => self.head.file.sync_data()?);
-        self.head.write(&mut batch.bytes).map_err(|error| while_doing(place("writing"))(error))?;
+        let (bytes, offset, segment) = (batch.bytes.len(), self.active.offset, self.active.segment_id.segment);
+        let context = |what| format!("{what} {bytes} bytes at byte {offset} of {}", segment_name(segment));
+        mutant!(FlushedBeforeFsync => self.active.file.sync_data()?);
+        self.active.write(&mut batch.bytes).map_err(|error| io_context(context("writing"))(error))?;
         let sync_ns = if deferred {
             self.unsynced_since_ns.get_or_insert_with(self.options.clock);
             None
         } else {
-            Some(self.sync_head().map_err(|error| while_doing(place("syncing"))(error))?)
+            Some(self.sync_active_segment().map_err(|error| io_context(context("syncing"))(error))?)
         };
         if !deferred {
-            self.head.uncache_bulk();
+            self.active.uncache_bulk();
         }
         self.next_batch += 1;
         self.buffer = batch.bytes;
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_KEPT_BYTES);
+        self.buffer.shrink_to(BUFFER_RETAINED_BYTES);
         Ok((batch.effects, bytes, sync_ns))
     }
 
-    /// Returns entries to move to the head of the log, and the cursor after them. They keep the oldest
-    /// segment in use although the log is long, and although that segment or the whole log is mostly dead.
-    /// Each batch moves a bounded number of bytes. It writes them before the operations that wait, because
-    /// these may purge or truncate the moved entries.
+    /// Returns the entries that compaction should relocate next, and the cursor after them. Compaction runs
+    /// when the log has too many segments and either the oldest segment or the whole log is mostly garbage.
+    /// The bytes per batch are limited. Relocated entries are written before the queued operations, which may
+    /// purge or truncate them.
     ///
-    /// Returns no entries while the log waits for room. While the disk is full, returns some only if this
-    /// frees more space than it takes.
-    fn movable(&self, memory: &Mutex<Memory>) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
+    /// Returns nothing while the writer is stalled. While the disk is full, returns entries only if
+    /// relocating them frees more space than it uses.
+    fn entries_to_relocate(&self, memory: &Mutex<WalState>) -> io::Result<(Vec<(GroupId, LogEntry)>, Cursor)> {
         let memory = memory.lock();
-        let nothing = Ok((Vec::new(), self.moved));
+        let nothing = Ok((Vec::new(), self.compaction_cursor));
         let Some((&oldest, _)) = memory.files.first_key_value() else { return nothing };
         let segments = memory.files.len();
-        if segments <= self.options.segments_max || oldest >= self.head.home.segment || self.stalled {
+        if segments <= self.options.segments_max || oldest >= self.active.segment_id.segment || self.stalled {
             return nothing;
         }
         let all_bytes = self.options.segment_bytes * segments as u64;
-        let sparse = memory.index.live().of(oldest) < self.options.segment_bytes / SPARSE_PARTS;
+        let sparse = memory.index.live().bytes_in(oldest) < self.options.segment_bytes / SPARSE_DIVISOR;
         let dead = !self.source.is_full() && memory.index.live().total() < all_bytes / 2;
         if !(sparse || dead) {
             return nothing;
         }
-        let Movable { entries, after, .. } = compaction::next(&memory.index, oldest, self.moved);
-        let found: Vec<_> =
+        let Relocation { entries, after, .. } = compaction::next(&memory.index, oldest, self.compaction_cursor);
+        let locations: Vec<_> =
             entries.into_iter().map(|(group, id, at)| (group, memory.locate(group, id, at))).collect();
         drop(memory);
-        let load = |(group, found): (GroupId, Option<FoundSegment>)| {
-            Ok((group, found.ok_or(io::ErrorKind::NotFound)?.load()?))
+        let load = |(group, location): (GroupId, Option<EntryLocation>)| {
+            Ok((group, location.ok_or(io::ErrorKind::NotFound)?.load()?))
         };
-        Ok((found.into_iter().map(load).collect::<io::Result<_>>()?, after))
+        Ok((locations.into_iter().map(load).collect::<io::Result<_>>()?, after))
     }
 }
 
@@ -408,9 +411,9 @@ fn stored_bytes(operations: &VecDeque<LogOperation>) -> usize {
     operations.iter().map(|operation| operation.change.stored_bytes()).sum()
 }
 
-fn checkpoint_bytes(memory: &Mutex<Memory>) -> usize {
+fn checkpoint_bytes(memory: &Mutex<WalState>) -> usize {
     let memory = memory.lock();
-    memory.index.checkpoint_bytes() + memory.settled_marks().len() * RECORD_BYTES_MAX
+    memory.index.checkpoint_bytes() + memory.markers_after_sync().len() * RECORD_BYTES_MAX
 }
 
 fn encode(change: &LogChange, batch: &mut LogBatch) -> io::Result<()> {

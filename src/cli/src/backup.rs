@@ -1,4 +1,4 @@
-//! `quorate backup`: all keys of a cluster, in a folder or a bucket, and back.
+//! `quorate backup`: creates, lists, verifies, schedules and restores backups in a directory or an S3 bucket.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,106 +12,107 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::client::{CliRequest, failure};
-use crate::error::{About, Exit, Failure};
-use crate::import::{KeySender, SentCounts, say};
-use crate::output::{Format, note};
+use crate::error::{Subject, Exit, Failure};
+use crate::import::{KeySender, SentCounts, print_restore_result};
+use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
-use crate::table::{Table, human};
-use quorate_node::backup::repository::{BackupFailure, BackupHead, BackupKeys, BackupPlace, BackupSchedule, SavedBackup, StoredBackup, save};
+use crate::table::{Table, format_bytes};
+use quorate_node::backup::repository::{BackupStorageError, BackupHead, BackupKeys, BackupStorage, BackupSchedule, SavedBackup, StoredBackup, save};
 use quorate_client::{ApiRequest, Client, encode};
 use quorate_util::clock::wall_ms;
 use quorate_common::config::units;
-use quorate_common::namespace::{Eviction, NamespaceSettings};
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_common::api_types::NamespaceView;
 
 const SCHEDULE: &str = "/v1/backup/schedule";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Write all keys, as they are at one moment
+    /// Create a point-in-time backup of all keys
     Create {
         #[command(flatten)]
-        place: PlaceArg,
-        /// Write only what differs from the last whole backup in this place
+        location: LocationArg,
+        /// Create an incremental backup, relative to the last full backup in this location
         #[arg(long)]
-        changes: bool,
+        incremental: bool,
     },
-    /// List the backups in a place
+    /// List the backups in a location
     List {
         #[command(flatten)]
-        place: PlaceArg,
+        location: LocationArg,
     },
     /// Verify the checksums of a backup, and decode every value
     Verify {
         #[command(flatten)]
-        place: PlaceArg,
+        location: LocationArg,
         /// The name of the backup [default: the last one]
         name: Option<String>,
     },
-    /// Let the cluster take backups by itself, or show when it does
+    /// Set or show the schedule of automatic backups
     Schedule {
-        /// s3://BUCKET/PATH, or a folder that is the same for all nodes
-        #[arg(value_name = "PLACE", requires = "every", requires = "keep", conflicts_with = "off")]
-        place: Option<String>,
-        /// The time from one to the next, such as 1h
+        /// s3://BUCKET/PATH, or a directory that all nodes share
+        #[arg(value_name = "LOCATION", requires = "every", requires = "keep", conflicts_with = "off")]
+        location: Option<String>,
+        /// Interval between backups, such as 1h
         #[arg(long, value_name = "TIME", value_parser = units::duration)]
         every: Option<Duration>,
-        /// How long they are kept, such as 7d
+        /// Retention period, such as 7d
         #[arg(long, value_name = "TIME", value_parser = units::duration)]
         keep: Option<Duration>,
-        /// The time from one whole backup to the next; those between have what differs from it
+        /// Interval between full backups; the backups in between are incremental
         #[arg(long, value_name = "TIME", value_parser = units::duration, default_value = "1d")]
-        whole_every: Duration,
-        /// Take no more
+        full_every: Duration,
+        /// Disable scheduled backups
         #[arg(long)]
         off: bool,
     },
-    /// Write the keys of a backup to a cluster, of any size
+    /// Restore a backup into a cluster of any size
     Restore {
         #[command(flatten)]
-        place: PlaceArg,
+        location: LocationArg,
         /// The name of the backup [default: the last one]
         name: Option<String>,
         #[command(flatten)]
-        how: RestoreArgs,
+        options: RestoreArgs,
     },
 }
 
-/// How the keys of a backup are written.
+/// The options of a restore.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// Replace keys that are there already; otherwise they stay
+    /// Overwrite existing keys; by default they are kept
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Only this namespace
+    /// Restore only this namespace
     #[arg(long, value_name = "NAME")]
     pub(crate) ns: Option<String>,
-    /// Let keys live as long as they still had when the backup was taken; otherwise they expire when they would have
+    /// Give keys the TTL that remained when the backup was taken; by default they keep their original expiry
+    /// time
     #[arg(long)]
     pub(crate) keep_ttl: bool,
-    /// First the keys that were read lately, as far as the cluster knew that
+    /// Restore recently read keys first, if the cluster tracked this
     #[arg(long)]
     pub(crate) hot_first: bool,
-    /// Most keys a second
+    /// Rate limit in keys per second
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<u64>,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct PlaceArg {
-    /// A folder, or s3://BUCKET/PATH
-    #[arg(value_name = "PLACE")]
-    place: String,
+pub(crate) struct LocationArg {
+    /// A directory, or s3://BUCKET/PATH
+    #[arg(value_name = "LOCATION")]
+    location: String,
 }
 
-impl From<BackupFailure> for Failure {
-    fn from(failure: BackupFailure) -> Self {
+impl From<BackupStorageError> for Failure {
+    fn from(failure: BackupStorageError) -> Self {
         match failure {
-            BackupFailure::Place(why) => Self::new(Exit::Error, "The place for backups does not work", why),
-            BackupFailure::Damaged { .. } => {
+            BackupStorageError::Storage(reason) => Self::new(Exit::Error, "The backup location is not usable", reason),
+            BackupStorageError::Damaged { .. } => {
                 Self::new(Exit::Error, "The backup cannot be used", failure.to_string())
             }
-            BackupFailure::Cluster(why) => Self::new(Exit::Unavailable, "The backup was not taken", why),
+            BackupStorageError::Cluster(reason) => Self::new(Exit::Unavailable, "The backup was not taken", reason),
         }
     }
 }
@@ -119,103 +120,103 @@ impl From<BackupFailure> for Failure {
 /// Runs a `quorate backup` command.
 pub(crate) async fn run(session: ApiSession, command: BackupCommand) -> Result<(), Failure> {
     match command {
-        BackupCommand::Create { place, changes } => create(session, &place.open()?, changes).await,
-        BackupCommand::List { place } => list(session, &place.open()?).await,
-        BackupCommand::Verify { place, name } => verify(session, &place.open()?, name).await,
-        BackupCommand::Schedule { place, every, keep, whole_every, off } => {
+        BackupCommand::Create { location, incremental } => create(session, &location.open()?, incremental).await,
+        BackupCommand::List { location } => list(session, &location.open()?).await,
+        BackupCommand::Verify { location, name } => verify(session, &location.open()?, name).await,
+        BackupCommand::Schedule { location, every, keep, full_every, off } => {
             let ms = |time: Duration| time.as_millis() as u64;
-            let schedule = place.zip(every.zip(keep)).map(|(place, (every, keep))| BackupSchedule {
-                place,
+            let schedule = location.zip(every.zip(keep)).map(|(location, (every, keep))| BackupSchedule {
+                location,
                 every_ms: ms(every),
-                whole_every_ms: ms(whole_every),
+                full_every_ms: ms(full_every),
                 keep_ms: ms(keep),
                 last_ms: None,
             });
             schedule_backups(session, schedule, off).await
         }
-        BackupCommand::Restore { place, name, how } => {
-            let began = Instant::now();
-            let counts = restore(&session, &place.open()?, name, &how).await?;
+        BackupCommand::Restore { location, name, options } => {
+            let started = Instant::now();
+            let counts = restore(&session, &location.open()?, name, &options).await?;
             let mut session = session;
-            say(&mut session, counts, began)
+            print_restore_result(&mut session, counts, started)
         }
     }
 }
 
-impl PlaceArg {
-    fn open(&self) -> Result<BackupPlace, Failure> {
-        Ok(BackupPlace::new(&self.place)?)
+impl LocationArg {
+    fn open(&self) -> Result<BackupStorage, Failure> {
+        Ok(BackupStorage::new(&self.location)?)
     }
 }
 
-/// Sets, ends or shows the schedule.
+/// Sets, disables or shows the backup schedule.
 async fn schedule_backups(
     mut session: ApiSession,
     schedule: Option<BackupSchedule>,
     off: bool,
 ) -> Result<(), Failure> {
     let request = match &schedule {
-        Some(schedule) => CliRequest::new(Method::PUT, SCHEDULE, About::Cluster).json(&json!(schedule)),
-        None if off => CliRequest::new(Method::DELETE, SCHEDULE, About::Cluster),
-        None => CliRequest::new(Method::GET, SCHEDULE, About::Cluster),
+        Some(schedule) => CliRequest::new(Method::PUT, SCHEDULE, Subject::Cluster).json(&json!(schedule)),
+        None if off => CliRequest::new(Method::DELETE, SCHEDULE, Subject::Cluster),
+        None => CliRequest::new(Method::GET, SCHEDULE, Subject::Cluster),
     };
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     if off {
-        return Ok(session.output.line("no more backups are taken")?);
+        return Ok(session.output.line("scheduled backups are disabled")?);
     }
     if session.output.format == Format::Json {
-        return Ok(session.output.json(&answer.body)?);
+        return Ok(session.output.json(&response.body)?);
     }
-    let BackupSchedule { place, every_ms, whole_every_ms, keep_ms, last_ms } = answer.read()?;
-    let [every, whole, keep] = [every_ms, whole_every_ms, keep_ms].map(units::duration_text);
+    let BackupSchedule { location, every_ms, full_every_ms, keep_ms, last_ms } = response.read()?;
+    let [every, full, keep] = [every_ms, full_every_ms, keep_ms].map(units::format_duration);
     let last = last_ms.map_or("none yet".to_owned(), |last_ms| {
-        format!("{} ago", units::duration_text(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
+        format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
     });
     let text =
-        format!("to {place} every {every}, a whole one every {whole}, kept for {keep}; the last one: {last}");
+        format!("to {location} every {every}, a full one every {full}, kept for {keep}; the last one: {last}");
     Ok(session.output.line(&text)?)
 }
 
-async fn create(mut session: ApiSession, place: &BackupPlace, changes: bool) -> Result<(), Failure> {
-    let began = Instant::now();
-    let since = if changes {
-        place.list().await?.into_iter().rfind(|backup| backup.head.based_on.is_none())
+async fn create(mut session: ApiSession, storage: &BackupStorage, incremental: bool) -> Result<(), Failure> {
+    let started = Instant::now();
+    let since = if incremental {
+        storage.list().await?.into_iter().rfind(|backup| backup.head.based_on.is_none())
     } else {
         None
     };
-    if changes && since.is_none() {
-        note("There is no whole backup yet, so this is one.");
+    if incremental && since.is_none() {
+        progress_message("There is no full backup yet, so this one is a full backup.");
     }
-    let saved = take(&session.client.plain(), place, since).await?;
+    let saved = take_backup(&session.client.inner(), storage, since).await?;
     if session.output.format == Format::Json {
         let summary = json!({ "name": saved.name, "bytes": saved.bytes, "keys": saved.keys, "taken_ms": saved.head.taken_ms });
         return Ok(session.output.json(summary.to_string().as_bytes())?);
     }
-    let took = began.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     Ok(session.output.line(&format!(
         "{}: {} keys, {}, in {took:.1} s",
         saved.name,
         saved.keys,
-        human(saved.bytes)
+        format_bytes(saved.bytes)
     ))?)
 }
 
-/// Writes a backup of a cluster to a place.
-pub(crate) async fn take(
+/// Streams a backup of a cluster to `storage`. It is incremental if `since` names a full backup.
+pub(crate) async fn take_backup(
     client: &Client,
-    place: &BackupPlace,
+    storage: &BackupStorage,
     since: Option<StoredBackup>,
 ) -> Result<SavedBackup, Failure> {
-    let mut request = ApiRequest::new(Method::POST, "/v1/backup").repeatable();
+    let mut request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
     if let Some(since) = since {
         request = request.json(&json!(since.head));
     }
-    let answer = client.open(&request).await.map_err(|error| failure(error, false, &About::Cluster))?;
-    Ok(save(place, answer.into_data_stream().boxed()).await?)
+    let response = client.open(&request).await.map_err(|error| failure(error, false, &Subject::Cluster))?;
+    Ok(save(storage, response.into_data_stream().boxed()).await?)
 }
 
-async fn list(mut session: ApiSession, place: &BackupPlace) -> Result<(), Failure> {
-    let backups = place.list().await?;
+async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Failure> {
+    let backups = storage.list().await?;
     if session.output.format == Format::Json {
         let row = |backup: &StoredBackup| {
             json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
@@ -230,48 +231,48 @@ async fn list(mut session: ApiSession, place: &BackupPlace) -> Result<(), Failur
             let base = backups.iter().find(|other| other.head.id == *id);
             base.map_or_else(|| format!("{id} (missing)"), |base| base.name.clone())
         });
-        table.row(vec![backup.name.clone(), human(backup.bytes), backup.head.cluster_id.clone(), base]);
+        table.row(vec![backup.name.clone(), format_bytes(backup.bytes), backup.head.cluster_id.clone(), base]);
     }
     Ok(session.output.line(&table.render())?)
 }
 
 /// Opens a backup, or the last one.
 async fn open(
-    place: &BackupPlace,
+    storage: &BackupStorage,
     name: Option<String>,
 ) -> Result<(String, BackupHead, BackupKeys), Failure> {
-    let all = place.list().await?;
+    let all = storage.list().await?;
     let name = name.or_else(|| all.last().map(|backup| backup.name.clone()));
     let name =
-        name.ok_or_else(|| Failure::new(Exit::NotFound, "There is no backup", "this place has none"))?;
-    let (head, keys) = BackupKeys::open(place, &all, &name).await?;
+        name.ok_or_else(|| Failure::new(Exit::NotFound, "There is no backup", "this location contains none"))?;
+    let (head, keys) = BackupKeys::open(storage, &all, &name).await?;
     Ok((name, head, keys))
 }
 
-async fn verify(mut session: ApiSession, place: &BackupPlace, name: Option<String>) -> Result<(), Failure> {
-    let (name, _, keys) = open(place, name).await?;
+async fn verify(mut session: ApiSession, storage: &BackupStorage, name: Option<String>) -> Result<(), Failure> {
+    let (name, _, keys) = open(storage, name).await?;
     let count = keys.check().await?;
-    Ok(session.output.line(&format!("{name} is whole: {count} keys"))?)
+    Ok(session.output.line(&format!("{name} is intact: {count} keys"))?)
 }
 
 async fn restore(
     session: &ApiSession,
-    place: &BackupPlace,
+    storage: &BackupStorage,
     name: Option<String>,
-    how: &RestoreArgs,
+    options: &RestoreArgs,
 ) -> Result<SentCounts, Failure> {
-    // Nothing is written of a backup that is damaged somewhere.
-    let (name, head, keys) = open(place, name).await?;
+    // Verify the entire backup first, so that a damaged one writes nothing.
+    let (name, head, keys) = open(storage, name).await?;
     keys.check().await?;
-    note(&format!("{name} is whole; writing its keys"));
-    let names = namespace_names(&head, how.ns.as_deref())?;
-    make_namespaces(session, &head, how.ns.as_deref()).await?;
-    let later_ms = if how.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
-    let mut sender = KeySender::new(session, how.replace, how.rate);
-    let passes: &[Option<bool>] = if how.hot_first { &[Some(true), Some(false)] } else { &[None] };
+    progress_message(&format!("{name} is intact; writing its keys"));
+    let names = namespace_names(&head, options.ns.as_deref())?;
+    create_namespaces(session, &head, options.ns.as_deref()).await?;
+    let later_ms = if options.keep_ttl { wall_ms().saturating_sub(head.taken_ms) } else { 0 };
+    let mut sender = KeySender::new(session, options.replace, options.rate);
+    let passes: &[Option<bool>] = if options.hot_first { &[Some(true), Some(false)] } else { &[None] };
     let result = async {
         for is_hot in passes {
-            each_key(place, &name, &names, *is_hot, async |namespace, mut copied| {
+            each_key(storage, &name, &names, *is_hot, async |namespace, mut copied| {
                 if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
                     *deadline += later_ms;
                 }
@@ -289,15 +290,15 @@ async fn restore(
 /// Calls `take` with each key of a backup that is in one of these namespaces. `is_hot` selects only the recently read keys, or only
 /// the others.
 pub(crate) async fn each_key(
-    place: &BackupPlace,
+    storage: &BackupStorage,
     name: &str,
     names: &BTreeMap<NamespaceId, String>,
     is_hot: Option<bool>,
     mut take: impl AsyncFnMut(&str, CopiedKey) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (_, _, mut keys) = open(place, Some(name.to_owned())).await?;
-    while let Some(some) = keys.next().await? {
-        for key in some {
+    let (_, _, mut keys) = open(storage, Some(name.to_owned())).await?;
+    while let Some(batch) = keys.next().await? {
+        for key in batch {
             if let Some(namespace) = names.get(&key.copied.key.namespace())
                 && is_hot.is_none_or(|is_hot| is_hot == key.is_hot)
             {
@@ -308,10 +309,10 @@ pub(crate) async fn each_key(
     Ok(())
 }
 
-/// Returns whether a namespace is as a new cluster has it.
+/// Returns whether a namespace is empty and still has its initial settings.
 fn is_untouched(namespace: &NamespaceView) -> bool {
-    let founded = NamespaceSettings { eviction: Some(Eviction::S3Fifo), ..NamespaceSettings::default() };
-    namespace.keys == 0 && [founded, NamespaceSettings::default()].contains(&namespace.settings)
+    let initial = NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..NamespaceSettings::default() };
+    namespace.keys == 0 && [initial, NamespaceSettings::default()].contains(&namespace.settings)
 }
 
 /// Returns the names of the namespaces of a backup, or `only` one of them.
@@ -332,24 +333,25 @@ pub(crate) fn namespace_names(
     }
 }
 
-/// Gives the namespaces of a backup their settings, unless they are in use here.
-pub(crate) async fn make_namespaces(
+/// Creates the namespaces of a backup with their settings. Namespaces that are already in use are left
+/// unchanged.
+pub(crate) async fn create_namespaces(
     session: &ApiSession,
     head: &BackupHead,
     only: Option<&str>,
 ) -> Result<(), Failure> {
-    let client = session.client.plain();
-    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", About::Cluster)).await?;
-    let there: Vec<NamespaceView> = listed.rows("namespaces")?;
+    let client = session.client.inner();
+    let listed = session.client.call(CliRequest::new(Method::GET, "/v1/namespaces", Subject::Cluster)).await?;
+    let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
     for saved in head.namespaces.values() {
         if only.is_some_and(|only| only != saved.name) {
             continue;
         }
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
-        let failed = |error| failure(error, true, &About::Cluster);
-        let known = there.iter().find(|known| known.name == saved.name);
+        let failed = |error| failure(error, true, &Subject::Cluster);
+        let known = existing.iter().find(|known| known.name == saved.name);
         if known.is_none_or(|known| is_untouched(known) && known.settings != saved.settings) {
-            let make = ApiRequest::new(Method::PUT, path).json(&json!(saved.settings)).repeatable();
+            let make = ApiRequest::new(Method::PUT, path).json(&json!(saved.settings)).idempotent();
             client.call(&make).await.map_err(failed)?;
         }
     }

@@ -1,4 +1,5 @@
-//! The HTTP client of the command line: `quorate_client`, with failures that suggest what to type next.
+//! The CLI's HTTP client: wraps the client library, and converts its errors to failures with a suggested next
+//! step.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,25 +11,25 @@ use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 
-use crate::error::{About, Exit, Failure, failure_of};
-use quorate_client::{ApiRequest, ChangeStream, ChangesOf, Client, ClientError, HttpPeers, ReceivedProblem};
+use crate::error::{Subject, Exit, Failure, failure_of};
+use quorate_client::{ApiRequest, ChangeStream, WatchOptions, Client, ClientError, HttpPeers, ProblemDetails};
 use quorate_util::outcome::Outcome;
 use quorate_net::tls::Dialer;
 
-/// The title of a failure when no endpoint took the connection.
-pub(crate) const UNREACHED: &str = "No node could be reached";
+/// The title of the failure when no endpoint accepted a connection.
+pub(crate) const UNREACHABLE: &str = "No node could be reached";
 
-/// One request, and what it is about.
+/// A request, with the subject used for hints if it fails.
 #[derive(Debug, Clone)]
 pub(crate) struct CliRequest {
     request: ApiRequest,
     is_write: bool,
-    about: About,
+    about: Subject,
 }
 
 impl CliRequest {
     /// Creates a request without a body. `path` is percent-encoded and begins with `/`.
-    pub(crate) fn new(method: Method, path: impl Into<String>, about: About) -> Self {
+    pub(crate) fn new(method: Method, path: impl Into<String>, about: Subject) -> Self {
         let is_write = method != Method::GET && method != Method::HEAD;
         Self { request: ApiRequest::new(method, path), is_write, about }
     }
@@ -39,7 +40,7 @@ impl CliRequest {
         self
     }
 
-    /// Changes only this version of the key.
+    /// Makes the write conditional on the key's version.
     pub(crate) fn if_version(mut self, version: u64) -> Self {
         self.request = self.request.if_version(version);
         self
@@ -58,18 +59,18 @@ impl CliRequest {
     }
 }
 
-/// A successful answer.
+/// A successful response.
 #[derive(Debug)]
-pub(crate) struct CliAnswer {
+pub(crate) struct CliResponse {
     /// The body as it was received.
     pub(crate) body: Bytes,
 }
 
-impl CliAnswer {
+impl CliResponse {
     /// Parses the body as JSON.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| Failure::new(Exit::Error, "The answer makes no sense", error.to_string()))
+            .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
     }
 
     /// Returns the list in the body. It is the whole body or its field `name`.
@@ -77,11 +78,11 @@ impl CliAnswer {
         let mut body: serde_json::Value = self.read()?;
         let rows = if body.is_array() { body } else { body[name].take() };
         serde_json::from_value(rows)
-            .map_err(|error| Failure::new(Exit::Error, "The answer makes no sense", error.to_string()))
+            .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
     }
 }
 
-/// Sends requests to the first endpoint that takes them.
+/// Sends requests to the first endpoint that accepts them.
 #[derive(Debug)]
 pub(crate) struct ApiClient {
     client: Client,
@@ -95,7 +96,7 @@ impl ApiClient {
     /// Creates a client for these endpoints: `http://HOST:PORT`, or `https://HOST:PORT`, which needs `tls`.
     pub(crate) fn new(endpoints: Vec<String>, timeout: Duration, tls: Option<Dialer>) -> Self {
         let peers = Arc::new(HttpPeers::new(tls.as_ref().map(Dialer::config)));
-        let client = Client::with(Arc::new(endpoints), peers.clone()).timeout(timeout);
+        let client = Client::from_parts(Arc::new(endpoints), peers.clone()).timeout(timeout);
         Self { client, peers, timeout, token: None, tls }
     }
 
@@ -105,92 +106,92 @@ impl ApiClient {
     }
 
     /// Returns a copy of this client that uses only this endpoint.
-    pub(crate) fn elsewhere(&self, endpoint: String) -> Self {
+    pub(crate) fn for_endpoint(&self, endpoint: String) -> Self {
         let (peers, token, tls) = (self.peers.clone(), self.token.clone(), self.tls.clone());
-        Self { client: self.at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
+        Self { client: self.inner_at(vec![endpoint]), peers, timeout: self.timeout, token, tls }
     }
 
-    /// Returns the client below this one.
-    pub(crate) fn plain(&self) -> Client {
+    /// Returns the underlying library client.
+    pub(crate) fn inner(&self) -> Client {
         self.client.clone()
     }
 
-    /// Returns what connects to others over TLS, if any authority is trusted.
+    /// Returns the TLS dialer, if a CA is configured.
     pub(crate) fn tls(&self) -> Option<Dialer> {
         self.tls.clone()
     }
 
-    /// Returns the client below this one, for these endpoints.
-    pub(crate) fn at(&self, endpoints: Vec<String>) -> Client {
-        Client::with(Arc::new(endpoints), self.peers.clone()).timeout(self.timeout).token(self.token.clone())
+    /// Returns a library client with the same settings, for other endpoints.
+    pub(crate) fn inner_at(&self, endpoints: Vec<String>) -> Client {
+        Client::from_parts(Arc::new(endpoints), self.peers.clone()).timeout(self.timeout).token(self.token.clone())
     }
 
     /// Sends a request.
     ///
     /// # Errors
     /// Returns the last endpoint's refusal, or the reason why none could be reached.
-    pub(crate) async fn call(&self, request: CliRequest) -> Result<CliAnswer, Failure> {
+    pub(crate) async fn call(&self, request: CliRequest) -> Result<CliResponse, Failure> {
         let CliRequest { request, is_write, about } = request;
-        let answer = self.client.call(&request).await.map_err(|error| failure(error, is_write, &about))?;
-        Ok(CliAnswer { body: answer.body })
+        let response = self.client.call(&request).await.map_err(|error| failure(error, is_write, &about))?;
+        Ok(CliResponse { body: response.body })
     }
 
-    /// Follows the changes in a namespace.
-    pub(crate) fn changes(&self, namespace: &str, of: ChangesOf) -> ChangeStream {
-        self.client.namespace(namespace).changes(of)
+    /// Watches a namespace for changes.
+    pub(crate) fn changes(&self, namespace: &str, options: WatchOptions) -> ChangeStream {
+        self.client.namespace(namespace).changes(options)
     }
 }
 
-/// Returns the failure of a command whose request failed so.
-pub(crate) fn failure(error: ClientError, is_write: bool, about: &About) -> Failure {
+/// Converts a client error to the failure of a command.
+pub(crate) fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     let detail = error.to_string();
     match error {
-        ClientError::Refused(problem) => failure_of(*problem, is_write, about),
+        ClientError::Rejected(problem) => failure_of(*problem, is_write, about),
         ClientError::Invalid(detail) => Failure::usage("Bad request", detail),
-        ClientError::Unanswered { is_write: true, .. } => {
-            let (title, outcome) = ("The answer was lost".to_owned(), Some(Outcome::Unknown));
+        ClientError::NoResponse { is_write: true, .. } => {
+            let (title, outcome) = ("The response was lost".to_owned(), Some(Outcome::Unknown));
             failure_of(
-                ReceivedProblem { status: 504, title, detail, outcome, ..ReceivedProblem::default() },
+                ProblemDetails { status: 504, title, detail, outcome, ..ProblemDetails::default() },
                 true,
                 about,
             )
         }
-        ClientError::Unanswered { .. } => Failure::new(Exit::Unavailable, "No answer", detail).ask("status"),
-        ClientError::Unreached { .. } => {
+        ClientError::NoResponse { .. } => Failure::new(Exit::Unavailable, "No response", detail).suggest_command("status"),
+        ClientError::Unreachable { .. } => {
             let hint = match detail.contains("certificate") {
                 true => {
-                    "quorate tls show FILE   (what is in a certificate; --ca-file must name who signed the node's)"
+                    "quorate tls show FILE   (shows a certificate; --ca-file must name the CA that signed \
+                     the node's)"
                 }
                 false => "quorate status --endpoint HOST:PORT   (or start a cluster: quorate demo)",
             };
-            Failure::new(Exit::Unavailable, UNREACHED, detail).hint(hint)
+            Failure::new(Exit::Unavailable, UNREACHABLE, detail).hint(hint)
         }
     }
 }
 
-/// The flags of TLS, of every command that speaks to a cluster.
+/// The TLS flags of every command that connects to a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[command(next_help_heading = "Of every command")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct TlsFlags {
-    /// Authorities, PEM, that must have signed the certificates of https:// endpoints
+    /// CA certificates (PEM) that verify https:// endpoints
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CA_FILE")]
     ca_file: Option<PathBuf>,
-    /// Certificate, PEM, for nodes that ask clients for one
+    /// Client certificate (PEM), for nodes that require one
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CERT_FILE", requires = "key_file")]
     cert_file: Option<PathBuf>,
-    /// Its private key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_KEY_FILE", requires = "cert_file")]
     key_file: Option<PathBuf>,
 }
 
 impl TlsFlags {
-    /// Returns flags that trust this file of authorities.
+    /// Returns flags that trust the CAs in this file.
     pub(crate) fn trusting(ca_file: PathBuf) -> Self {
         Self { ca_file: Some(ca_file), ..Self::default() }
     }
 
-    /// Returns the TLS dialer for these flags. Returns `None` if no authority is trusted, because then there
-    /// is no TLS.
+    /// Returns the TLS dialer for these flags, or `None` if no CA is configured, which disables TLS.
     ///
     /// # Errors
     /// Fails if a file cannot be read or used.
@@ -198,8 +199,8 @@ impl TlsFlags {
         let Some(ca) = &self.ca_file else { return Ok(None) };
         let own = self.cert_file.as_deref().zip(self.key_file.as_deref());
         let unusable = |error: quorate_net::tls::TlsError| {
-            Failure::usage("The files of TLS cannot be used", error.to_string())
-                .hint("quorate tls show FILE   (what is in a certificate)")
+            Failure::usage("The TLS files cannot be used", error.to_string())
+                .hint("quorate tls show FILE   (shows a certificate)")
         };
         Dialer::from_files(ca, own).map(Some).map_err(unusable)
     }

@@ -17,12 +17,12 @@ const PROGRAM: &str = "quorate";
 pub(crate) struct CompletionArgs {
     /// The shell
     #[arg(value_enum)]
-    shell: KnownValues,
+    shell: CompletionShell,
 }
 
-/// The shells we complete for.
+/// The shells for which completion is available.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum KnownValues {
+enum CompletionShell {
     /// `source <(quorate completion bash)`
     Bash,
     /// `quorate completion zsh > ~/.zfunc/_quorate`
@@ -33,7 +33,7 @@ enum KnownValues {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManArgs {
-    /// Write a page for every command into this folder [default: the first page, to stdout]
+    /// Write a page for every command into this directory [default: the main page, to stdout]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -47,11 +47,11 @@ pub(crate) fn completion(
     Ok(output.bytes(&script(args.shell, command))?)
 }
 
-fn script(shell: KnownValues, mut command: Command) -> Vec<u8> {
+fn script(shell: CompletionShell, mut command: Command) -> Vec<u8> {
     let shell = match shell {
-        KnownValues::Bash => Shell::Bash,
-        KnownValues::Zsh => Shell::Zsh,
-        KnownValues::Fish => Shell::Fish,
+        CompletionShell::Bash => Shell::Bash,
+        CompletionShell::Zsh => Shell::Zsh,
+        CompletionShell::Fish => Shell::Fish,
     };
     let mut script = Vec::new();
     generate(shell, &mut command, PROGRAM, &mut script);
@@ -85,7 +85,7 @@ mod tests {
     fn every_shell_completes_every_command() {
         let commands: Vec<String> =
             Cli::command().get_subcommands().map(|command| command.get_name().to_owned()).collect();
-        for shell in [KnownValues::Bash, KnownValues::Zsh, KnownValues::Fish] {
+        for shell in [CompletionShell::Bash, CompletionShell::Zsh, CompletionShell::Fish] {
             let script = String::from_utf8(script(shell, Cli::command())).unwrap();
             for name in &commands {
                 assert!(script.contains(name.as_str()), "{name} in {shell:?}");

@@ -11,14 +11,14 @@ use crate::flags::Flags;
 use crate::output::{Format, Output};
 use crate::table::Table;
 use quorate_common::config::validation::problems;
-use quorate_common::config::load::{Given, load_with_origins};
+use quorate_common::config::load::{RawSetting, load_with_origins};
 use quorate_common::config::settings::Settings;
 use quorate_net::tls::Security;
 
 /// Where the settings of a node come from, besides the environment.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sources {
-    /// Configuration file, TOML: each flag below is a key of it
+    /// Configuration file (TOML); each flag below is also a key in it
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub(crate) struct Sources {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check file, environment and flags as `serve` would; exit code 2 when a node could not run with them
+    /// Validate the file, environment and flags as `serve` would; exits with code 2 if they are invalid
     Validate(Sources),
     /// Show every setting, its value and where that came from; `--output raw` writes a configuration file
     Dump(Sources),
@@ -38,18 +38,18 @@ impl Sources {
     ///
     /// # Errors
     /// Fails with exit code 2 if a node could not run with these settings.
-    pub(crate) fn settings(&self) -> Result<(Settings, Vec<Given>), Failure> {
+    pub(crate) fn settings(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let (settings, given) = self.read()?;
         match problems(&settings.node).as_slice() {
             [] => Ok((settings, given)),
-            found => Err(wrong(found.join("; "))),
+            found => Err(invalid_config(found.join("; "))),
         }
     }
 
-    fn read(&self) -> Result<(Settings, Vec<Given>), Failure> {
+    fn read(&self) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let env = |name: &str| std::env::var(name).ok();
         load_with_origins(self.config.as_deref(), env, |name| self.flags.get(name))
-            .map_err(|error| wrong(error.to_string()))
+            .map_err(|error| invalid_config(error.to_string()))
     }
 }
 
@@ -59,13 +59,13 @@ impl Sources {
 /// Fails with exit code 2 if they cannot be used.
 pub(crate) fn security(settings: &Settings) -> Result<Security, Failure> {
     Security::load(&settings.node).map_err(|error| {
-        Failure::usage("The files of TLS cannot be used", error.to_string())
-            .hint("quorate tls show FILE   (what is in a certificate)")
+        Failure::usage("The TLS files cannot be used", error.to_string())
+            .hint("quorate tls show FILE   (shows a certificate)")
     })
 }
 
-fn wrong(detail: String) -> Failure {
-    Failure::usage("The configuration cannot work", detail).hint("quorate serve --help")
+fn invalid_config(detail: String) -> Failure {
+    Failure::usage("Invalid configuration", detail).hint("quorate serve --help")
 }
 
 /// Runs a `quorate config` command.
@@ -76,7 +76,7 @@ pub(crate) fn run(command: &ConfigCommand, mut output: Output) -> Result<(), Fai
             security(&settings)?;
             valid(output.format, settings.node.id)
         }
-        // Settings that do not fit together are shown too, because that is when the user needs to see them.
+        // Inconsistent settings are shown too, because that is when the user needs to see them.
         ConfigCommand::Dump(sources) => dump(output.format, &sources.read()?.1),
     };
     Ok(output.line(&text)?)
@@ -90,10 +90,10 @@ fn valid(format: Format, id: u64) -> String {
     }
 }
 
-fn dump(format: Format, all: &[Given]) -> String {
+fn dump(format: Format, all: &[RawSetting]) -> String {
     match format {
         Format::Json => {
-            let row = |g: &Given| json!({ "name": g.name, "value": g.text, "from": g.origin.to_string() });
+            let row = |g: &RawSetting| json!({ "name": g.name, "value": g.text, "from": g.origin.to_string() });
             json!({ "settings": all.iter().map(row).collect::<Vec<_>>() }).to_string()
         }
         Format::Raw => all.iter().filter_map(as_toml).collect(),
@@ -109,7 +109,7 @@ fn dump(format: Format, all: &[Given]) -> String {
 }
 
 /// Returns a line of a configuration file. The file accepts every value as text.
-fn as_toml(given: &Given) -> Option<String> {
+fn as_toml(given: &RawSetting) -> Option<String> {
     let value = toml::Value::String(given.text.clone()?);
     Some(format!("{} = {value}\n", given.name))
 }
@@ -120,29 +120,29 @@ mod tests {
     use quorate_common::config::load::Origin;
     use quorate_common::config::settings::SETTINGS;
 
-    fn some() -> Vec<Given> {
-        let flag = Given { name: "id", text: Some("3".into()), origin: Origin::Flag("id") };
+    fn sample() -> Vec<RawSetting> {
+        let flag = RawSetting { name: "id", text: Some("3".into()), origin: Origin::Flag("id") };
         let file =
-            Given { name: "zone", text: Some("a \"b\"".into()), origin: Origin::File("q.toml".into()) };
-        let nothing = Given { name: "advertise-http", text: None, origin: Origin::Default };
+            RawSetting { name: "zone", text: Some("a \"b\"".into()), origin: Origin::File("q.toml".into()) };
+        let nothing = RawSetting { name: "advertise-http", text: None, origin: Origin::Default };
         vec![flag, file, nothing]
     }
 
     #[test]
-    fn a_dump_in_every_format() {
+    fn dump_supports_every_format() {
         let table = "\
 SETTING         VALUE  FROM
 id              3      --id
 zone            a \"b\"  q.toml
 advertise-http  -      default
 ";
-        assert_eq!(dump(Format::Table, &some()), table);
+        assert_eq!(dump(Format::Table, &sample()), table);
         let json = r#"{"settings":[{"from":"--id","name":"id","value":"3"},{"from":"q.toml","name":"zone","value":"a \"b\""},{"from":"default","name":"advertise-http","value":null}]}"#;
-        assert_eq!(dump(Format::Json, &some()), json);
+        assert_eq!(dump(Format::Json, &sample()), json);
     }
 
     #[test]
-    fn what_is_dumped_raw_is_a_file_with_the_same_settings() {
+    fn raw_dump_round_trips_as_config_file() {
         let flag = |name: &str| match name {
             "id" => Some("7".to_owned()),
             "seeds" => Some("a:1,b:2".to_owned()),

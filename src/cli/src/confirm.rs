@@ -1,15 +1,15 @@
-//! Asks the user before something is removed.
+//! Confirmation prompts for destructive commands.
 
 use std::io::{BufRead, IsTerminal};
 
 use crate::error::{Exit, Failure};
 use crate::output::{on_terminal, stderr};
 
-/// Returns whether the user must be asked. `--yes` answers in advance.
+/// Returns whether to prompt for confirmation. `--yes` skips the prompt.
 ///
 /// # Errors
-/// Fails with exit code 2 if there is no terminal to ask at.
-pub(crate) fn must_ask(yes: bool) -> Result<bool, Failure> {
+/// Fails with exit code 2 if a prompt is needed but there is no terminal.
+pub(crate) fn needs_confirmation(yes: bool) -> Result<bool, Failure> {
     if yes || (on_terminal() && std::io::stdin().is_terminal()) {
         return Ok(!yes);
     }
@@ -21,11 +21,11 @@ pub(crate) fn must_ask(yes: bool) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// Fails with exit code 1 if the user declines.
-pub(crate) fn ask(plan: &str) -> Result<(), Failure> {
-    stderr(&format!("{plan}\nGo on? [y/N] "));
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+pub(crate) fn confirm(plan: &str) -> Result<(), Failure> {
+    stderr(&format!("{plan}\nContinue? [y/N] "));
+    let mut input = String::new();
+    std::io::stdin().lock().read_line(&mut input)?;
+    if matches!(input.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }
     Err(Failure::new(Exit::Error, "Not confirmed", "nothing was changed"))

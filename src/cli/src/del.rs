@@ -1,4 +1,4 @@
-//! `quorate del KEY`.
+//! `quorate del KEY`: deletes a key.
 
 use hyper::Method;
 use serde::Deserialize;
@@ -28,10 +28,10 @@ pub(crate) async fn run(mut session: ApiSession, args: DelArgs) -> Result<(), Fa
     if let Some(version) = args.if_version {
         request = request.if_version(version);
     }
-    let answer = session.client.call(request).await?;
-    let deleted = answer.read::<Deleted>()?.deleted;
+    let response = session.client.call(request).await?;
+    let deleted = response.read::<Deleted>()?.deleted;
     if session.output.format == Format::Json {
-        session.output.json(&answer.body)?;
+        session.output.json(&response.body)?;
     } else if deleted {
         session.output.line("deleted")?;
     }

@@ -1,4 +1,4 @@
-//! `quorate export`: the keys of a namespace as they are at one moment, for other programs.
+//! `quorate export`: writes a point-in-time copy of a namespace's keys, for use by other tools.
 
 use std::io::Write;
 
@@ -7,55 +7,55 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, records};
 use quorate_state::collection::Collection;
-use quorate_state::rdb::DumpedValue;
+use quorate_state::rdb::RdbValue;
 use quorate_state::command::Content;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_state::map::{CopiedKey, Entry};
 
 use crate::client::failure;
-use crate::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
 use crate::session::ApiSession;
 use quorate_node::backup::repository::BackupHead;
 use quorate_client::ApiRequest;
 use quorate_common::error::Error;
 use quorate_http::write_exported;
 
-/// How keys are written.
+/// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 enum ExportFormat {
-    /// A line of JSON for each key, as `quorate import` takes it
+    /// One JSON object per key and line, as `quorate import` accepts
     #[default]
     Json,
-    /// Commands for: redis-cli --pipe
+    /// Redis commands, for redis-cli --pipe
     Redis,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
-    /// Only keys that begin with this
+    /// Export only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Their namespace
+    /// Namespace to export
     #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
     ns: String,
-    /// How to write them
+    /// Export format
     #[arg(long, value_enum, default_value_t)]
     format: ExportFormat,
 }
 
 /// Writes the keys to stdout, in no particular order.
 pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(), Failure> {
-    let request = ApiRequest::new(Method::POST, "/v1/backup").repeatable();
-    let answer = session.client.plain().open(&request).await;
-    let mut answer = answer.map_err(|error| failure(error, false, &About::Cluster))?;
+    let request = ApiRequest::new(Method::POST, "/v1/backup").idempotent();
+    let response = session.client.inner().open(&request).await;
+    let mut response = response.map_err(|error| failure(error, false, &Subject::Cluster))?;
     let (mut reader, mut namespace) = (BackupReader::default(), None);
-    let broken = |why: String| Failure::new(Exit::Unavailable, "The export broke off", why);
-    while let Some(piece) = answer.frame().await {
-        let piece = piece.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
-        reader.push(&piece);
+    let broken = |reason: String| Failure::new(Exit::Unavailable, "The export was interrupted", reason);
+    while let Some(chunk) = response.frame().await {
+        let chunk = chunk.map_err(|error| broken(error.to_string()))?.into_data().unwrap_or_default();
+        reader.push(&chunk);
         while let Some(frame) = reader.next_frame().map_err(|error| broken(error.to_string()))? {
             match frame {
-                BackupFrame::Head(head) => namespace = Some(number_of(&args.ns, &parse(&head)?)?),
+                BackupFrame::Head(head) => namespace = Some(namespace_id(&args.ns, &parse(&head)?)?),
                 BackupFrame::Page(page) => {
                     let mut out = Vec::with_capacity(page.len());
                     for record in records(&page).map_err(|error| broken(error.to_string()))? {
@@ -72,7 +72,7 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
                     }
                 }
                 BackupFrame::End(_) => return Ok(()),
-                BackupFrame::Failure(why) => return Err(broken(parse::<Error>(&why)?.detail)),
+                BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),
             }
         }
     }
@@ -81,11 +81,11 @@ pub(crate) async fn run(mut session: ApiSession, args: ExportArgs) -> Result<(),
 
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(text)
-        .map_err(|error| Failure::new(Exit::Error, "The answer makes no sense", error.to_string()))
+        .map_err(|error| Failure::new(Exit::Error, "Invalid response", error.to_string()))
 }
 
-/// Returns the number of a namespace.
-fn number_of(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
+/// Returns the id of the namespace with this name.
+fn namespace_id(name: &str, head: &BackupHead) -> Result<NamespaceId, Failure> {
     let named = head.namespaces.iter().find(|(_, saved)| saved.name == name).map(|(id, _)| *id);
     let number = || if name == NAMESPACE_DEFAULT { Some(DEFAULT_NAMESPACE) } else { name.parse().ok() };
     named.or_else(number).ok_or_else(|| Failure::new(Exit::NotFound, "There is no such namespace", name))
@@ -95,7 +95,7 @@ fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(
     let damaged =
         |error: &dyn std::fmt::Display| Failure::new(Exit::Error, "A value is damaged", error.to_string());
     let Some(entry) = copied.entry else { return Ok(()) };
-    let entry = entry.plain().map_err(|error| damaged(&error))?;
+    let entry = entry.decompressed().map_err(|error| damaged(&error))?;
     match format {
         ExportFormat::Json => {
             write_exported(out, copied.key.user_key(), &entry).map_err(|error| damaged(&error))?;
@@ -106,30 +106,30 @@ fn write(out: &mut Vec<u8>, format: ExportFormat, copied: CopiedKey) -> Result<(
     Ok(())
 }
 
-/// Appends the command of Redis that writes a key.
+/// Appends the Redis command that recreates a key.
 fn put_command(out: &mut Vec<u8>, key: &[u8], entry: Entry) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
     let dumped = match entry.content {
         Content::Collection(collection) => dump_of(collection),
         _ => {
             let until = deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline.as_bytes()]);
-            return put_words(out, [b"SET", key, &entry.value].into_iter().chain(until).collect());
+            return put_resp_array(out, [b"SET", key, &entry.value].into_iter().chain(until).collect());
         }
     };
     let deadline = deadline.unwrap_or_else(|| "0".to_owned());
-    put_words(out, vec![b"RESTORE", key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
+    put_resp_array(out, vec![b"RESTORE", key, deadline.as_bytes(), &dumped, b"REPLACE", b"ABSTTL"]);
 }
 
 fn dump_of(collection: Collection) -> Bytes {
-    DumpedValue::Collection(collection).dump().into()
+    RdbValue::Collection(collection).dump().into()
 }
 
-fn put_words(out: &mut Vec<u8>, words: Vec<&[u8]>) {
+fn put_resp_array(out: &mut Vec<u8>, arguments: Vec<&[u8]>) {
     // Writing to memory does not fail.
-    let _ = write!(out, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
+    let _ = write!(out, "*{}\r\n", arguments.len());
+    for argument in arguments {
+        let _ = write!(out, "${}\r\n", argument.len());
+        out.extend_from_slice(argument);
         out.extend_from_slice(b"\r\n");
     }
 }

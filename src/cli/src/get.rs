@@ -1,4 +1,4 @@
-//! `quorate get KEY`.
+//! `quorate get KEY`: reads a key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::error::{Exit, Failure};
 use crate::kv::KeyArgs;
-use crate::output::{Format, note};
+use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 
 #[derive(Debug, clap::Args)]
@@ -17,8 +17,8 @@ pub(crate) struct GetArgs {
     key: KeyArgs,
 }
 
-/// The parts of an entry that this command needs. The value stays as it was written: parsing it would lose
-/// digits of large numbers, and would refuse deeply nested values.
+/// The fields of an entry that this command needs. The value is kept verbatim, because parsing it would lose
+/// digits of large numbers and reject deeply nested values.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct PrintedEntry {
@@ -29,11 +29,11 @@ struct PrintedEntry {
 /// Prints the value: text as it is, other JSON as JSON, and bytes in base64 unless `--output raw` is set.
 pub(crate) async fn run(mut session: ApiSession, args: GetArgs) -> Result<(), Failure> {
     let request = args.key.request(Method::GET, session.consistency_query());
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Raw => session.output.bytes(&raw(answer.read()?)?)?,
-        Format::Table => session.output.line(&render(answer.read()?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Raw => session.output.bytes(&raw(response.read()?)?)?,
+        Format::Table => session.output.line(&render(response.read()?))?,
     }
     Ok(())
 }
@@ -42,14 +42,14 @@ fn raw(entry: PrintedEntry) -> Result<Vec<u8>, Failure> {
     match entry.value_b64 {
         None => Ok(text(&entry.value).into_bytes()),
         Some(encoded) => STANDARD.decode(encoded).map_err(|error| {
-            Failure::new(Exit::Error, "The answer makes no sense", format!("value_b64: {error}"))
+            Failure::new(Exit::Error, "Invalid response", format!("value_b64: {error}"))
         }),
     }
 }
 
 fn render(entry: PrintedEntry) -> String {
     if let Some(encoded) = entry.value_b64 {
-        note("These are bytes, in base64; --output raw writes them as they are.");
+        progress_message("The value is binary and shown in base64; --output raw prints its bytes.");
         return encoded;
     }
     text(&entry.value)
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_shown_as_it_was_written_whatever_its_numbers_order_and_depth() {
+    fn json_is_printed_verbatim() {
         let deep = "[".repeat(5000) + &"]".repeat(5000);
         let odd = r#"{"b":123456789012345678901234567890,"a":1.10,"a":1e400,"c":-0.0}"#;
         for written in [odd, &deep, "null", "12345678901234567890123"] {

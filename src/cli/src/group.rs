@@ -1,18 +1,18 @@
-//! `quorate group` and `quorate slots`: the Raft groups of the cluster, and which keys each has.
+//! `quorate group` and `quorate slots`: manage the cluster's Raft groups and the slots that they own.
 
 use hyper::Method;
 use quorate_base::{GroupId, NodeId};
 use serde_json::json;
 
 use crate::client::CliRequest;
-use crate::confirm::{ask, must_ask};
-use crate::error::{About, Failure};
+use crate::confirm::{confirm, needs_confirmation};
+use crate::error::{Subject, Failure};
 use crate::operation;
 use crate::operation::OperationStart;
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::status::{or_unknown, summary};
-use crate::table::{Table, human, ids, maybe};
+use crate::table::{Table, format_bytes, ids, format_optional};
 use quorate_common::limits::GROUPS_ADDED_MAX;
 use quorate_common::api_types::GroupView;
 
@@ -28,38 +28,38 @@ pub(crate) enum GroupCommand {
         /// The group
         group: GroupId,
     },
-    /// Add groups, and give each its share of the slots
+    /// Add groups, and migrate a share of the slots to each
     Add {
-        /// How many
+        /// Number of groups to add
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(GROUPS_ADDED_MAX)))]
         count: u32,
     },
-    /// Give the slots of a group to the others, and remove it
+    /// Migrate a group's slots to the other groups, and remove it
     Remove {
         /// The group
         group: GroupId,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Add a node to a group's voters: it learns, catches up and then votes
+    /// Add a voter to a group: the node joins as a learner, catches up, and is promoted
     AddVoter {
         /// The group
         group: GroupId,
         /// The node
         node: NodeId,
     },
-    /// Take a node out of a group's voters
+    /// Remove a voter from a group
     RemoveVoter {
         /// The group
         group: GroupId,
         /// The node
         node: NodeId,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Move a group's leadership to one of its voters
+    /// Transfer a group's leadership to one of its voters
     Transfer {
         /// The group
         group: GroupId,
@@ -75,13 +75,13 @@ pub(crate) enum GroupCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SlotsCommand {
-    /// Move slots with their keys to a group
+    /// Migrate a range of slots, with their keys, to a group
     Move {
         /// The first slot
         first: u16,
-        /// The last slot, which moves too
+        /// The last slot (inclusive)
         last: u16,
-        /// The group that gets them
+        /// The destination group
         #[arg(long)]
         to: GroupId,
     },
@@ -91,7 +91,7 @@ pub(crate) enum SlotsCommand {
 pub(crate) async fn slots(mut session: ApiSession, command: SlotsCommand) -> Result<(), Failure> {
     let SlotsCommand::Move { first, last, to } = command;
     let body = json!({ "first": first, "last": last, "to": to });
-    operation::run_with_progress(&mut session, OperationStart::post(SLOTS, body, About::Group(to))).await
+    operation::run_with_progress(&mut session, OperationStart::post(SLOTS, body, Subject::Group(to))).await
 }
 
 /// Runs a `quorate group` command.
@@ -100,13 +100,13 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
         GroupCommand::List => list(session).await,
         GroupCommand::Show { group } => show(session, group).await,
         GroupCommand::Add { count } => {
-            let start = OperationStart::post(GROUPS, json!({ "count": count }), About::Cluster);
+            let start = OperationStart::post(GROUPS, json!({ "count": count }), Subject::Cluster);
             operation::run_with_progress(&mut session, start).await
         }
         GroupCommand::Remove { group, yes } => remove(session, group, yes).await,
         GroupCommand::AddVoter { group, node } => {
             let (path, body) = (format!("{GROUPS}/{group}/voters"), json!({ "node": node }));
-            operation::run(&mut session, OperationStart::post(path, body, About::Group(group))).await
+            operation::run(&mut session, OperationStart::post(path, body, Subject::Group(group))).await
         }
         GroupCommand::RemoveVoter { group, node, yes } => remove_voter(session, group, node, yes).await,
         GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
@@ -115,25 +115,25 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let answer = session.client.call(CliRequest::new(Method::GET, GROUPS, About::Cluster)).await?;
+    let response = session.client.call(CliRequest::new(Method::GET, GROUPS, Subject::Cluster)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&table(&answer.rows("groups")?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&table(&response.rows("groups")?))?,
     }
     Ok(())
 }
 
 async fn show(mut session: ApiSession, group: GroupId) -> Result<(), Failure> {
-    let answer = session.client.call(view_request(group)).await?;
+    let response = session.client.call(view_request(group)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&details(&answer.read()?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&details(&response.read()?))?,
     }
     Ok(())
 }
 
 fn view_request(group: GroupId) -> CliRequest {
-    CliRequest::new(Method::GET, format!("{GROUPS}/{group}"), About::Group(group))
+    CliRequest::new(Method::GET, format!("{GROUPS}/{group}"), Subject::Group(group))
 }
 
 async fn remove_voter(
@@ -142,7 +142,7 @@ async fn remove_voter(
     node: NodeId,
     yes: bool,
 ) -> Result<(), Failure> {
-    if must_ask(yes)? {
+    if needs_confirmation(yes)? {
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let voters = &view.summary.voters;
         let left: Vec<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
@@ -151,39 +151,40 @@ async fn remove_voter(
             ids(voters),
             ids(&left)
         );
-        ask(&plan)?;
+        confirm(&plan)?;
     }
     let path = format!("{GROUPS}/{group}/voters/{node}");
-    operation::run(&mut session, OperationStart::delete(path, About::Group(group))).await
+    operation::run(&mut session, OperationStart::delete(path, Subject::Group(group))).await
 }
 
 async fn remove(mut session: ApiSession, group: GroupId, yes: bool) -> Result<(), Failure> {
-    if must_ask(yes)? {
+    if needs_confirmation(yes)? {
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let slots = view.summary.slots;
-        ask(&format!(
-            "The {slots} slots of group {group} go to the other groups, and its number never comes back."
+        confirm(&format!(
+            "The {slots} slots of group {group} will be migrated to the other groups, and its id will \
+             never be reused."
         ))?;
     }
-    let start = OperationStart::delete(format!("{GROUPS}/{group}"), About::Group(group));
+    let start = OperationStart::delete(format!("{GROUPS}/{group}"), Subject::Group(group));
     operation::run_with_progress(&mut session, start).await
 }
 
 async fn transfer(session: ApiSession, group: GroupId, node: NodeId) -> Result<(), Failure> {
-    let request = CliRequest::new(Method::PUT, format!("{GROUPS}/{group}/leader"), About::Group(group))
+    let request = CliRequest::new(Method::PUT, format!("{GROUPS}/{group}/leader"), Subject::Group(group))
         .json(&json!({ "node": node }));
     change(session, request, &format!("node {node} leads group {group}")).await
 }
 
 async fn snapshot(session: ApiSession, group: GroupId) -> Result<(), Failure> {
-    let request = CliRequest::new(Method::POST, format!("{GROUPS}/{group}/snapshot"), About::Group(group));
+    let request = CliRequest::new(Method::POST, format!("{GROUPS}/{group}/snapshot"), Subject::Group(group));
     change(session, request, &format!("snapshot of group {group} taken")).await
 }
 
 async fn change(mut session: ApiSession, request: CliRequest, done: &str) -> Result<(), Failure> {
-    let answer = session.client.call(request.timeout(session.change_timeout)).await?;
+    let response = session.client.call(request.timeout(session.change_timeout)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Table | Format::Raw => session.output.line(done)?,
     }
     Ok(())
@@ -196,8 +197,8 @@ fn table(groups: &[GroupView]) -> String {
         let mut cells = summary(&group.summary);
         cells.extend([
             or_unknown(group.items, |items| items.to_string()),
-            or_unknown(group.bytes, human),
-            or_unknown(group.log_bytes, human),
+            or_unknown(group.bytes, format_bytes),
+            or_unknown(group.log_bytes, format_bytes),
         ]);
         table.row(cells);
     }
@@ -207,10 +208,10 @@ fn table(groups: &[GroupView]) -> String {
 fn details(group: &GroupView) -> String {
     let mut log = Table::new(&["FIRST", "LAST", "COMMITTED", "APPLIED", "SNAPSHOT", "SEEN BY"]);
     let indexes = [group.log_first, group.log_last, group.committed, group.applied, group.snapshot];
-    log.row(indexes.into_iter().map(maybe).chain([format!("node {}", group.seen_by)]).collect());
+    log.row(indexes.into_iter().map(format_optional).chain([format!("node {}", group.seen_by)]).collect());
     let mut replicas = Table::new(&["REPLICA", "MATCHED", "LAG"]);
     for replica in &group.replicas {
-        replicas.row(vec![replica.node.to_string(), maybe(replica.matched), replica.lag.to_string()]);
+        replicas.row(vec![replica.node.to_string(), format_optional(replica.matched), replica.lag.to_string()]);
     }
     [table(std::slice::from_ref(group)), log.render(), replicas.render()].join("\n")
 }

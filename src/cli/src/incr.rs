@@ -1,4 +1,4 @@
-//! `quorate incr KEY`.
+//! `quorate incr KEY`: increments an integer value.
 
 use hyper::Method;
 use serde::Deserialize;
@@ -15,10 +15,10 @@ use crate::session::ApiSession;
 pub(crate) struct IncrArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// How much to add
+    /// The increment; may be negative
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
-    /// What an absent key counts as
+    /// The initial value if the key is absent
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     init: i64,
 }
@@ -28,14 +28,14 @@ struct Counted {
     value: Box<RawValue>,
 }
 
-/// Adds to the number and prints the sum.
+/// Increments the key and prints the new value.
 pub(crate) async fn run(mut session: ApiSession, args: IncrArgs) -> Result<(), Failure> {
     let body = json!({ "op": "incr", "by": args.by, "init": args.init });
     let request = args.key.request(Method::PATCH, "").json(&body);
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Raw | Format::Table => session.output.line(&text(&answer.read::<Counted>()?.value))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Raw | Format::Table => session.output.line(&text(&response.read::<Counted>()?.value))?,
     }
     Ok(())
 }

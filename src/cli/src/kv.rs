@@ -1,14 +1,14 @@
-//! What the commands on one key share.
+//! Arguments and helpers shared by the single-key commands.
 
 use crate::client::CliRequest;
-use crate::error::{About, Exit, Failure, KeyName, NAMESPACE_DEFAULT};
+use crate::error::{Subject, Exit, Failure, KeyName, NAMESPACE_DEFAULT};
 
 /// A key and its namespace.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct KeyArgs {
     /// The key
     key: String,
-    /// Its namespace
+    /// Namespace of the key
     #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
     ns: String,
 }
@@ -18,13 +18,13 @@ impl KeyArgs {
     pub(crate) fn request(&self, method: hyper::Method, query: &str) -> CliRequest {
         let mark = if query.is_empty() { "" } else { "?" };
         let (ns, key) = (encode(&self.ns), encode(&self.key));
-        CliRequest::new(method, format!("/v1/kv/{ns}/{key}{mark}{query}"), About::Key(self.name()))
+        CliRequest::new(method, format!("/v1/kv/{ns}/{key}{mark}{query}"), Subject::Key(self.name()))
     }
 
     /// Returns the failure for an absent key.
     pub(crate) fn missing(&self) -> Failure {
         Failure::new(Exit::NotFound, "Key not found", format!("`{}` is absent or expired", self.key))
-            .ask(self.name().set())
+            .suggest_command(self.name().set())
     }
 
     fn name(&self) -> KeyName {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_encoded_whole() {
+    fn reserved_characters_are_percent_encoded() {
         assert_eq!(encode("user:42/a b?é~"), "user%3A42%2Fa%20b%3F%C3%A9~");
     }
 }

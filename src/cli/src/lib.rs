@@ -1,8 +1,9 @@
-//! The command line. It turns arguments into settings or requests, and answers into text and exit codes.
+//! The command-line interface. It converts arguments to settings or requests, and responses to text and exit
+//! codes.
 //!
-//! Each command has its own file. Commands reach a cluster only through the HTTP API. `serve` starts a node
-//! in this process, and `demo` starts processes that run `serve`. stdout gets only data. Text for a person at
-//! a terminal goes to stderr.
+//! Each command has its own module. Commands reach a cluster only through the HTTP API. `serve` starts a node
+//! in this process, and `demo` starts processes that run `serve`. Only data goes to stdout; messages for the
+//! user go to stderr.
 
 mod backup;
 mod client;
@@ -52,16 +53,16 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use error::{Exit, Failure};
 use output::Output;
-use session::{ApiSession, Global};
+use session::{ApiSession, GlobalArgs};
 
 use quorate_util::redact::redact_url;
 
 /// A strongly consistent, sharded cache: Raft-replicated TTL maps over HTTP JSON.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version = quorate_node::version::BOTH, max_term_width = 110)]
+#[command(name = "quorate", version = quorate_node::version::LONG_VERSION, max_term_width = 110)]
 struct Cli {
     #[command(flatten)]
-    global: Global,
+    global: GlobalArgs,
     #[command(subcommand)]
     command: Subcommands,
 }
@@ -70,7 +71,7 @@ struct Cli {
 enum Subcommands {
     /// Start one node
     Serve(Box<serve::ServeArgs>),
-    /// Start a local cluster to try things on
+    /// Start a local cluster for experiments
     Demo(demo::DemoArgs),
     /// Print a key's value
     Get(get::GetArgs),
@@ -78,65 +79,65 @@ enum Subcommands {
     Set(set::SetArgs),
     /// Delete a key
     Del(del::DelArgs),
-    /// Add to a key's number
+    /// Increment a key's integer value
     Incr(incr::IncrArgs),
     /// List keys
     Scan(scan::ScanArgs),
-    /// Print what changes in keys, until it is ended
+    /// Print changes to keys until interrupted
     Watch(watch::WatchArgs),
-    /// Keep keys of one cluster in another one too, until it is ended
+    /// Continuously mirror keys to another cluster or to Kafka
     Mirror(mirror::MirrorArgs),
-    /// Write all keys to a folder or bucket, and back
+    /// Back up and restore all keys, using a directory or an S3 bucket
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Print the keys of a namespace, as they are at one moment, for other programs
+    /// Export a point-in-time copy of a namespace as JSON lines or Redis commands
     Export(export::ExportArgs),
-    /// Take over keys from a dump of Redis, from a running Redis, or from lines of JSON
+    /// Import keys from a Redis dump, a running Redis, another cluster, or JSON lines
     Import(import::ImportArgs),
-    /// Print the time a key has left
+    /// Print a key's remaining TTL
     Ttl(ttl::TtlArgs),
-    /// Give a key a new time to live
+    /// Set a key's TTL
     Touch(touch::TouchArgs),
     /// Show the cluster: nodes, groups, health
     Status(status::StatusArgs),
-    /// List, add and remove nodes
+    /// List, add, drain and remove nodes
     #[command(subcommand)]
     Member(member::MemberCommand),
     /// List and change Raft groups
     #[command(subcommand)]
     Group(group::GroupCommand),
-    /// Move slots between groups
+    /// Migrate slots between groups
     #[command(subcommand)]
     Slots(group::SlotsCommand),
-    /// List what is under way in the cluster, and cancel it
+    /// List and cancel long-running operations
     #[command(subcommand)]
     Operation(operation::OperationCommand),
-    /// Let replicas, slots and leaderships spread, and wait for that; or show the plan, or pause it
+    /// Rebalance replicas, slots and leaders and wait for it; or show the plan, or pause rebalancing
     Rebalance(rebalance::RebalanceArgs),
-    /// List namespaces, and set what each may hold
+    /// List, configure and delete namespaces
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
-    /// Make, list and delete the access tokens of clients
+    /// Create, list and delete access tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Show or change the log filter of a running node
     #[command(subcommand)]
     Log(log::LogCommand),
-    /// Say what memory, disks and processors some keys and some load need
+    /// Estimate the memory, disk and CPU needed for a data set and load
     Plan(capacity::PlanArgs),
     /// Check or repair the data directory of a stopped node
     Repair(repair::RepairArgs),
-    /// Look for what is wrong with a cluster, or with a folder of this machine, and say what to do
+    /// Diagnose a cluster or a local data directory, and suggest remedies
     Doctor(doctor::DoctorArgs),
     /// Check and show the settings of a node without starting it
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Make and look at certificates
+    /// Create and inspect TLS certificates
     #[command(subcommand)]
     Tls(tls::TlsCommand),
     /// Print the completion script for a shell
     Completion(completion::CompletionArgs),
-    /// Print this program's manual page, or write one for each command
+    /// Print the manual page, or write one for each command
     Man(completion::ManArgs),
     /// Print the description of the HTTP API (OpenAPI 3.1)
     Openapi,
@@ -150,7 +151,7 @@ pub fn main() -> ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| without_credentials(error).exit());
     let result = run(cli);
     if let Err(failure) = &result {
-        output::complain(failure);
+        output::print_failure(failure);
     }
     match result {
         Ok(()) => Exit::Done.into(),
@@ -181,7 +182,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     let mut output = Output::new(cli.global.output);
     match cli.command {
         Subcommands::Serve(args) => serve::run(&args),
-        Subcommands::Demo(args) => in_this_thread(demo::run(args, output)),
+        Subcommands::Demo(args) => block_on(demo::run(args, output)),
         Subcommands::Plan(args) => capacity::run(&args, output),
         Subcommands::Repair(args) => repair::run(&args, output),
         Subcommands::Openapi => openapi::run(output),
@@ -190,41 +191,41 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Tls(command) => tls::run(&command, output),
         Subcommands::Completion(args) => completion::completion(&args, Cli::command(), &mut output),
         Subcommands::Man(args) => completion::man(&args, Cli::command(), &mut output),
-        Subcommands::Doctor(args) => ask("doctor", cli.global, |s| doctor::run(s, args)),
-        Subcommands::Get(args) => ask("get", cli.global, |s| get::run(s, args)),
-        Subcommands::Set(args) => ask("set", cli.global, |s| set::run(s, args)),
-        Subcommands::Del(args) => ask("del", cli.global, |s| del::run(s, args)),
-        Subcommands::Incr(args) => ask("incr", cli.global, |s| incr::run(s, args)),
-        Subcommands::Scan(args) => ask("scan", cli.global, |s| scan::run(s, args)),
-        Subcommands::Watch(args) => ask("watch", cli.global, |s| watch::run(s, args)),
-        Subcommands::Mirror(args) => ask("mirror", cli.global, |s| mirror::run(s, args)),
-        Subcommands::Backup(command) => ask("backup", cli.global, |s| backup::run(s, command)),
-        Subcommands::Export(args) => ask("export", cli.global, |s| export::run(s, args)),
-        Subcommands::Import(args) => ask("import", cli.global, |s| import::run(s, args)),
-        Subcommands::Ttl(args) => ask("ttl", cli.global, |s| ttl::run(s, args)),
-        Subcommands::Touch(args) => ask("touch", cli.global, |s| touch::run(s, args)),
-        Subcommands::Status(args) => ask("status", cli.global, |s| status::run(s, args)),
-        Subcommands::Member(command) => ask("member", cli.global, |s| member::run(s, command)),
-        Subcommands::Group(command) => ask("group", cli.global, |s| group::run(s, command)),
-        Subcommands::Operation(command) => ask("operation", cli.global, |s| operation::command(s, command)),
-        Subcommands::Slots(command) => ask("slots", cli.global, |s| group::slots(s, command)),
-        Subcommands::Rebalance(args) => ask("rebalance", cli.global, |s| rebalance::run(s, args)),
-        Subcommands::Namespace(command) => ask("namespace", cli.global, |s| namespace::run(s, command)),
-        Subcommands::Token(command) => ask("token", cli.global, |s| token::run(s, command)),
-        Subcommands::Log(command) => ask("log", cli.global, |s| log::run(s, command)),
+        Subcommands::Doctor(args) => run_with_session("doctor", cli.global, |s| doctor::run(s, args)),
+        Subcommands::Get(args) => run_with_session("get", cli.global, |s| get::run(s, args)),
+        Subcommands::Set(args) => run_with_session("set", cli.global, |s| set::run(s, args)),
+        Subcommands::Del(args) => run_with_session("del", cli.global, |s| del::run(s, args)),
+        Subcommands::Incr(args) => run_with_session("incr", cli.global, |s| incr::run(s, args)),
+        Subcommands::Scan(args) => run_with_session("scan", cli.global, |s| scan::run(s, args)),
+        Subcommands::Watch(args) => run_with_session("watch", cli.global, |s| watch::run(s, args)),
+        Subcommands::Mirror(args) => run_with_session("mirror", cli.global, |s| mirror::run(s, args)),
+        Subcommands::Backup(command) => run_with_session("backup", cli.global, |s| backup::run(s, command)),
+        Subcommands::Export(args) => run_with_session("export", cli.global, |s| export::run(s, args)),
+        Subcommands::Import(args) => run_with_session("import", cli.global, |s| import::run(s, args)),
+        Subcommands::Ttl(args) => run_with_session("ttl", cli.global, |s| ttl::run(s, args)),
+        Subcommands::Touch(args) => run_with_session("touch", cli.global, |s| touch::run(s, args)),
+        Subcommands::Status(args) => run_with_session("status", cli.global, |s| status::run(s, args)),
+        Subcommands::Member(command) => run_with_session("member", cli.global, |s| member::run(s, command)),
+        Subcommands::Group(command) => run_with_session("group", cli.global, |s| group::run(s, command)),
+        Subcommands::Operation(command) => run_with_session("operation", cli.global, |s| operation::command(s, command)),
+        Subcommands::Slots(command) => run_with_session("slots", cli.global, |s| group::slots(s, command)),
+        Subcommands::Rebalance(args) => run_with_session("rebalance", cli.global, |s| rebalance::run(s, args)),
+        Subcommands::Namespace(command) => run_with_session("namespace", cli.global, |s| namespace::run(s, command)),
+        Subcommands::Token(command) => run_with_session("token", cli.global, |s| token::run(s, command)),
+        Subcommands::Log(command) => run_with_session("log", cli.global, |s| log::run(s, command)),
     }
 }
 
-/// Runs the command called `name`, which talks to a cluster.
-fn ask<F>(name: &str, global: Global, command: impl FnOnce(ApiSession) -> F) -> Result<(), Failure>
+/// Runs the command called `name` with a session to a cluster.
+fn run_with_session<F>(name: &str, global: GlobalArgs, command: impl FnOnce(ApiSession) -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
     let given = global.endpoints.clone();
-    in_this_thread(command(ApiSession::new(global)?)).map_err(|failure| failure.after(name, &given))
+    block_on(command(ApiSession::new(global)?)).map_err(|failure| failure.resolve_hint(name, &given))
 }
 
-fn in_this_thread(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(command)
 }

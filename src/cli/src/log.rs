@@ -5,7 +5,7 @@ use quorate_base::NodeId;
 use serde_json::{Value, json};
 
 use crate::client::{ApiClient, CliRequest};
-use crate::error::{About, Exit, Failure};
+use crate::error::{Subject, Exit, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
 use quorate_client::parse_endpoint;
@@ -15,11 +15,11 @@ const LOG: &str = "/v1/log";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum LogCommand {
-    /// Show the filter of a node's log, or change it until the node restarts
+    /// Show a node's log filter, or change it until the node restarts
     Level {
-        /// The new filter, such as debug or info,quorate::request=debug; left out: show the one in use
+        /// New filter, such as debug or info,quorate::request=debug; omit it to show the current one
         filter: Option<String>,
-        /// The node, by its id; left out: the one that answers at --endpoint
+        /// Id of the node [default: the node at --endpoint]
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
     },
@@ -32,36 +32,36 @@ pub(crate) async fn run(mut session: ApiSession, command: LogCommand) -> Result<
         Some(node) => Some(client_of(&session, node).await?),
         None => None,
     };
-    let answer = client.as_ref().unwrap_or(&session.client).call(request(filter)).await?;
+    let response = client.as_ref().unwrap_or(&session.client).call(request(filter)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&render(&answer.read()?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&render(&response.read()?))?,
     }
     Ok(())
 }
 
 fn request(filter: Option<String>) -> CliRequest {
     match filter {
-        None => CliRequest::new(Method::GET, LOG, About::Cluster),
-        Some(filter) => CliRequest::new(Method::PUT, LOG, About::Cluster).json(&json!({ "filter": filter })),
+        None => CliRequest::new(Method::GET, LOG, Subject::Cluster),
+        Some(filter) => CliRequest::new(Method::PUT, LOG, Subject::Cluster).json(&json!({ "filter": filter })),
     }
 }
 
-/// Returns a client for one node, at the address that the cluster has for it.
+/// Returns a client for one node, using its advertised address.
 async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Failure> {
-    let members = CliRequest::new(Method::GET, "/v1/cluster/members", About::Cluster);
+    let members = CliRequest::new(Method::GET, "/v1/cluster/members", Subject::Cluster);
     let members: Vec<NodeView> = session.client.call(members).await?.rows("members")?;
     let member = members.into_iter().find(|member| member.id == node).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))
     })?;
     let endpoint = parse_endpoint(&member.http)
-        .map_err(|error| Failure::new(Exit::Error, "The node's address makes no sense", error))?;
-    Ok(session.client.elsewhere(endpoint))
+        .map_err(|error| Failure::new(Exit::Error, "Invalid node address", error))?;
+    Ok(session.client.for_endpoint(endpoint))
 }
 
-fn render(answer: &Value) -> String {
-    let text = |name: &str| answer[name].as_str().unwrap_or("-").to_owned();
-    match answer.get("before") {
+fn render(response: &Value) -> String {
+    let text = |name: &str| response[name].as_str().unwrap_or("-").to_owned();
+    match response.get("before") {
         Some(_) => format!("{}   (before: {})", text("filter"), text("before")),
         None => text("filter"),
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_shown_with_what_was_before() {
+    fn change_shows_previous_filter() {
         assert_eq!(render(&json!({ "filter": "info" })), "info");
         assert_eq!(render(&json!({ "filter": "debug", "before": "info" })), "debug   (before: info)");
     }

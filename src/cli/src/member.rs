@@ -1,4 +1,4 @@
-//! `quorate member`: the nodes of the cluster.
+//! `quorate member`: lists, adds, drains and removes nodes.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use quorate_base::NodeId;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::{CliAnswer, CliRequest};
-use crate::confirm::{ask, must_ask};
-use crate::error::{About, Exit, Failure};
+use crate::client::{CliResponse, CliRequest};
+use crate::confirm::{confirm, needs_confirmation};
+use crate::error::{Subject, Exit, Failure};
 use crate::operation;
 use crate::operation::OperationStart;
 use crate::output::Format;
@@ -19,45 +19,45 @@ use quorate_util::outcome::Outcome;
 use quorate_common::api_types::{ClusterView, GroupView, MemberSpec, NodeView};
 
 const MEMBERS: &str = "/v1/cluster/members";
-/// The pause between two looks at a node that is being emptied.
+/// The polling interval while a node is being drained.
 const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the nodes
     List,
-    /// Admit a node that is started with this id and these addresses
+    /// Admit a node that will be started with this id and these addresses
     Add {
-        /// Its id, never used before in this cluster
+        /// Node id; must never have been used in this cluster
         id: NodeId,
-        /// Its HTTP address
+        /// HTTP address of the node
         #[arg(long, value_name = "HOST:PORT")]
         http: String,
-        /// Its peer address
+        /// Peer address of the node
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// Its failure zone
+        /// Failure zone of the node
         #[arg(long, value_name = "NAME", default_value = "")]
         zone: String,
     },
-    /// Move all replicas away from nodes, so that they can be missed
+    /// Move all replicas off nodes, so that they can be shut down safely
     Drain {
-        /// Their ids
+        /// Node ids
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
-        /// Let the nodes have replicas again
+        /// Allow the nodes to host replicas again
         #[arg(long)]
         undo: bool,
     },
-    /// Take nodes out of every group, then out of the cluster
+    /// Remove nodes from every group, then from the cluster
     Remove {
-        /// Their ids
+        /// Node ids
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
-        /// Empty them first, so that no group is a replica short meanwhile
+        /// Drain the nodes first, so that no group is under-replicated meanwhile
         #[arg(long)]
         drain: bool,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -75,71 +75,71 @@ pub(crate) async fn run(mut session: ApiSession, command: MemberCommand) -> Resu
     }
 }
 
-/// Marks nodes, and waits until they are empty.
+/// Sets or clears the nodes' drained flag. When setting it, waits until they host no replicas.
 async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Result<(), Failure> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for id in ids {
-        let request = CliRequest::new(Method::PUT, format!("{MEMBERS}/{id}"), About::Cluster);
-        let answer = session.client.call(request.json(&json!({ "drained": drained }))).await;
-        answers.push(answer.map_err(|failure| after_others(failure, &ids[..answers.len()]))?);
+        let request = CliRequest::new(Method::PUT, format!("{MEMBERS}/{id}"), Subject::Cluster);
+        let response = session.client.call(request.json(&json!({ "drained": drained }))).await;
+        responses.push(response.map_err(|failure| with_changed_nodes(failure, &ids[..responses.len()]))?);
     }
     if drained {
-        await_empty(session, ids).await?;
+        await_drained(session, ids).await?;
     }
     let done = if drained { "is empty" } else { "may have replicas again" };
-    for (id, answer) in ids.iter().zip(answers) {
+    for (id, response) in ids.iter().zip(responses) {
         match session.output.format {
-            Format::Json => session.output.json(&answer.body)?,
+            Format::Json => session.output.json(&response.body)?,
             Format::Table | Format::Raw => session.output.line(&format!("node {id} {done}"))?,
         }
     }
     Ok(())
 }
 
-/// Waits until no group of data has one of these nodes as a voter.
-async fn await_empty(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failure> {
+/// Waits until none of these nodes is a voter of a data group.
+async fn await_drained(session: &ApiSession, ids: &[NodeId]) -> Result<(), Failure> {
     let mut wait = session.change_wait();
     loop {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
         let voters = cluster.groups.iter().filter(|group| group.id != 0).flat_map(|group| &group.voters);
-        let held = voters.filter(|voter| ids.contains(voter)).count();
-        if held == 0 {
+        let remaining = voters.filter(|voter| ids.contains(voter)).count();
+        if remaining == 0 {
             return Ok(());
         }
-        if !wait.goes_on(&format!("{held} replicas left")) {
-            let detail = format!("{held} replicas are left, which go on moving where there is room");
-            return Err(Failure::new(Exit::Unknown, "Not empty in time", detail).ask("rebalance status"));
+        if !wait.keep_waiting(&format!("{remaining} replicas left")) {
+            let detail = format!("{remaining} replicas remain; they keep moving as other nodes have capacity");
+            return Err(Failure::new(Exit::Unknown, "Timed out waiting for the drain", detail).suggest_command("rebalance status"));
         }
         sleep(POLL).await;
     }
 }
 
 async fn list(session: ApiSession) -> Result<(), Failure> {
-    let answer = session.client.call(CliRequest::new(Method::GET, MEMBERS, About::Cluster)).await?;
-    print(session, &answer, |answer| answer.rows("members"))
+    let response = session.client.call(CliRequest::new(Method::GET, MEMBERS, Subject::Cluster)).await?;
+    print(session, &response, |response| response.rows("members"))
 }
 
 async fn add(session: ApiSession, member: MemberSpec) -> Result<(), Failure> {
     let body = json!(member);
-    let request = CliRequest::new(Method::POST, MEMBERS, About::Cluster).json(&body);
-    let answer = session.client.call(request.timeout(session.change_timeout)).await?;
-    print(session, &answer, |answer| Ok(vec![answer.read()?]))
+    let request = CliRequest::new(Method::POST, MEMBERS, Subject::Cluster).json(&body);
+    let response = session.client.call(request.timeout(session.change_timeout)).await?;
+    print(session, &response, |response| Ok(vec![response.read()?]))
 }
 
 fn print(
     mut session: ApiSession,
-    answer: &CliAnswer,
-    rows: impl FnOnce(&CliAnswer) -> Result<Vec<NodeView>, Failure>,
+    response: &CliResponse,
+    rows: impl FnOnce(&CliResponse) -> Result<Vec<NodeView>, Failure>,
 ) -> Result<(), Failure> {
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&status::nodes(&rows(answer)?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&status::nodes(&rows(response)?))?,
     }
     Ok(())
 }
 
 async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool) -> Result<(), Failure> {
-    if must_ask(yes)? {
+    if needs_confirmation(yes)? {
         let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
         let mut plans: Vec<String> = ids.iter().map(|&id| plan(&cluster, id)).collect::<Result<_, _>>()?;
         plans.extend(
@@ -147,28 +147,29 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
                 "Without --drain these groups have fewer replicas until other nodes get them.".into()
             }),
         );
-        ask(&plans.join("\n"))?;
+        confirm(&plans.join("\n"))?;
     }
     if drains {
         drain(&mut session, ids, true).await?;
     }
-    // The node that answers stops once it is removed, so it comes last.
+    // The node that serves these requests stops once it is removed, so remove it last.
     let mut ids = ids.to_vec();
     if ids.len() > 1 {
-        let own = CliRequest::new(Method::GET, "/v1/cluster/groups/0?local=true", About::Cluster);
-        let answering = session.client.call(own).await?.read::<GroupView>()?.seen_by;
-        ids.sort_by_key(|&id| id == answering);
+        let own = CliRequest::new(Method::GET, "/v1/cluster/groups/0?local=true", Subject::Cluster);
+        let serving_node = session.client.call(own).await?.read::<GroupView>()?.seen_by;
+        ids.sort_by_key(|&id| id == serving_node);
     }
     for (done, id) in ids.iter().enumerate() {
-        let start = OperationStart::delete(format!("{MEMBERS}/{id}"), About::Cluster);
+        let start = OperationStart::delete(format!("{MEMBERS}/{id}"), Subject::Cluster);
         let changed = if drains { &ids } else { &ids[..done] };
-        operation::run(&mut session, start).await.map_err(|failure| after_others(failure, changed))?;
+        operation::run(&mut session, start).await.map_err(|failure| with_changed_nodes(failure, changed))?;
     }
     Ok(())
 }
 
-/// Returns a failure that does not say that nothing was changed, if these nodes were changed before it.
-fn after_others(failure: Failure, changed: &[NodeId]) -> Failure {
+/// Adds the nodes that were already changed to a failure, and drops its `not_applied` outcome if there are
+/// any.
+fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
     if changed.is_empty() {
         return failure;
     }
@@ -181,13 +182,14 @@ fn after_others(failure: Failure, changed: &[NodeId]) -> Failure {
 fn plan(cluster: &ClusterView, id: NodeId) -> Result<String, Failure> {
     let node = cluster.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("node {id} is not part of this cluster"))
-            .ask("member list")
+            .suggest_command("member list")
     })?;
     let of_node =
         |group: &&quorate_common::api_types::GroupSummary| group.voters.contains(&id) || group.learners.contains(&id);
     let groups: Vec<String> = cluster.groups.iter().filter(of_node).map(|g| g.id.to_string()).collect();
     Ok(format!(
-        "Node {id} ({}) gives up its replicas of groups {} and leaves the cluster for ever: its id is never used again.",
+        "Node {id} ({}) will lose its replicas of groups {} and leave the cluster permanently: its id can \
+         never be reused.",
         node.http,
         groups.join(", ")
     ))
@@ -198,12 +200,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_after_other_nodes_names_them_and_is_not_called_unapplied() {
+    fn partial_failure_lists_changed_nodes_and_drops_not_applied() {
         let refused = || Failure {
             outcome: Some(Outcome::NotApplied),
             ..Failure::new(Exit::NotFound, "Refused", "no node 9")
         };
-        let (first, later) = (after_others(refused(), &[]), after_others(refused(), &[4, 5]));
+        let (first, later) = (with_changed_nodes(refused(), &[]), with_changed_nodes(refused(), &[4, 5]));
         assert_eq!((first.outcome, first.detail.as_str()), (Some(Outcome::NotApplied), "no node 9"));
         assert_eq!(later.outcome, None);
         assert_eq!(later.detail, "no node 9; nodes [4, 5] were changed before, see `quorate member list`");

@@ -1,16 +1,16 @@
-//! `quorate namespace`: what each namespace may hold, and what it holds.
+//! `quorate namespace`: lists, configures and deletes namespaces.
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::client::CliRequest;
-use crate::confirm::{ask, must_ask};
-use crate::error::{About, Failure};
+use crate::confirm::{confirm, needs_confirmation};
+use crate::error::{Subject, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::table::{Table, human};
+use crate::table::{Table, format_bytes};
 use quorate_common::config::units;
-use quorate_common::namespace::{Eviction, KeyEventLetters, LoaderSettings, NamespaceSettings, Replication};
+use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags, LoaderSettings, NamespaceSettings, ReplicationMode};
 use quorate_util::redact::redact_url;
 use quorate_common::api_types::NamespaceView;
 
@@ -20,53 +20,53 @@ const NAMESPACES: &str = "/v1/namespaces";
 pub(crate) enum NamespaceCommand {
     /// List the namespaces
     List,
-    /// Change settings of a namespace, or make one
+    /// Create a namespace or change its settings
     Set {
-        /// Its name, or the number that SELECT takes
+        /// Namespace name, or database number as for SELECT
         namespace: String,
-        /// How keys are chosen that make room: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or
+        /// Eviction policy: none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or
         /// volatile-s3-fifo
         #[arg(long)]
-        eviction: Option<Eviction>,
-        /// When writes are acknowledged
-        #[arg(long, value_name = "KIND")]
-        replication: Option<Replication>,
-        /// Most bytes in the whole cluster, such as 2GiB; 0: no bound
+        eviction: Option<EvictionPolicy>,
+        /// Replication mode, which decides when writes are acknowledged
+        #[arg(long, value_name = "MODE")]
+        replication: Option<ReplicationMode>,
+        /// Cluster-wide quota in bytes, such as 2GiB; 0: unlimited
         #[arg(long, value_name = "SIZE", value_parser = units::size)]
         max_bytes: Option<u64>,
-        /// Most keys in the whole cluster; 0: no bound
+        /// Cluster-wide quota in keys; 0: unlimited
         #[arg(long, value_name = "N")]
         max_keys: Option<u64>,
-        /// Time to live of keys that are written without one, such as 1h; 0: they never expire
+        /// TTL of keys that are written without one, such as 1h; 0: they never expire
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         default_ttl: Option<u64>,
-        /// Longest time to live, such as 30d; 0: no bound
+        /// Maximum TTL, such as 30d; 0: unlimited
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         max_ttl: Option<u64>,
-        /// By how much a time to live may be shortened at random, so that keys do not expire together; at most 50
+        /// Shorten TTLs randomly by up to this percentage, so that keys do not all expire at once; at most 50
         #[arg(long, value_name = "PERCENT")]
         ttl_jitter: Option<u64>,
-        /// Time after which keys go that nobody uses, such as 7d; 0: they stay
+        /// Remove keys that are unused for this long, such as 7d; 0: never
         #[arg(long, value_name = "TIME", value_parser = milliseconds)]
         idle_ttl: Option<u64>,
-        /// Most operations a second through each node; 0: no bound
+        /// Rate limit in operations per second, per node; 0: unlimited
         #[arg(long, value_name = "N")]
         operations_per_second: Option<u64>,
-        /// Size from which on values are compressed, such as 1KiB; 0: none are
+        /// Compress values of at least this size, such as 1KiB; 0: disabled
         #[arg(long, value_name = "SIZE", value_parser = units::size)]
         compress_from: Option<u64>,
-        /// Where missing keys are fetched, such as http://origin/{key}; empty: nowhere
+        /// Origin URL for read-through of missing keys, such as http://origin/{key}; empty: disabled
         #[arg(long, value_name = "URL")]
         loader: Option<String>,
-        /// Events about keys that subscribers are told of, in Redis's letters, such as KEx; empty: none
-        #[arg(long, value_name = "LETTERS")]
-        key_events: Option<KeyEventLetters>,
+        /// Keyspace events to publish, as notify-keyspace-events flags such as KEx; empty: none
+        #[arg(long, value_name = "FLAGS")]
+        key_events: Option<KeyspaceEventFlags>,
     },
     /// Delete a namespace with all its keys
     Delete {
-        /// Its name
+        /// Namespace name
         namespace: String,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -91,7 +91,7 @@ pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
             loader,
             key_events,
         } => {
-            let wanted = NamespaceSettings {
+            let requested = NamespaceSettings {
                 eviction,
                 replication,
                 max_bytes,
@@ -102,42 +102,42 @@ pub(crate) async fn run(session: ApiSession, command: NamespaceCommand) -> Resul
                 idle_ttl_ms,
                 operations_per_second,
                 compress_min_bytes,
-                loader: loader.map(LoaderSettings::at),
+                loader: loader.map(LoaderSettings::with_url),
                 key_events,
             };
-            set(session, &namespace, wanted).await
+            set(session, &namespace, requested).await
         }
         NamespaceCommand::Delete { namespace, yes } => delete(session, &namespace, yes).await,
     }
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let answer = session.client.call(CliRequest::new(Method::GET, NAMESPACES, About::Cluster)).await?;
+    let response = session.client.call(CliRequest::new(Method::GET, NAMESPACES, Subject::Cluster)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&table(&answer.rows("namespaces")?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&table(&response.rows("namespaces")?))?,
     }
     Ok(())
 }
 
-/// Sends the whole settings: what the namespace has, and over it what was asked for.
-async fn set(mut session: ApiSession, name: &str, wanted: NamespaceSettings) -> Result<(), Failure> {
-    let all = session.client.call(CliRequest::new(Method::GET, NAMESPACES, About::Cluster)).await?;
+/// Merges the requested settings over the namespace's current ones, and sends the complete result.
+async fn set(mut session: ApiSession, name: &str, requested: NamespaceSettings) -> Result<(), Failure> {
+    let all = session.client.call(CliRequest::new(Method::GET, NAMESPACES, Subject::Cluster)).await?;
     let known: Vec<NamespaceView> = all.rows("namespaces")?;
-    let now = known.into_iter().find(|one| one.name == name).map(|one| one.settings).unwrap_or_default();
-    let settings = serde_json::json!(wanted.over(now));
-    let request = CliRequest::new(Method::PUT, path(name), About::Cluster).json(&settings);
-    let answer = session.client.call(request).await?;
+    let current = known.into_iter().find(|one| one.name == name).map(|one| one.settings).unwrap_or_default();
+    let settings = serde_json::json!(requested.merged_over(current));
+    let request = CliRequest::new(Method::PUT, path(name), Subject::Cluster).json(&settings);
+    let response = session.client.call(request).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Table | Format::Raw => {
-            let settings: NamespaceSettings = answer.read()?;
-            let eviction = settings.eviction.map_or("as default", Eviction::name);
+            let settings: NamespaceSettings = response.read()?;
+            let eviction = settings.eviction.map_or("as default", EvictionPolicy::name);
             let (max_bytes, max_keys) =
-                (bound_of(settings.max_bytes, human), bound_of(settings.max_keys, |keys| keys.to_string()));
-            let others = others(&settings);
+                (format_limit(settings.max_bytes, format_bytes), format_limit(settings.max_keys, |keys| keys.to_string()));
+            let others = other_settings(&settings);
             session.output.line(&format!(
-                "{name}: eviction {eviction}, most bytes {max_bytes}, most keys {max_keys}, {others}"
+                "{name}: eviction {eviction}, max bytes {max_bytes}, max keys {max_keys}, {others}"
             ))?
         }
     }
@@ -145,12 +145,12 @@ async fn set(mut session: ApiSession, name: &str, wanted: NamespaceSettings) -> 
 }
 
 async fn delete(mut session: ApiSession, name: &str, yes: bool) -> Result<(), Failure> {
-    if must_ask(yes)? {
-        ask(&format!("All keys of the namespace {name} are deleted."))?;
+    if needs_confirmation(yes)? {
+        confirm(&format!("All keys of the namespace {name} will be deleted."))?;
     }
-    let answer = session.client.call(CliRequest::new(Method::DELETE, path(name), About::Cluster)).await?;
+    let response = session.client.call(CliRequest::new(Method::DELETE, path(name), Subject::Cluster)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Table | Format::Raw => session.output.line(&format!("deleted {name}"))?,
     }
     Ok(())
@@ -160,7 +160,7 @@ fn path(name: &str) -> String {
     format!("{NAMESPACES}/{}", utf8_percent_encode(name, NON_ALPHANUMERIC))
 }
 
-fn bound_of(max: Option<u64>, show: impl Fn(u64) -> String) -> String {
+fn format_limit(max: Option<u64>, show: impl Fn(u64) -> String) -> String {
     max.map_or_else(|| "-".to_owned(), show)
 }
 
@@ -169,33 +169,33 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
-/// Returns the settings about lifetimes, rates and compression in words.
-fn others(settings: &NamespaceSettings) -> String {
+/// Summarises the replication, TTL, rate limit, compression and loader settings.
+fn other_settings(settings: &NamespaceSettings) -> String {
     let all = [
         settings.replication.map(|kind| kind.name().to_owned()),
-        settings.default_ttl_ms.map(|ms| format!("ttl {}", units::duration_text(ms))),
-        settings.max_ttl_ms.map(|ms| format!("ttl at most {}", units::duration_text(ms))),
-        settings.ttl_jitter_percent.map(|percent| format!("ttl less up to {percent} %")),
-        settings.idle_ttl_ms.map(|ms| format!("unused at most {}", units::duration_text(ms))),
+        settings.default_ttl_ms.map(|ms| format!("ttl {}", units::format_duration(ms))),
+        settings.max_ttl_ms.map(|ms| format!("max ttl {}", units::format_duration(ms))),
+        settings.ttl_jitter_percent.map(|percent| format!("ttl jitter {percent} %")),
+        settings.idle_ttl_ms.map(|ms| format!("idle ttl {}", units::format_duration(ms))),
         settings.operations_per_second.map(|rate| format!("{rate} operations/s")),
-        settings.compress_min_bytes.map(|bytes| format!("compressed from {}", human(bytes))),
+        settings.compress_min_bytes.map(|bytes| format!("compressed from {}", format_bytes(bytes))),
         settings.loader.as_ref().map(|loader| format!("from {}", redact_url(&loader.url))),
     ];
     let given: Vec<String> = all.into_iter().flatten().collect();
-    if given.is_empty() { "no other bounds".to_owned() } else { given.join(", ") }
+    if given.is_empty() { "no other limits".to_owned() } else { given.join(", ") }
 }
 
 fn table(namespaces: &[NamespaceView]) -> String {
-    let mut table = Table::new(&["NAMESPACE", "KEYS", "MOST", "BYTES", "MOST", "EVICTION", "OTHERS"]);
-    for NamespaceView { name, settings, eviction, keys, bytes: held, .. } in namespaces {
+    let mut table = Table::new(&["NAMESPACE", "KEYS", "MAX", "BYTES", "MAX", "EVICTION", "OTHERS"]);
+    for NamespaceView { name, settings, eviction, keys, bytes: used_bytes, .. } in namespaces {
         table.row(vec![
             name.clone(),
             keys.to_string(),
-            bound_of(settings.max_keys, |keys| keys.to_string()),
-            human(*held),
-            bound_of(settings.max_bytes, human),
+            format_limit(settings.max_keys, |keys| keys.to_string()),
+            format_bytes(*used_bytes),
+            format_limit(settings.max_bytes, format_bytes),
             eviction.to_string(),
-            others(settings),
+            other_settings(settings),
         ]);
     }
     table.render()
@@ -206,19 +206,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_shows_what_a_namespace_holds_and_may_hold() {
+    fn table_shows_usage_and_quotas() {
         let settings =
             NamespaceSettings { max_keys: Some(9), default_ttl_ms: Some(3_600_000), ..Default::default() };
         let shown = NamespaceView {
             name: "default".into(),
             settings,
-            eviction: Eviction::Lru,
+            eviction: EvictionPolicy::Lru,
             keys: 5,
             bytes: 2048,
             expiring: 1,
         };
-        let expected = "NAMESPACE  KEYS  MOST  BYTES  MOST  EVICTION  OTHERS\n\
-                        default    5     9     2.0K   -     lru       ttl 1h\n";
+        let expected = "NAMESPACE  KEYS  MAX  BYTES  MAX  EVICTION  OTHERS\n\
+                        default    5     9    2.0K   -    lru       ttl 1h\n";
         assert_eq!(table(&[shown]), expected);
     }
 }

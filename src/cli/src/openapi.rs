@@ -1,4 +1,4 @@
-//! `quorate openapi`.
+//! `quorate openapi`: prints the OpenAPI description of the HTTP API.
 
 use crate::error::Failure;
 use crate::output::Output;

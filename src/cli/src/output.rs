@@ -1,5 +1,4 @@
-//! Writes data to stdout, and everything else to stderr. If the reader of stdout goes away, that is not an
-//! error.
+//! Command output: data goes to stdout, everything else to stderr. A closed stdout pipe is not an error.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -12,21 +11,21 @@ use quorate_util::redact::redact_urls_in;
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
     /// The API's JSON.
     Json,
-    /// The value alone.
+    /// Only the value.
     Raw,
 }
 
 /// The output of a command on stdout.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// The format that the user wants.
+    /// The selected output format.
     pub(crate) format: Format,
-    /// Whether the reader has gone away, so that nobody sees further output.
+    /// Whether the reader has closed the pipe, so that further output is discarded.
     pub(crate) closed: bool,
 }
 
@@ -36,7 +35,8 @@ impl Output {
         Self { format, closed: false }
     }
 
-    /// Writes bytes as they are. A closed pipe is not an error: a reader such as `| head` has what it wanted.
+    /// Writes bytes unchanged. A closed pipe is not an error, because a reader such as `| head` may stop
+    /// early.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -60,13 +60,13 @@ impl Output {
     }
 }
 
-/// Returns whether a person may be reading stderr.
+/// Returns whether stderr is a terminal.
 pub(crate) fn on_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Writes progress or a hint, but only if a person may be reading.
-pub(crate) fn note(text: &str) {
+/// Writes progress or a hint to stderr, if it is a terminal.
+pub(crate) fn progress_message(text: &str) {
     if on_terminal() {
         stderr(&format!("{text}\n"));
     }
@@ -81,11 +81,11 @@ pub(crate) fn stderr(text: &str) {
 }
 
 /// Writes why a command failed.
-pub(crate) fn complain(failure: &Failure) {
-    stderr(&complaint(failure));
+pub(crate) fn print_failure(failure: &Failure) {
+    stderr(&format_failure(failure));
 }
 
-fn complaint(failure: &Failure) -> String {
+fn format_failure(failure: &Failure) -> String {
     let mut text = format!("error: {}", failure.title);
     if !failure.detail.is_empty() {
         text += &format!(": {}", failure.detail);
@@ -96,7 +96,7 @@ fn complaint(failure: &Failure) -> String {
             text += &format!("outcome: partial (at least {keys} keys were written, and they remain)\n")
         }
         (None, Some(Outcome::NotApplied)) => text += "outcome: not_applied (nothing was changed)\n",
-        (None, Some(Outcome::Unknown)) => text += "outcome: unknown (it may have been carried out, once)\n",
+        (None, Some(Outcome::Unknown)) => text += "outcome: unknown (it may have been applied, at most once)\n",
         (None, None) => {}
     }
     if let Some(hint) = &failure.hint {
@@ -111,18 +111,18 @@ mod tests {
     use crate::error::Exit;
 
     #[test]
-    fn a_complaint_has_title_detail_outcome_and_next_command() {
+    fn failure_shows_title_detail_outcome_and_hint() {
         let failure = Failure::new(Exit::Unknown, "Group has no leader", "group 5 is electing")
             .outcome(Outcome::Unknown)
-            .ask("status");
+            .suggest_command("status");
         let expected = "error: Group has no leader: group 5 is electing\n\
-                        outcome: unknown (it may have been carried out, once)\n\
+                        outcome: unknown (it may have been applied, at most once)\n\
                         next: quorate status\n";
-        assert_eq!(complaint(&failure), expected);
+        assert_eq!(format_failure(&failure), expected);
     }
 
     #[test]
-    fn what_is_not_known_is_left_out() {
-        assert_eq!(complaint(&Failure::usage("No", "")), "error: No\n");
+    fn empty_fields_are_omitted() {
+        assert_eq!(format_failure(&Failure::usage("No", "")), "error: No\n");
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate rebalance`: what moves by itself in a cluster.
+//! `quorate rebalance`: shows and controls the automatic rebalancing of replicas, slots and leaders.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::client::CliRequest;
-use crate::error::{About, Exit, Failure};
+use crate::error::{Subject, Exit, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::table::{Table, ids, maybe};
+use crate::table::{Table, ids, format_optional};
 use quorate_common::api_types::RebalanceView;
 
 const REBALANCE: &str = "/v1/cluster/rebalance";
-/// The pause between two looks at the plan.
+/// The polling interval while waiting for the plan to complete.
 const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
@@ -31,9 +31,9 @@ pub(crate) struct RebalanceArgs {
 enum RebalanceCommand {
     /// Show the plan: which replicas, slots and leaderships move, and why
     Status,
-    /// Keep everything where it is, until `resume`
+    /// Pause automatic rebalancing until `resume`
     Pause,
-    /// Let things move by themselves again
+    /// Resume automatic rebalancing
     Resume,
 }
 
@@ -52,17 +52,17 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
         RebalanceCommand::Pause => pause(true),
         RebalanceCommand::Resume => pause(false),
     };
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     let text = match command {
-        _ if session.output.format == Format::Json => return Ok(session.output.json(&answer.body)?),
-        RebalanceCommand::Status => render(&answer.read()?),
-        RebalanceCommand::Pause => "replicas, slots and leaderships stay where they are".to_owned(),
-        RebalanceCommand::Resume => "replicas, slots and leaderships move by themselves".to_owned(),
+        _ if session.output.format == Format::Json => return Ok(session.output.json(&response.body)?),
+        RebalanceCommand::Status => render(&response.read()?),
+        RebalanceCommand::Pause => "automatic rebalancing is paused".to_owned(),
+        RebalanceCommand::Resume => "automatic rebalancing is resumed".to_owned(),
     };
     Ok(session.output.line(&text)?)
 }
 
-/// Lets things move, and waits until the plan is empty.
+/// Resumes rebalancing, and waits until the plan is empty.
 async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
     let mut wait = session.change_wait();
@@ -73,20 +73,20 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
             None if settling.is_empty() => return Ok(()),
             None => not_planned(&settling),
         };
-        if !wait.goes_on(&progress) {
-            let failure = Failure::new(Exit::Unknown, "The cluster is not balanced in time", progress);
-            return Err(failure.ask("operation list"));
+        if !wait.keep_waiting(&progress) {
+            let failure = Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", progress);
+            return Err(failure.suggest_command("operation list"));
         }
         sleep(POLL).await;
     }
 }
 
 fn plan() -> CliRequest {
-    CliRequest::new(Method::GET, REBALANCE, About::Cluster)
+    CliRequest::new(Method::GET, REBALANCE, Subject::Cluster)
 }
 
 fn pause(paused: bool) -> CliRequest {
-    CliRequest::new(Method::PUT, REBALANCE, About::Cluster).json(&json!({ "paused": paused }))
+    CliRequest::new(Method::PUT, REBALANCE, Subject::Cluster).json(&json!({ "paused": paused }))
 }
 
 fn not_planned(settling: &[NodeId]) -> String {
@@ -102,12 +102,12 @@ fn render(view: &RebalanceView) -> String {
         state = format!("{state}; without a leader, and so not in the plan: group {}", ids(&view.leaderless));
     }
     if view.next.is_empty() {
-        let is_whole = view.settling.is_empty() && view.leaderless.is_empty();
-        return if is_whole { format!("{state}: nothing has to move") } else { state };
+        let is_complete = view.settling.is_empty() && view.leaderless.is_empty();
+        return if is_complete { format!("{state}: nothing has to move") } else { state };
     }
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
-        table.row(vec![next.kind.clone(), next.group.to_string(), maybe(next.node), next.reason.clone()]);
+        table.row(vec![next.kind.clone(), next.group.to_string(), format_optional(next.node), next.reason.clone()]);
     }
     format!("{state}\n{}", table.render())
 }

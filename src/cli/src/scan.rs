@@ -7,18 +7,18 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::client::CliRequest;
-use crate::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
+use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
 use crate::kv::encode;
-use crate::output::{Format, note};
+use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 use quorate_common::limits::SCAN_LIMIT_MAX;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ScanArgs {
-    /// Only keys that begin with this
+    /// List only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Their namespace
+    /// Namespace to scan
     #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
     ns: String,
 }
@@ -35,17 +35,16 @@ struct PrintedRow {
     key_b64: Option<String>,
 }
 
-/// Prints each key on its own line, in no particular order. `--output json` prints the pages of the API. In
-/// the format for people, a key that could break its line or control the terminal is written as a JSON
-/// string.
+/// Prints each key on its own line, in no particular order. `--output json` prints the API's pages. In table
+/// format, a key that could break its line or control the terminal is printed as a JSON string.
 pub(crate) async fn run(mut session: ApiSession, args: ScanArgs) -> Result<(), Failure> {
     let mut cursor = None;
     loop {
-        let request = CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), About::Cluster);
-        let answer = session.client.call(request).await?;
-        let page: PrintedPage = answer.read()?;
+        let request = CliRequest::new(Method::GET, path(&session, &args, cursor.as_deref()), Subject::Cluster);
+        let response = session.client.call(request).await?;
+        let page: PrintedPage = response.read()?;
         match session.output.format {
-            Format::Json => session.output.json(&answer.body)?,
+            Format::Json => session.output.json(&response.body)?,
             format => session.output.bytes(&lines(page.entries, format)?)?,
         }
         cursor = page.cursor;
@@ -70,13 +69,13 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
             }
             (Some(key), _) => lines.extend_from_slice(key.as_bytes()),
             (None, Some(encoded)) if format == Format::Raw => {
-                lines.extend(STANDARD.decode(&encoded).map_err(nonsense)?)
+                lines.extend(STANDARD.decode(&encoded).map_err(invalid_response)?)
             }
             (None, Some(encoded)) => {
-                note("A key that is no text is shown in base64; --output raw writes it as it is.");
+                progress_message("A key that is not UTF-8 is shown in base64; --output raw prints its bytes.");
                 lines.extend_from_slice(encoded.as_bytes());
             }
-            (None, None) => return Err(nonsense("an entry without a key")),
+            (None, None) => return Err(invalid_response("an entry without a key")),
         }
         lines.push(b'\n');
     }
@@ -88,8 +87,8 @@ fn needs_quotes(key: &str) -> bool {
     key.starts_with('"') || key.chars().any(char::is_control)
 }
 
-fn nonsense(what: impl ToString) -> Failure {
-    Failure::new(Exit::Error, "The answer makes no sense", what.to_string())
+fn invalid_response(what: impl ToString) -> Failure {
+    Failure::new(Exit::Error, "Invalid response", what.to_string())
 }
 
 #[cfg(test)]
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_breaks_its_line_or_reaches_the_terminal_as_a_command() {
+    fn keys_with_control_characters_are_quoted() {
         let shown = |key: &str, format| {
             let row = PrintedRow { key: Some(key.into()), key_b64: None };
             String::from_utf8(lines(vec![row], format).unwrap()).unwrap()
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_has_a_line() {
+    fn prints_one_key_per_line() {
         let page = || -> PrintedPage {
             serde_json::from_str(
                 r#"{"ns":"default","entries":[{"key":"a b"},{"key_b64":"/w=="}],"cursor":null}"#,

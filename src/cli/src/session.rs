@@ -1,4 +1,4 @@
-//! What all commands that talk to a cluster share: the global flags, a client and an output.
+//! State shared by all commands that connect to a cluster: the global flags, the client and the output.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,21 +8,21 @@ use tokio::time::Instant;
 
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
-use crate::output::{Format, Output, note};
+use crate::output::{Format, Output, progress_message};
 use crate::token;
 use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
 use quorate_common::config::units;
 
-/// How long a data command may take by default.
+/// The default timeout of a data command.
 const DATA_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// How long to wait for a change of the cluster by default.
+/// The default timeout for a cluster change.
 const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// Flags of every command.
+/// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Of every command")]
-pub(crate) struct Global {
-    /// HTTP address of a node; give several and the next is tried when one is down [default: http://127.0.0.1:7070]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct GlobalArgs {
+    /// HTTP address of a node; repeat it to fail over when one is down [default: http://127.0.0.1:7070]
     #[arg(
         long = "endpoint",
         value_name = "URL",
@@ -36,34 +36,34 @@ pub(crate) struct Global {
     /// File with the access token; QUORATE_TOKEN may hold the token itself
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// How long to wait, such as 500ms or 30s [default: 5s; for changes of the cluster 30s without progress]
+    /// Timeout, such as 500ms or 30s [default: 5s; for cluster changes, 30s without progress]
     #[arg(long, value_name = "TIME", global = true, value_parser = positive_duration)]
     timeout: Option<Duration>,
-    /// How fresh a read must be
+    /// Read consistency level
     #[arg(long, global = true, value_enum, default_value_t)]
     consistency: ConsistencyArg,
-    /// How to print results
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
     #[command(flatten)]
     tls: TlsFlags,
 }
 
-/// How fresh a read must be.
+/// The read consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 enum ConsistencyArg {
     /// Sees every write acknowledged before it began
     #[default]
     Linearizable,
-    /// The same, but trusts the leader's lease and the nodes' clocks
+    /// Like linearizable, but relies on the leader's lease and the nodes' clocks
     Lease,
-    /// Whatever the asked node has
+    /// Reads the contacted node's replica, which may be stale
     Local,
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
     let time = units::duration(text)?;
-    if time.is_zero() { Err("it must be above zero".into()) } else { Ok(time) }
+    if time.is_zero() { Err("the duration must be greater than zero".into()) } else { Ok(time) }
 }
 
 /// The client, the output and the settings of one command.
@@ -75,38 +75,39 @@ pub(crate) struct ApiSession {
     pub(crate) output: Output,
     /// How long to wait for a change of the cluster.
     pub(crate) change_timeout: Duration,
-    /// Whether the user has said how long to wait.
+    /// Whether the user set `--timeout`.
     has_timeout: bool,
     consistency: ConsistencyArg,
 }
 
-/// The wait for a long change. It shows progress, and ends at the user's timeout or else after a while without any.
+/// Tracks the wait for a long-running change and prints its progress. The wait ends at the user's timeout or,
+/// without one, after a period without progress.
 #[derive(Debug)]
 pub(crate) struct ChangeWait {
     until: Instant,
-    after_progress: Option<Duration>,
+    idle_timeout: Option<Duration>,
     shown: String,
 }
 
 impl ChangeWait {
-    /// Takes how far the change is. Returns whether to wait on.
-    pub(crate) fn goes_on(&mut self, progress: &str) -> bool {
+    /// Prints `progress` if it changed. Returns whether to keep waiting.
+    pub(crate) fn keep_waiting(&mut self, progress: &str) -> bool {
         if progress != self.shown {
-            note(progress);
+            progress_message(progress);
             progress.clone_into(&mut self.shown);
-            self.until = self.after_progress.map_or(self.until, |more| Instant::now() + more);
+            self.until = self.idle_timeout.map_or(self.until, |more| Instant::now() + more);
         }
         Instant::now() < self.until
     }
 }
 
 impl ApiSession {
-    /// Creates a session from these flags. It does not connect yet.
+    /// Creates a session from these flags, without connecting.
     ///
     /// # Errors
-    /// Fails if a file for TLS cannot be used, or if the file of the token cannot be read or holds no token.
-    pub(crate) fn new(global: Global) -> Result<Self, Failure> {
-        let token = token::authorization(global.token_file.as_deref(), std::env::var_os(token::VARIABLE))?;
+    /// Fails if a TLS file cannot be used, or the token file cannot be read or contains no token.
+    pub(crate) fn new(global: GlobalArgs) -> Result<Self, Failure> {
+        let token = token::authorization(global.token_file.as_deref(), std::env::var_os(token::TOKEN_ENV))?;
         let mut endpoints = global.endpoints;
         if endpoints.is_empty() {
             endpoints.push(ENDPOINT_DEFAULT.to_owned());
@@ -122,13 +123,13 @@ impl ApiSession {
         })
     }
 
-    /// Begins to wait for a change of the cluster.
+    /// Starts waiting for a cluster change.
     pub(crate) fn change_wait(&self) -> ChangeWait {
-        let after_progress = (!self.has_timeout).then_some(self.change_timeout);
-        ChangeWait { until: Instant::now() + self.change_timeout, after_progress, shown: String::new() }
+        let idle_timeout = (!self.has_timeout).then_some(self.change_timeout);
+        ChangeWait { until: Instant::now() + self.change_timeout, idle_timeout, shown: String::new() }
     }
 
-    /// Returns the query that asks for the user's consistency.
+    /// Returns the query parameter for the selected consistency level.
     pub(crate) fn consistency_query(&self) -> &'static str {
         match self.consistency {
             ConsistencyArg::Linearizable => "consistency=linearizable",
@@ -143,16 +144,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn progress_prolongs_a_wait_unless_the_user_has_bounded_it() {
+    async fn progress_extends_wait_unless_timeout_is_explicit() {
         let second = Duration::from_secs(1);
-        for (after_progress, expected) in
+        for (idle_timeout, expected) in
             [(Some(3 * second), [true, true, true, false]), (None, [true, false, false, false])]
         {
             let mut wait =
-                ChangeWait { until: Instant::now() + 3 * second, after_progress, shown: String::new() };
+                ChangeWait { until: Instant::now() + 3 * second, idle_timeout, shown: String::new() };
             for (progress, expected) in ["one", "two", "two", "two"].into_iter().zip(expected) {
                 tokio::time::advance(2 * second).await;
-                assert_eq!(wait.goes_on(progress), expected, "{after_progress:?}");
+                assert_eq!(wait.keep_waiting(progress), expected, "{idle_timeout:?}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `quorate set KEY VALUE`.
+//! `quorate set KEY VALUE`: writes a key.
 
 use std::io::Read;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) struct SetArgs {
     key: KeyArgs,
     /// The value, stored as text; - reads it from stdin
     value: String,
-    /// Expire after this time, such as 30s [default: the namespace's]
+    /// TTL, such as 30s [default: the namespace's default TTL]
     #[arg(long, value_name = "TIME", value_parser = units::duration)]
     ttl: Option<Duration>,
     /// Only if the key has this version
@@ -56,12 +56,12 @@ pub(crate) async fn run(mut session: ApiSession, args: SetArgs) -> Result<(), Fa
     if let Some(version) = args.if_version {
         request = request.if_version(version);
     }
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Raw => session.output.line(&answer.read::<PrintedWrite>()?.version.to_string())?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Raw => session.output.line(&response.read::<PrintedWrite>()?.version.to_string())?,
         Format::Table => {
-            session.output.line(&format!("OK  version {}", answer.read::<PrintedWrite>()?.version))?;
+            session.output.line(&format!("OK  version {}", response.read::<PrintedWrite>()?.version))?;
         }
     }
     Ok(())
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_sent_as_it_was_given_whatever_its_numbers_and_order() {
+    fn json_is_sent_verbatim() {
         let given = r#"{"b":123456789012345678901234567890,"a":1.10,"a":1e400}"#;
         assert_eq!(body(given.into(), true, None).unwrap(), format!(r#"{{"value":{given}}}"#));
     }

@@ -1,4 +1,4 @@
-//! The signals that ask a process to stop.
+//! Handling of the termination signals.
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -10,7 +10,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Handles both signals. Without this, the system would end the process.
+    /// Installs handlers for both signals, which would otherwise terminate the process.
     pub(crate) fn new() -> std::io::Result<Self> {
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
         Ok(Self { terminate: signal(terminate)?, interrupt: signal(interrupt)? })

@@ -1,4 +1,4 @@
-//! Formats columns of text, and numbers for people.
+//! Formatting of text tables and human-readable numbers.
 
 /// The number of blanks between two columns.
 const GAP: usize = 2;
@@ -19,7 +19,7 @@ impl Table {
     }
 
     /// Makes a column at least this wide, so that it stays in place while its numbers change.
-    pub(crate) fn at_least(mut self, column: usize, width: usize) -> Self {
+    pub(crate) fn min_width(mut self, column: usize, width: usize) -> Self {
         self.widths[column] = self.widths[column].max(width);
         self
     }
@@ -49,13 +49,13 @@ impl Table {
 }
 
 /// Formats a number of bytes with a unit and about three digits: `512B`, `3.1G`.
-pub(crate) fn human(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let (number, unit) = scaled(bytes);
     format!("{number}{unit}")
 }
 
-/// Formats a number of bytes with its bound: `3.1/8.0G`, or `12.0M/8.0G` if the units differ.
-pub(crate) fn human_of(bytes: u64, max: u64) -> String {
+/// Formats a number of bytes with its limit: `3.1/8.0G`, or `12.0M/8.0G` if the units differ.
+pub(crate) fn format_usage(bytes: u64, max: u64) -> String {
     let ((number, unit), (number_max, unit_max)) = (scaled(bytes), scaled(max));
     let unit = if unit == unit_max { "" } else { unit };
     format!("{number}{unit}/{number_max}{unit_max}")
@@ -82,7 +82,7 @@ pub(crate) fn ids(ids: &[impl ToString]) -> String {
 }
 
 /// Formats a number. The text is empty if there is none.
-pub(crate) fn maybe(number: Option<u64>) -> String {
+pub(crate) fn format_optional(number: Option<u64>) -> String {
     number.map(|n| n.to_string()).unwrap_or_default()
 }
 
@@ -91,8 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_end_clean() {
-        let mut table = Table::new(&["ID", "NAME", "ZONE"]).at_least(1, 6);
+    fn columns_align_without_trailing_spaces() {
+        let mut table = Table::new(&["ID", "NAME", "ZONE"]).min_width(1, 6);
         table.row(vec!["1".into(), "a".into(), String::new()]);
         table.row(vec!["1000".into(), "b".into(), "eu".into()]);
         let expected = "ID    NAME    ZONE\n1     a       -\n1000  b       eu\n";
@@ -111,9 +111,9 @@ mod tests {
             (u64::MAX, "16384.0P"),
         ];
         for (bytes, text) in table {
-            assert_eq!(human(bytes), text);
+            assert_eq!(format_bytes(bytes), text);
         }
-        assert_eq!(human_of(3_328_599_654, 8 << 30), "3.1/8.0G");
-        assert_eq!(human_of(12 << 20, 8 << 30), "12.0M/8.0G");
+        assert_eq!(format_usage(3_328_599_654, 8 << 30), "3.1/8.0G");
+        assert_eq!(format_usage(12 << 20, 8 << 30), "12.0M/8.0G");
     }
 }

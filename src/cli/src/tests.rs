@@ -1,4 +1,4 @@
-//! The command line as a whole.
+//! Tests of command-line parsing.
 
 use crate::*;
 
@@ -7,7 +7,7 @@ fn parses(line: &str) -> bool {
 }
 
 #[test]
-fn the_command_line_is_sound() {
+fn clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
@@ -68,7 +68,7 @@ fn every_documented_command_parses() {
 }
 
 #[test]
-fn nonsense_is_refused() {
+fn invalid_command_lines_are_rejected() {
     let lines = [
         "quorate",
         "quorate get",

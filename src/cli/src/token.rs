@@ -1,5 +1,4 @@
-//! `quorate token`: manages the access tokens of clients. This module also finds the token that the program
-//! itself uses.
+//! `quorate token`: manages access tokens. This module also loads the token with which the CLI authenticates.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,10 +8,10 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::client::{CliAnswer, CliRequest};
-use crate::confirm::{ask, must_ask};
-use crate::error::{About, Exit, Failure};
-use crate::output::{Format, note};
+use crate::client::{CliResponse, CliRequest};
+use crate::confirm::{confirm, needs_confirmation};
+use crate::error::{Subject, Exit, Failure};
+use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
 use crate::table::Table;
 use quorate_net::auth::Secret;
@@ -22,37 +21,38 @@ use quorate_common::limits::TOKEN_BYTES_MAX;
 use quorate_common::api_types::TokenView;
 
 const TOKENS: &str = "/v1/tokens";
-/// The environment variable that may hold the token itself. There is no flag for it, because everybody can
-/// see the arguments of a process.
-pub(crate) const VARIABLE: &str = "QUORATE_TOKEN";
+/// The environment variable that may contain the token itself. There is no flag for it, because other users
+/// can see a process's arguments.
+pub(crate) const TOKEN_ENV: &str = "QUORATE_TOKEN";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it; it is never shown again
+    /// Create a token and print it; it is never shown again
     Create {
-        /// What to call it; no two tokens share a name
+        /// Unique name of the token
         #[arg(long)]
         name: String,
-        /// Name of its user in the Redis protocol [default: its name]
+        /// Username in the Redis protocol [default: the token's name]
         #[arg(long)]
         user: Option<String>,
-        /// What it allows, such as `read,write on default prefix user:`, `read on *`, `publish,subscribe on channels news.*`, `admin` or `metrics`; repeatable
+        /// Permission rule, such as `read,write on default prefix user:`, `read on *`, `publish,subscribe on
+        /// channels news.*`, `admin` or `metrics`; repeatable
         #[arg(long, value_name = "RULE", required = true)]
         allow: Vec<String>,
-        /// How long it is valid, such as 12h or 30d [default: until it is deleted]
+        /// Time until the token expires, such as 12h or 30d [default: never]
         #[arg(long, value_name = "TIME", value_parser = units::duration)]
         expires_in: Option<Duration>,
-        /// Most operations a second with it, through each node [default: no bound]
+        /// Rate limit in operations per second, per node [default: unlimited]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         operations_per_second: Option<u64>,
     },
     /// List the tokens, without their secrets
     List,
-    /// Delete a token: requests with it are refused from then on
+    /// Delete a token, which revokes its access
     Delete {
-        /// Its id or its name
+        /// Id or name of the token
         token: String,
-        /// Do not ask
+        /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -77,7 +77,7 @@ pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<()
     }
 }
 
-/// The fields that only the answer to a creation has, and the id.
+/// The response to creating a token: its id and its secret.
 #[derive(serde::Deserialize)]
 struct Created {
     id: String,
@@ -85,45 +85,45 @@ struct Created {
 }
 
 async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(), Failure> {
-    let request = CliRequest::new(Method::POST, TOKENS, About::Cluster).json(body);
-    let answer = session.client.call(request).await?;
+    let request = CliRequest::new(Method::POST, TOKENS, Subject::Cluster).json(body);
+    let response = session.client.call(request).await?;
     if session.output.format == Format::Json {
-        return Ok(session.output.json(&answer.body)?);
+        return Ok(session.output.json(&response.body)?);
     }
-    let Created { id, token } = answer.read()?;
-    note(&format!("token {id}: keep what follows, it is not shown again"));
+    let Created { id, token } = response.read()?;
+    progress_message(&format!("token {id}: save the following secret, it is not shown again"));
     Ok(session.output.line(&token)?)
 }
 
 async fn list(mut session: ApiSession) -> Result<(), Failure> {
-    let answer = all(&session).await?;
+    let response = fetch_tokens(&session).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Table | Format::Raw => {
-            session.output.line(&table(&answer.rows("tokens")?, clock::wall_ms()))?
+            session.output.line(&table(&response.rows("tokens")?, clock::wall_ms()))?
         }
     }
     Ok(())
 }
 
-async fn all(session: &ApiSession) -> Result<CliAnswer, Failure> {
-    session.client.call(CliRequest::new(Method::GET, TOKENS, About::Cluster)).await
+async fn fetch_tokens(session: &ApiSession) -> Result<CliResponse, Failure> {
+    session.client.call(CliRequest::new(Method::GET, TOKENS, Subject::Cluster)).await
 }
 
-async fn delete(mut session: ApiSession, wanted: &str, yes: bool) -> Result<(), Failure> {
-    let must_ask = must_ask(yes)?;
-    let tokens: Vec<TokenView> = all(&session).await?.rows("tokens")?;
-    let found = tokens.iter().find(|token| token.id == wanted || token.name == wanted).ok_or_else(|| {
-        Failure::new(Exit::NotFound, "No such token", format!("none has the id or name `{wanted}`"))
-            .ask("token list")
+async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<(), Failure> {
+    let must_confirm = needs_confirmation(yes)?;
+    let tokens: Vec<TokenView> = fetch_tokens(&session).await?.rows("tokens")?;
+    let found = tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
+        Failure::new(Exit::NotFound, "No such token", format!("no token has the id or name `{id_or_name}`"))
+            .suggest_command("token list")
     })?;
-    if must_ask {
-        ask(&format!("Token {} ({}, user {}) is refused from now on.", found.id, found.name, found.user))?;
+    if must_confirm {
+        confirm(&format!("Token {} ({}, user {}) will be revoked.", found.id, found.name, found.user))?;
     }
     let path = format!("{TOKENS}/{}", utf8_percent_encode(&found.id, NON_ALPHANUMERIC));
-    let answer = session.client.call(CliRequest::new(Method::DELETE, path, About::Cluster)).await?;
+    let response = session.client.call(CliRequest::new(Method::DELETE, path, Subject::Cluster)).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Table | Format::Raw => session.output.line(&format!("deleted {}", found.id))?,
     }
     Ok(())
@@ -133,21 +133,21 @@ async fn delete(mut session: ApiSession, wanted: &str, yes: bool) -> Result<(), 
 fn table(tokens: &[TokenView], now_ms: u64) -> String {
     let mut table = Table::new(&["ID", "NAME", "USER", "EXPIRES", "ALLOW"]);
     for token in tokens {
-        let expires = token.expires_ms.map_or_else(|| "never".to_owned(), |ends_ms| left(ends_ms, now_ms));
+        let expires = token.expires_ms.map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
         let first = [token.id.clone(), token.name.clone(), token.user.clone(), expires];
-        for (at, rule) in token.allow.iter().enumerate() {
+        for (index, rule) in token.allow.iter().enumerate() {
             let same = || " ".to_owned();
-            let cells = first.iter().map(|cell| if at == 0 { cell.clone() } else { same() });
+            let cells = first.iter().map(|cell| if index == 0 { cell.clone() } else { same() });
             table.row(cells.chain([rule.clone()]).collect());
         }
     }
     table.render()
 }
 
-/// Returns the time left until a moment, in its largest unit.
-fn left(ends_ms: u64, now_ms: u64) -> String {
+/// Formats the time until `expires_ms` in its largest unit.
+fn format_remaining(expires_ms: u64, now_ms: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let left_ms = ends_ms.saturating_sub(now_ms);
+    let left_ms = expires_ms.saturating_sub(now_ms);
     let unit = UNITS.iter().find(|(unit_ms, _)| left_ms >= *unit_ms);
     unit.map_or_else(|| "expired".to_owned(), |(unit_ms, name)| format!("in {}{name}", left_ms / unit_ms))
 }
@@ -165,7 +165,7 @@ pub(crate) fn authorization(
         (Some(file), _) => std::fs::read_to_string(file).map_err(|error| {
             Failure::usage("The token cannot be read", format!("{}: {error}", file.display()))
         })?,
-        (None, Some(variable)) => variable.into_string().map_err(|_| no_token())?,
+        (None, Some(variable)) => variable.into_string().map_err(|_| invalid_token())?,
         (None, None) => return Ok(None),
     };
     header(&Secret::new(secret.trim())).map(Some)
@@ -174,13 +174,13 @@ pub(crate) fn authorization(
 fn header(secret: &Secret) -> Result<HeaderValue, Failure> {
     let fits = (1..=TOKEN_BYTES_MAX).contains(&secret.expose().len());
     let value = HeaderValue::from_str(&format!("Bearer {}", secret.expose())).ok().filter(|_| fits);
-    let mut value = value.ok_or_else(no_token)?;
+    let mut value = value.ok_or_else(invalid_token)?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-fn no_token() -> Failure {
-    Failure::usage("This is no token", "a token is one line of letters, digits and signs")
+fn invalid_token() -> Failure {
+    Failure::usage("Invalid token", "a token is a single line of letters, digits and punctuation")
 }
 
 #[cfg(test)]
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_comes_before_the_variable_and_neither_is_shown() {
+    fn token_file_overrides_env_and_is_redacted() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from-file\n").unwrap();
         let both = authorization(Some(file.path()), Some("from-variable".into())).unwrap().unwrap();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_not_sent() {
+    fn malformed_tokens_are_rejected() {
         for bad in ["", " \n", "a\nb", &"x".repeat(TOKEN_BYTES_MAX + 1)] {
             let failure = authorization(None, Some(bad.into())).err();
             assert!(failure.is_some_and(|failure| failure.exit == Exit::Usage), "{bad}");
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_several_rules_takes_several_lines() {
+    fn table_has_one_line_per_rule() {
         let allow = vec!["read on default".into(), "metrics".into()];
         let token = TokenView {
             id: "1f".into(),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_told_in_its_largest_unit() {
+    fn remaining_time_uses_largest_unit() {
         let cases = [
             (0, "expired"),
             (999, "expired"),
@@ -233,8 +233,8 @@ mod tests {
             (7_200_000, "in 2h"),
             (172_800_000, "in 2d"),
         ];
-        for (ends_ms, text) in cases {
-            assert_eq!(left(5 + ends_ms, 5), text);
+        for (expires_ms, text) in cases {
+            assert_eq!(format_remaining(5 + expires_ms, 5), text);
         }
     }
 }

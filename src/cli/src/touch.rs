@@ -1,4 +1,4 @@
-//! `quorate touch KEY --ttl TIME`.
+//! `quorate touch KEY --ttl TIME`: sets the TTL of a key.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use quorate_common::config::units;
 pub(crate) struct TouchArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Time from now until it expires, such as 30s
+    /// New TTL, such as 30s
     #[arg(long, value_name = "TIME", required = true, value_parser = units::duration)]
     ttl: Duration,
 }
@@ -24,9 +24,9 @@ pub(crate) struct TouchArgs {
 pub(crate) async fn run(mut session: ApiSession, args: TouchArgs) -> Result<(), Failure> {
     let body = json!({ "op": "touch", "ttl_ms": ms(args.ttl) });
     let request = args.key.request(Method::PATCH, "").json(&body);
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
+        Format::Json => session.output.json(&response.body)?,
         Format::Raw | Format::Table => session.output.line("OK")?,
     }
     Ok(())

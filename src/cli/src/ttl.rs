@@ -1,4 +1,4 @@
-//! `quorate ttl KEY`.
+//! `quorate ttl KEY`: prints the remaining TTL of a key.
 
 use hyper::Method;
 use serde::Deserialize;
@@ -15,7 +15,7 @@ pub(crate) struct TtlArgs {
 }
 
 #[derive(Debug, Deserialize)]
-struct Lifetime {
+struct TtlResponse {
     #[serde(default)]
     expires_in_ms: Option<u64>,
 }
@@ -23,11 +23,11 @@ struct Lifetime {
 /// Prints the time left, with `--output raw` in milliseconds. Prints `never` for a key without a deadline.
 pub(crate) async fn run(mut session: ApiSession, args: TtlArgs) -> Result<(), Failure> {
     let request = args.key.request(Method::GET, session.consistency_query());
-    let answer = session.client.call(request).await?;
+    let response = session.client.call(request).await?;
     if session.output.format == Format::Json {
-        return Ok(session.output.json(&answer.body)?);
+        return Ok(session.output.json(&response.body)?);
     }
-    let left = answer.read::<Lifetime>()?.expires_in_ms;
+    let left = response.read::<TtlResponse>()?.expires_in_ms;
     let raw = session.output.format == Format::Raw;
     Ok(session.output.line(&render(left, raw))?)
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seconds_for_people_milliseconds_for_scripts() {
+    fn prints_seconds_or_raw_milliseconds() {
         assert_eq!(render(Some(29_012), false), "29.012s");
         assert_eq!(render(Some(29_012), true), "29012");
         assert_eq!(render(None, true), "never");

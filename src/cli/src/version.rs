@@ -1,8 +1,8 @@
-//! `quorate version`.
+//! `quorate version`: prints the version and commit of the binary.
 
 use crate::error::Failure;
 use crate::output::{Format, Output};
-use quorate_node::version::{BOTH, COMMIT, VERSION};
+use quorate_node::version::{LONG_VERSION, COMMIT, VERSION};
 
 /// Prints version and commit.
 pub(crate) fn run(mut output: Output) -> Result<(), Failure> {
@@ -11,7 +11,7 @@ pub(crate) fn run(mut output: Output) -> Result<(), Failure> {
 
 fn text(format: Format, commit: &str) -> String {
     match format {
-        Format::Table => format!("quorate {BOTH}"),
+        Format::Table => format!("quorate {LONG_VERSION}"),
         Format::Raw => VERSION.to_owned(),
         Format::Json => {
             let commit = Some(commit).filter(|commit| !commit.is_empty());
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_gets_the_version_alone_or_both_as_json() {
+    fn raw_prints_version_and_json_adds_commit() {
         assert_eq!(text(Format::Raw, "abc"), VERSION);
         assert_eq!(text(Format::Json, "abc"), format!(r#"{{"commit":"abc","version":"{VERSION}"}}"#));
         assert_eq!(text(Format::Json, ""), format!(r#"{{"commit":null,"version":"{VERSION}"}}"#));

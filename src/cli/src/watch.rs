@@ -1,21 +1,21 @@
-//! `quorate watch`: prints what changes in keys, until it is ended.
+//! `quorate watch`: prints changes to keys until it is interrupted.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use crate::client::failure;
-use crate::error::{About, Failure, NAMESPACE_DEFAULT};
-use crate::output::{Format, note};
+use crate::error::{Subject, Failure, NAMESPACE_DEFAULT};
+use crate::output::{Format, progress_message};
 use crate::session::ApiSession;
-use quorate_client::ChangesOf;
+use quorate_client::WatchOptions;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {
-    /// Only keys that begin with this
+    /// Watch only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Their namespace
+    /// Namespace to watch
     #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
     ns: String,
     /// Do not print values
@@ -23,12 +23,12 @@ pub(crate) struct WatchArgs {
     keys_only: bool,
 }
 
-/// Prints a line for each change. When a connection is lost, goes on where it was, through any endpoint.
+/// Prints a line for each change. After a lost connection, resumes from its cursor on any endpoint.
 pub(crate) async fn run(mut session: ApiSession, args: WatchArgs) -> Result<(), Failure> {
-    let of = ChangesOf { prefix: args.prefix, values: !args.keys_only, ..ChangesOf::default() };
-    let mut changes = session.client.changes(&args.ns, of);
+    let options = WatchOptions { prefix: args.prefix, values: !args.keys_only, ..WatchOptions::default() };
+    let mut changes = session.client.changes(&args.ns, options);
     while !session.output.closed {
-        let event = changes.receive().await.map_err(|error| failure(error, false, &About::Cluster))?;
+        let event = changes.receive().await.map_err(|error| failure(error, false, &Subject::Cluster))?;
         let data = serde_json::from_str(&event.data).unwrap_or_default();
         print(&mut session, &event.name, data)?;
     }
@@ -42,23 +42,25 @@ fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Fa
             data["event"] = name.into();
             session.output.line(&data.to_string())?;
         }
-        ("reset", _) => note("Some changes were missed; read the keys again."),
+        ("reset", _) => progress_message("Some changes were missed; read the keys again."),
         (name, _) => session.output.line(&line(name, &data))?,
     }
     Ok(())
 }
 
-/// Returns a line for people: the event, the key and its value. Both are JSON, so that no key can break its line.
+/// Formats an event with its key and value. Both are printed as JSON, so that a key cannot contain a line
+/// break.
 fn line(name: &str, data: &Value) -> String {
-    let key = plain_or_bytes(data, "key", "key_b64").unwrap_or_else(|| data.clone());
-    match plain_or_bytes(data, "value", "value_b64") {
+    let key = text_or_base64(data, "key", "key_b64").unwrap_or_else(|| data.clone());
+    match text_or_base64(data, "value", "value_b64") {
         Some(value) => format!("{name} {key} {value}"),
         None => format!("{name} {key}"),
     }
 }
 
-/// Returns a field, or the text of its bytes. Bytes that are no text stay in base64.
-fn plain_or_bytes(data: &Value, plain: &str, bytes: &str) -> Option<Value> {
+/// Returns the field `plain` or, failing that, the decoded base64 field `bytes`. Data that is not UTF-8 stays
+/// in base64.
+fn text_or_base64(data: &Value, plain: &str, bytes: &str) -> Option<Value> {
     if let Some(value) = data.get(plain) {
         return Some(value.clone());
     }

@@ -1,14 +1,14 @@
-//! An application that keeps what it reads, and is told of changes. With `quorate demo` running:
+//! An example of client-side caching with invalidation. With `quorate demo` running:
 //!
 //! ```text
 //! cargo run --release --example near-cache
 //! ```
 
-#![allow(clippy::print_stdout, reason = "it is a program for people")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, ClientError, NearCache, NearOptions, Put};
+use quorate_client::{Client, ClientError, NearCache, NearCacheOptions, Put};
 
 /// How many users there are.
 const USERS: usize = 1000;
@@ -28,22 +28,22 @@ async fn main() -> Result<(), ClientError> {
     }
 
     let options =
-        NearOptions { prefix: "user:".into(), max_age: Duration::from_secs(3), ..NearOptions::default() };
+        NearCacheOptions { prefix: "user:".into(), max_age: Duration::from_secs(3), ..NearCacheOptions::default() };
     let cache = NearCache::new(client.clone(), options);
     let keys: Vec<String> = (0..USERS).map(name_of).collect();
-    let (began, mut reads, mut oldest) = (Instant::now(), 0, Duration::ZERO);
-    while began.elapsed() < MEASURED {
+    let (started, mut reads, mut oldest) = (Instant::now(), 0, Duration::ZERO);
+    while started.elapsed() < MEASURED {
         for key in &keys {
             oldest = oldest.max(cache.get(key).await?.age);
         }
         reads += keys.len();
-        // The task that hears of changes runs on this thread too.
+        // Yield, because the task that receives invalidations runs on this thread too.
         tokio::task::yield_now().await;
     }
-    let each_second = reads as f64 / began.elapsed().as_secs_f64() / 1e6;
+    let each_second = reads as f64 / started.elapsed().as_secs_f64() / 1e6;
     println!("{each_second:.1} million reads a second, none older than {} ms", oldest.as_millis());
 
-    // Somebody else changes a key.
+    // Change a key without going through the cache.
     let written = client.put(&keys[7], "Bob").await?;
     let changed = Instant::now();
     while cache.get(&keys[7]).await?.entry.map(|entry| entry.version) != Some(written.version) {

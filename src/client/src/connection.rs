@@ -1,4 +1,4 @@
-//! How a request reaches a node: over HTTP, with connections that all requests share.
+//! The client's transport: HTTP over a shared connection pool.
 
 use std::fmt;
 use std::io;
@@ -21,29 +21,29 @@ use tower::util::BoxCloneSyncService;
 
 /// How long a node may take to accept a connection, with the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection is kept that nobody uses. Nodes keep them longer.
+/// How long an idle connection stays in the pool. The nodes' own idle timeout is longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The body of an answer, as it comes.
-pub type AnswerBody = UnsyncBoxBody<Bytes, io::Error>;
+/// The streaming body of a response.
+pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 /// Connects to the host of a URI.
 type NodeConnector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, tower::BoxError>;
 
-/// Why there is no answer.
+/// A transport error: no response was received.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No connection could be made, so no byte was sent.
     #[error("{0}")]
-    Unreached(String),
+    Unreachable(String),
     /// The request, or a part of it, may have arrived.
     #[error("{0}")]
-    Unanswered(String),
+    NoResponse(String),
 }
 
-/// Sends requests to nodes. Implement it to bring connections of your own.
+/// Sends requests to nodes. Implement it to use a custom transport.
 pub trait PeerClient: fmt::Debug + Send + Sync {
-    /// Sends a request once. Its URI has the address of the node. The caller limits the time.
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<AnswerBody>, PeerError>>;
+    /// Sends a request once, to the node in its URI. The caller applies the timeout.
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>>;
 }
 
 /// Sends requests over HTTP/1.1, and over TLS for `https`.
@@ -53,12 +53,12 @@ pub struct HttpPeers {
 }
 
 impl HttpPeers {
-    /// Creates it without connections. Without `tls` no certificate is trusted.
+    /// Creates a transport with an empty connection pool. Without `tls`, no certificate is trusted.
     pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        let connector = HttpsConnector::from((tcp, tls.unwrap_or_else(trusting_nobody)));
+        let connector = HttpsConnector::from((tcp, tls.unwrap_or_else(tls_without_roots)));
         let connector = NodeConnector::new(Timeout::new(connector, CONNECT_TIMEOUT));
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -70,19 +70,19 @@ impl HttpPeers {
 }
 
 impl PeerClient for HttpPeers {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<AnswerBody>, PeerError>> {
-        let answer = self.http.request(request.map(Full::new));
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
+        let response = self.http.request(request.map(Full::new));
         Box::pin(async {
-            match answer.await {
-                Ok(answer) => Ok(answer.map(|body| body.map_err(io::Error::other).boxed_unsync())),
-                Err(error) if error.is_connect() => Err(PeerError::Unreached(innermost(&error))),
-                Err(error) => Err(PeerError::Unanswered(innermost(&error))),
+            match response.await {
+                Ok(response) => Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync())),
+                Err(error) if error.is_connect() => Err(PeerError::Unreachable(root_cause(&error))),
+                Err(error) => Err(PeerError::NoResponse(root_cause(&error))),
             }
         })
     }
 }
 
-fn trusting_nobody() -> Arc<ClientConfig> {
+fn tls_without_roots() -> Arc<ClientConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -91,7 +91,7 @@ fn trusting_nobody() -> Arc<ClientConfig> {
 }
 
 /// Returns the text of an error's innermost cause. hyper's own text hides the system's error.
-fn innermost(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

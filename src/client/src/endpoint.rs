@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_spelling_becomes_one_form() {
+    fn endpoints_are_normalised() {
         let good = [
             ("http://127.0.0.1:7070", "http://127.0.0.1:7070"),
             ("http://node-1:80/", "http://node-1:80"),
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_endpoints_are_rejected() {
         for bad in [
             "",
             "ftp://a:1",
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_in_that_form() {
+    fn default_endpoint_is_normalised() {
         assert_eq!(parse(ENDPOINT_DEFAULT).as_deref(), Ok(ENDPOINT_DEFAULT));
     }
 }

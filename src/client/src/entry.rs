@@ -1,4 +1,4 @@
-//! Entries as clients see them: read, and written.
+//! The client's types for reading and writing entries.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::{ClientError, OwnedLock};
 pub enum EntryValue {
     /// Text.
     Text(String),
-    /// JSON other than a string, as it was written: no digit of a number is lost. A list, set, sorted set or hash is an array or an
-    /// object.
+    /// Any JSON value except a string, kept verbatim so that numbers lose no precision. A list, set, sorted
+    /// set or hash is an array or an object.
     Json(Box<RawValue>),
     /// Bytes.
     Bytes(Bytes),
@@ -41,10 +41,10 @@ impl EntryValue {
         }
     }
 
-    /// Reads the value as JSON.
+    /// Deserialises the value as JSON.
     ///
     /// # Errors
-    /// If it is none, or not a `T`.
+    /// If the value is not valid JSON, or not a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         match self {
             Self::Text(text) => serde_json::from_value(text.as_str().into()),
@@ -80,11 +80,11 @@ impl From<Vec<u8>> for EntryValue {
 /// An entry that was read.
 #[derive(Debug, Clone)]
 pub struct FetchedEntry {
-    /// Its value.
+    /// The value.
     pub value: EntryValue,
-    /// Its version, which grows with each change.
+    /// The key's version, which increases with each change.
     pub version: u64,
-    /// The time that the key had left when it was read. `None`: it does not expire.
+    /// The remaining TTL at the time of the read. `None` if the key does not expire.
     pub expires_in: Option<Duration>,
 }
 
@@ -99,26 +99,26 @@ pub(crate) struct ReceivedEntry {
     expires_in_ms: Option<u64>,
 }
 
-/// Returns a key that came as text, or in base64 if it is none.
-pub fn key_of(key: Option<String>, key_b64: Option<String>) -> Option<Bytes> {
+/// Decodes a key that was sent as text or, if it is not valid UTF-8, as base64.
+pub fn decode_key(key: Option<String>, key_b64: Option<String>) -> Option<Bytes> {
     key.map(Bytes::from).or_else(|| BASE64.decode(key_b64?).ok().map(Bytes::from))
 }
 
 impl FetchedEntry {
     pub(crate) fn parse(body: &[u8]) -> Result<Self, ClientError> {
         let received: ReceivedEntry =
-            serde_json::from_slice(body).map_err(|error| senseless(&error.to_string()))?;
+            serde_json::from_slice(body).map_err(|error| invalid_entry(&error.to_string()))?;
         received.entry()
     }
 }
 
 impl ReceivedEntry {
-    /// Returns the version, which also comes with keys that are gone.
+    /// Returns the version, which is also present for removed keys.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns whether there is more than the version.
+    /// Returns whether this includes a value, rather than only a version.
     pub(crate) fn has_value(&self) -> bool {
         self.created_ms.is_some()
     }
@@ -128,7 +128,7 @@ impl ReceivedEntry {
         let value = match (self.value, self.value_b64) {
             (_, Some(encoded)) => EntryValue::Bytes(decoded(&encoded)?),
             (Some(value), None) if value.get().starts_with('"') => EntryValue::Text(
-                serde_json::from_str(value.get()).map_err(|error| senseless(&error.to_string()))?,
+                serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?,
             ),
             (Some(value), None) => EntryValue::Json(value),
             // `null` is JSON, too.
@@ -141,16 +141,16 @@ impl ReceivedEntry {
 
 fn decoded(encoded: &RawValue) -> Result<Bytes, ClientError> {
     let text: String = serde_json::from_str(encoded.get()).map_err(|_| {
-        senseless("a collection with members that are no text; read it over the Redis protocol")
+        invalid_entry("the collection has elements that are not UTF-8 text; read it over the Redis protocol")
     })?;
-    Ok(BASE64.decode(text).map_err(|error| senseless(&error.to_string()))?.into())
+    Ok(BASE64.decode(text).map_err(|error| invalid_entry(&error.to_string()))?.into())
 }
 
-fn senseless(detail: &str) -> ClientError {
+fn invalid_entry(detail: &str) -> ClientError {
     ClientError::Invalid(format!("the entry cannot be read: {detail}"))
 }
 
-/// A value to set, for how long, and under which condition.
+/// A write of one key: its value, TTL, tags and conditions.
 #[derive(Debug, Clone)]
 pub struct Put {
     value: EntryValue,
@@ -163,7 +163,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// Sets this value. The key expires by the settings of its namespace, or never if there are none.
+    /// Creates a write of this value. The namespace's TTL policy applies; without one, the key never expires.
     pub fn new(value: impl Into<EntryValue>) -> Self {
         Self {
             value: value.into(),
@@ -176,8 +176,8 @@ impl Put {
         }
     }
 
-    /// Sets the key only if it has not changed since this token was given.
-    pub(crate) fn filled(self, token: String) -> Self {
+    /// Attaches a fill token. The key is set only if it has not changed since the token was issued.
+    pub(crate) fn with_fill_token(self, token: String) -> Self {
         Self { fill: Some(token), ..self }
     }
 
@@ -186,25 +186,25 @@ impl Put {
         &self.value
     }
 
-    /// Sets this value as JSON.
+    /// Creates a write of this value, serialised as JSON.
     ///
     /// # Errors
-    /// If it has no JSON form.
+    /// If serialisation fails.
     pub fn json(value: &impl Serialize) -> serde_json::Result<Self> {
         Ok(Self::new(EntryValue::Json(serde_json::value::to_raw_value(value)?)))
     }
 
-    /// Lets the key expire after this time.
+    /// Sets the TTL.
     pub fn expires_in(self, time: Duration) -> Self {
         Self { expires_in: Some(time), ..self }
     }
 
-    /// Lets the value disappear as soon as somebody invalidates one of these tags.
+    /// Tags the value. Invalidating any of these tags removes it.
     pub fn tags<T: Into<String>>(self, tags: impl IntoIterator<Item = T>) -> Self {
         Self { tags: tags.into_iter().map(Into::into).collect(), ..self }
     }
 
-    /// Replaces only this version of the key.
+    /// Sets the key only if it currently has this version.
     pub fn if_version(self, version: u64) -> Self {
         Self { if_version: Some(version), ..self }
     }
@@ -214,8 +214,8 @@ impl Put {
         Self { if_absent: true, ..self }
     }
 
-    /// Sets the key only while this lock is held.
-    pub fn under(self, lock: &OwnedLock) -> Self {
+    /// Sets the key only if this lock is still held, by sending its fencing token.
+    pub fn fenced_by(self, lock: &OwnedLock) -> Self {
         Self { fence: Some(lock.header()), ..self }
     }
 
@@ -239,7 +239,7 @@ impl Put {
             EntryValue::Json(json) => (Some(&**json), None),
             EntryValue::Bytes(bytes) => (None, Some(BASE64.encode(bytes))),
         };
-        // Less than a millisecond is not no time.
+        // Round up, so that a TTL below one millisecond does not become zero.
         let ttl_ms = self.expires_in.map(|time| time.as_micros().div_ceil(1000) as u64);
         serde_json::to_string(&Body { value, value_b64, ttl_ms, tags: &self.tags }).map_err(invalid)
     }
@@ -251,10 +251,10 @@ impl<V: Into<EntryValue>> From<V> for Put {
     }
 }
 
-/// What a write did.
+/// The result of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub struct WrittenKey {
-    /// The key's version from now on.
+pub struct PutResult {
+    /// The key's new version.
     pub version: u64,
     /// Whether the key was absent before.
     pub created: bool,
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_read_as_what_it_is() {
+    fn values_are_parsed_by_type() {
         assert_eq!(value(r#"{"value":"a\nb","version":1}"#).text(), Some("a\nb"));
         assert_eq!(value(r#"{"value":{"n":1.10},"version":1}"#).bytes(), br#"{"n":1.10}"#);
         assert_eq!(value(r#"{"value":null,"version":1}"#).bytes(), b"null");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_says_what_it_sets() {
+    fn put_serialises_value_and_ttl() {
         let body = |put: Put| put.body().unwrap();
         assert_eq!(body("a\"b".into()), r#"{"value":"a\"b"}"#);
         assert_eq!(body(Put::json(&[1.5]).unwrap()), r#"{"value":[1.5]}"#);

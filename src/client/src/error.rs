@@ -1,10 +1,10 @@
-//! Why a request failed, and what that means for a write.
+//! Client errors, and whether a failed write may have been applied.
 
 use serde::Deserialize;
 
 use quorate_util::outcome::Outcome;
 
-/// The most characters of a plain text that are kept.
+/// The maximum number of characters kept from a non-JSON error body.
 const TEXT_MAX: usize = 200;
 
 /// Why a request failed.
@@ -13,17 +13,17 @@ pub enum ClientError {
     /// The request, an address or an option is not valid. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// No node took a connection. Nothing was sent.
+    /// No node accepted a connection. Nothing was sent.
     #[error("{endpoint}: {detail}")]
-    Unreached {
+    Unreachable {
         /// The last node that was tried.
         endpoint: String,
         /// The reason.
         detail: String,
     },
-    /// A node took the request, and gave no answer that makes sense.
+    /// The request was sent, but no valid response arrived.
     #[error("{endpoint}: {detail}")]
-    Unanswered {
+    NoResponse {
         /// The node.
         endpoint: String,
         /// What happened.
@@ -31,38 +31,38 @@ pub enum ClientError {
         /// Whether it was a write, which may have been applied.
         is_write: bool,
     },
-    /// The cluster refused the request.
+    /// The cluster rejected the request.
     #[error("{0}")]
-    Refused(Box<ReceivedProblem>),
+    Rejected(Box<ProblemDetails>),
 }
 
-/// What a node says about a request that it refuses (RFC 9457). Fields that it left out are empty.
+/// The problem details (RFC 9457) of a rejected request. Omitted fields are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, thiserror::Error)]
 #[serde(default)]
 #[error("{status} {title}: {detail}")]
-pub struct ReceivedProblem {
+pub struct ProblemDetails {
     /// The HTTP status.
     pub status: u16,
     /// The type, which ends in the name of the problem.
     pub r#type: String,
-    /// What went wrong, in short.
+    /// A short summary of the problem.
     pub title: String,
-    /// One more sentence.
+    /// An explanation of this occurrence.
     pub detail: String,
-    /// What happened to the write.
+    /// Whether the write may have been applied.
     pub outcome: Option<Outcome>,
-    /// The version that the key has, if that is the problem.
+    /// The key's current version, after a version mismatch.
     pub current_version: Option<u64>,
-    /// The token of the turn to fetch a missing key.
+    /// The fill token, if this client was granted the fill lease for a missing key.
     #[serde(skip)]
     pub fill: Option<String>,
-    /// Whether the key is known to be absent where it comes from, too.
+    /// Whether the key is negatively cached, that is, known to be missing at the origin.
     #[serde(skip)]
     pub is_known_absent: bool,
 }
 
-impl ReceivedProblem {
-    /// Reads the body of an answer with this status. Of a text in another format only the first line is kept.
+impl ProblemDetails {
+    /// Parses the body of an error response. If it is not JSON, only its first line is kept.
     pub(crate) fn parse(status: u16, body: &[u8]) -> Self {
         let of_text = |_| {
             let text = String::from_utf8_lossy(body);
@@ -79,31 +79,31 @@ impl ReceivedProblem {
 }
 
 impl ClientError {
-    /// Returns what became of the write, if the request was one. A read does nothing in any case.
+    /// Returns whether a failed write may have been applied. For a read this is always `NotApplied`.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Self::Unanswered { is_write: true, .. } => Outcome::Unknown,
-            Self::Refused(problem) => problem.outcome.unwrap_or(Outcome::NotApplied),
-            Self::Invalid(_) | Self::Unreached { .. } | Self::Unanswered { .. } => Outcome::NotApplied,
+            Self::NoResponse { is_write: true, .. } => Outcome::Unknown,
+            Self::Rejected(problem) => problem.outcome.unwrap_or(Outcome::NotApplied),
+            Self::Invalid(_) | Self::Unreachable { .. } | Self::NoResponse { .. } => Outcome::NotApplied,
         }
     }
 
-    /// Returns whether the condition of a write did not hold.
+    /// Returns whether the condition of a conditional write was not met.
     pub fn is_version_mismatch(&self) -> bool {
-        matches!(self, Self::Refused(problem) if problem.kind() == "version-mismatch")
+        matches!(self, Self::Rejected(problem) if problem.kind() == "version-mismatch")
     }
 
     /// Returns whether there is no such key.
     pub(crate) fn is_miss(&self) -> bool {
-        matches!(self, Self::Refused(problem) if problem.kind() == "miss")
+        matches!(self, Self::Rejected(problem) if problem.kind() == "miss")
     }
 
     /// Returns whether the same request may succeed later.
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::Invalid(_) => false,
-            Self::Unreached { .. } | Self::Unanswered { .. } => true,
-            Self::Refused(problem) => matches!(problem.status, 429 | 503 | 504),
+            Self::Unreachable { .. } | Self::NoResponse { .. } => true,
+            Self::Rejected(problem) => matches!(problem.status, 429 | 503 | 504),
         }
     }
 }
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_is_read_and_so_is_a_plain_text() {
+    fn parses_problem_json_and_plain_text() {
         let body = br#"{"type":"https://quorate.dev/problems/version-mismatch","title":"Version differs",
             "status":412,"detail":"it is 7","outcome":"not_applied","group":5,"current_version":7}"#;
-        let problem = ReceivedProblem::parse(412, body);
+        let problem = ProblemDetails::parse(412, body);
         assert_eq!((problem.kind(), problem.current_version), ("version-mismatch", Some(7)));
         assert_eq!(problem.to_string(), "412 Version differs: it is 7");
-        let text = ReceivedProblem::parse(400, b"this port speaks TLS: use https://\r\nmore");
+        let text = ProblemDetails::parse(400, b"this port speaks TLS: use https://\r\nmore");
         assert_eq!(text.detail, "this port speaks TLS: use https://");
-        assert_eq!(ReceivedProblem::parse(400, &[b'x'; 1000]).detail.len(), TEXT_MAX);
+        assert_eq!(ProblemDetails::parse(400, &[b'x'; 1000]).detail.len(), TEXT_MAX);
     }
 }

@@ -1,4 +1,5 @@
-//! A client for applications. With `default-features = false` the package is only this, without the server's dependencies.
+//! The Rust client library. With `default-features = false`, the package contains only this client, without
+//! the server's dependencies.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), quorate::client::ClientError> {
@@ -14,19 +15,19 @@
 //! # }
 //! ```
 //!
-//! Each request goes to the leader of its key's slot, and to another node if that one does not answer. It is sent again only if
-//! it certainly did nothing, or if a condition keeps it from being applied twice.
+//! Each request goes to the leader of its key's slot, and fails over to another node if that one does not
+//! respond. A request is retried only if it certainly had no effect, or if it cannot be applied twice.
 //!
-//! | Part | File |
+//! | Feature | Start at |
 //! |---|---|
-//! | What can be asked of keys | `mod.rs`, `entry.rs` |
-//! | Which nodes are asked, in which order, and when another one is | `call.rs`, `router.rs` |
-//! | How a request reaches a node | `peer.rs` |
-//! | What changes in keys | `changes.rs` |
-//! | Reads that fetch what is missing | `load.rs` |
-//! | Locks | `locks.rs` |
-//! | A cache inside the application that is never older than it says | `near.rs` |
-//! | Keys that are kept in another cluster, too | `mirror.rs` |
+//! | Reading and writing keys | `Client`, `Put` |
+//! | Routing and retries | `Router`, `ApiRequest` |
+//! | Custom transports | `PeerClient` |
+//! | Watching keys | `ChangeStream` |
+//! | Read-through | `Client::get_or_load` |
+//! | Distributed locks | `Client::acquire_lock` |
+//! | Client-side caching with bounded staleness | `NearCache` |
+//! | Mirroring to another cluster | `Mirror` |
 
 mod retry;
 mod watch;
@@ -49,48 +50,50 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 
-pub use self::retry::{ApiAnswer, ApiRequest};
-pub use self::watch::ReceivedEvent;
-pub use self::watch::{ChangeEvent, ChangeStream, ChangesOf, GoneCause};
+pub use self::retry::{ApiResponse, ApiRequest};
+pub use self::watch::RawEvent;
+pub use self::watch::{ChangeEvent, ChangeStream, WatchOptions, RemovalCause};
 pub use self::endpoint::{ENDPOINT_DEFAULT, parse as parse_endpoint};
-pub use self::entry::key_of;
-pub use self::entry::{EntryValue, FetchedEntry, Put, WrittenKey};
-pub use self::error::{ClientError, ReceivedProblem};
-pub use self::read_through::{OriginAnswer, OriginError};
+pub use self::entry::decode_key;
+pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult};
+pub use self::error::{ClientError, ProblemDetails};
+pub use self::read_through::{OriginResult, OriginError};
 pub use self::locks::OwnedLock;
-pub use self::mirror::{Mirror, MirrorFigures};
-pub use self::near_cache::{NearCache, NearOptions, NearRead};
-pub use self::connection::{AnswerBody, HttpPeers, PeerClient, PeerError};
+pub use self::mirror::{Mirror, MirrorStats};
+pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
+pub use self::connection::{ResponseBody, HttpPeers, PeerClient, PeerError};
 pub use self::router::{Router, SlotRouter};
 pub use quorate_util::outcome::Outcome;
 
 /// All characters except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The namespace of those who name none.
+/// The default namespace.
 const NAMESPACE: &str = "default";
-/// The header of a write that is made under a lock.
+/// The header with the fencing token of a write made under a lock.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
-/// The header with the token of a turn to fetch a missing key.
+/// The header with the fill token for a missing key.
 const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
-/// The header that says whether the answer comes from the cache (RFC 9211).
+/// The header that says whether the response came from the cache (RFC 9211).
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
-/// The header with the name of a write that is carried out once, however often it comes.
+/// The header with the idempotency key, by which the cluster deduplicates a retried write.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// A node waits for a key or a lock for this part of a request's time, so that another node can be asked.
-const WAIT_PARTS: u32 = 8;
-/// How long a request may take by default.
+/// A node waits for a key or a lock for the request timeout divided by this, which leaves time to try another
+/// node.
+const WAIT_DIVISOR: u32 = 8;
+/// The default request timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a client reaches its cluster.
+/// The connection options of a client.
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
-    /// Addresses of nodes, such as `10.0.0.1:7070` or `https://node-1:7070`. One that answers is enough.
+    /// Addresses of nodes, such as `10.0.0.1:7070` or `https://node-1:7070`. One reachable node is enough.
     pub endpoints: Vec<String>,
-    /// The access token, if the cluster wants one.
+    /// The access token, if the cluster requires authentication.
     pub token: Option<String>,
-    /// What is needed for `https` endpoints: the authorities to trust, and a certificate if nodes ask for one.
+    /// The TLS configuration for `https` endpoints: the trusted CAs, and a client certificate if nodes
+    /// require one.
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// How long a request may take, with all its attempts.
+    /// The request timeout, including all retries.
     pub timeout: Duration,
 }
 
@@ -114,7 +117,7 @@ impl Client {
     /// Creates a client for these nodes, with the default options. It connects with the first request.
     ///
     /// # Errors
-    /// If an address is not one.
+    /// If an address is malformed.
     pub fn connect<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Result<Self, ClientError> {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
         Self::new(ClientOptions { endpoints, ..ClientOptions::default() })
@@ -123,32 +126,32 @@ impl Client {
     /// Creates a client.
     ///
     /// # Errors
-    /// If an address is not one, there is none, or the token has characters that no token has.
+    /// If an address is malformed, no address is given, or the token contains invalid characters.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let endpoints: Result<Vec<_>, _> =
             options.endpoints.iter().map(|text| parse_endpoint(text)).collect();
         let endpoints = endpoints.map_err(ClientError::Invalid)?;
         if endpoints.is_empty() {
-            return Err(ClientError::Invalid("no endpoint is given".into()));
+            return Err(ClientError::Invalid("no endpoint is configured".into()));
         }
         let token = options.token.as_deref().map(bearer).transpose()?;
         let peers = Arc::new(HttpPeers::new(options.tls));
-        let plain = Self::with(Arc::new(endpoints.clone()), peers).token(token).timeout(options.timeout);
-        let router = Arc::new(SlotRouter::new(endpoints, plain.clone()));
-        Ok(Self { router, ..plain })
+        let seed_client = Self::from_parts(Arc::new(endpoints.clone()), peers).token(token).timeout(options.timeout);
+        let router = Arc::new(SlotRouter::new(endpoints, seed_client.clone()));
+        Ok(Self { router, ..seed_client })
     }
 
-    /// Creates a client with a choice of nodes, and a way to them, of your own.
-    pub fn with(router: Arc<dyn Router>, peers: Arc<dyn PeerClient>) -> Self {
+    /// Creates a client with a custom router and transport.
+    pub fn from_parts(router: Arc<dyn Router>, peers: Arc<dyn PeerClient>) -> Self {
         Self { router, peers, token: None, timeout: TIMEOUT, namespace: NAMESPACE.into() }
     }
 
-    /// Returns the same client with this value of the header `Authorization`.
+    /// Sets the value of the `Authorization` header.
     pub fn token(self, token: Option<HeaderValue>) -> Self {
         Self { token, ..self }
     }
 
-    /// Returns the same client with another time limit for requests.
+    /// Sets the request timeout.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
@@ -158,13 +161,13 @@ impl Client {
         Self { namespace: name.into(), ..self.clone() }
     }
 
-    /// Reads a key. Sees every write that was acknowledged before.
+    /// Reads a key. The read is linearizable: it sees every write that was acknowledged before it began.
     ///
     /// # Errors
-    /// If no node could answer in time, or the cluster refuses the request.
+    /// If no node responded in time, or the cluster rejected the request.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<FetchedEntry>, ClientError> {
         match self.call(&self.request(Method::GET, key.as_ref())).await {
-            Ok(answer) => FetchedEntry::parse(&answer.body).map(Some),
+            Ok(response) => FetchedEntry::parse(&response.body).map(Some),
             Err(error) if error.is_miss() => Ok(None),
             Err(error) => Err(error),
         }
@@ -175,7 +178,7 @@ impl Client {
     /// # Errors
     /// As for [`Self::get`], and [`ClientError::is_version_mismatch`] if the condition did not hold. [`ClientError::outcome`]
     /// says whether the write may have been applied.
-    pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<WrittenKey, ClientError> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, ClientError> {
         let put = put.into();
         let mut request = self.request(Method::PUT, key.as_ref()).json(&put.body()?);
         if let Some(version) = put.if_version {
@@ -193,35 +196,37 @@ impl Client {
         self.call(&request).await?.parse()
     }
 
-    /// Deletes a key. Returns whether it was there.
+    /// Deletes a key. Returns whether it existed.
     ///
     /// # Errors
     /// As for [`Self::put`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct IncrResponse {
             deleted: bool,
         }
-        let answer: Answer = self.call(&self.request(Method::DELETE, key.as_ref())).await?.parse()?;
-        Ok(answer.deleted)
+        let response: IncrResponse = self.call(&self.request(Method::DELETE, key.as_ref())).await?.parse()?;
+        Ok(response.deleted)
     }
 
-    /// Adds to the number that a key has, or to 0 if it is absent. Returns the sum. Counts once, whatever happens on the way.
+    /// Increments the key's integer value by `by`, starting from 0 if the key is absent. Returns the new
+    /// value. Retries never apply it twice.
     ///
     /// # Errors
-    /// As for [`Self::put`]. The cluster refuses it if the value is not an integer.
+    /// As for [`Self::put`]. The cluster rejects the request if the value is not an integer.
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, ClientError> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct IncrResponse {
             value: i64,
         }
         let body = json!({ "op": "incr", "by": by, "init": 0 });
-        let request = self.request(Method::PATCH, key.as_ref()).json(&body).once();
-        let answer: Answer = self.call(&request).await?.parse()?;
-        Ok(answer.value)
+        let request = self.request(Method::PATCH, key.as_ref()).json(&body).with_idempotency_key();
+        let response: IncrResponse = self.call(&request).await?.parse()?;
+        Ok(response.value)
     }
 
-    /// Lets everything disappear that has one of these tags. Takes as long for millions of keys as for one.
+    /// Invalidates all keys that have any of these tags. The time taken does not depend on the number of
+    /// keys.
     ///
     /// # Errors
     /// As for [`Self::put`].
@@ -233,7 +238,7 @@ impl Client {
         self.invalidate(&json!({ "ns": &*self.namespace, "tags": tags })).await
     }
 
-    /// Lets all keys disappear that begin so.
+    /// Invalidates all keys with this prefix.
     ///
     /// # Errors
     /// As for [`Self::put`].
@@ -242,32 +247,32 @@ impl Client {
     }
 
     async fn invalidate(&self, body: &serde_json::Value) -> Result<(), ClientError> {
-        let request = ApiRequest::new(Method::POST, "/v1/invalidate").json(body).repeatable();
+        let request = ApiRequest::new(Method::POST, "/v1/invalidate").json(body).idempotent();
         self.call(&request).await.map(drop)
     }
 
     /// Returns the name of the client's namespace.
-    pub fn name(&self) -> &str {
+    pub fn namespace_name(&self) -> &str {
         &self.namespace
     }
 
-    /// Makes a namespace, if there is none of this name. It needs the right `admin`.
+    /// Creates a namespace unless it exists. Requires the `admin` permission.
     ///
     /// # Errors
     /// As for [`Self::put`].
-    pub async fn make_namespace(&self, name: &str) -> Result<(), ClientError> {
+    pub async fn create_namespace(&self, name: &str) -> Result<(), ClientError> {
         let path = format!("/v1/namespaces/{}", encode(name.as_bytes()));
         match self.call(&ApiRequest::new(Method::GET, path.as_str())).await {
-            Err(ClientError::Refused(problem)) if problem.kind() == "unknown-namespace" => {
-                self.call(&ApiRequest::new(Method::PUT, path).json(&json!({})).repeatable()).await.map(drop)
+            Err(ClientError::Rejected(problem)) if problem.kind() == "unknown-namespace" => {
+                self.call(&ApiRequest::new(Method::PUT, path).json(&json!({})).idempotent()).await.map(drop)
             }
             found => found.map(drop),
         }
     }
 
-    /// Follows what changes in keys from now on.
-    pub fn changes(&self, of: ChangesOf) -> ChangeStream {
-        ChangeStream::new(self.clone(), of)
+    /// Watches keys for changes.
+    pub fn changes(&self, options: WatchOptions) -> ChangeStream {
+        ChangeStream::new(self.clone(), options)
     }
 
     /// Returns a request for a key.
@@ -278,7 +283,7 @@ impl Client {
     /// Returns a request for a key with a query.
     fn request_with(&self, method: Method, key: &[u8], query: &str) -> ApiRequest {
         let path = format!("/v1/kv/{}/{}{query}", encode(self.namespace.as_bytes()), encode(key));
-        ApiRequest::new(method, path).about_key(key)
+        ApiRequest::new(method, path).routing_key(key)
     }
 }
 
@@ -289,7 +294,7 @@ pub fn encode(bytes: &[u8]) -> String {
 
 fn bearer(token: &str) -> Result<HeaderValue, ClientError> {
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-        .map_err(|_| ClientError::Invalid("the token has characters that no token has".into()))?;
+        .map_err(|_| ClientError::Invalid("the token contains invalid characters".into()))?;
     value.set_sensitive(true);
     Ok(value)
 }

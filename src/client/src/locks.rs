@@ -1,4 +1,5 @@
-//! Locks with fences: one owner at a time, and writes that count only while it is the owner.
+//! Distributed locks with fencing tokens: one owner at a time, whose fenced writes succeed only while it
+//! holds the lock.
 
 use std::time::Duration;
 
@@ -7,39 +8,39 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{ApiRequest, Client, ClientError, WAIT_PARTS, encode};
+use crate::{ApiRequest, Client, ClientError, WAIT_DIVISOR, encode};
 
-/// A lock that its owner holds.
+/// An acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct OwnedLock {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// Who holds it.
+    /// The lock's owner.
     pub owner: String,
-    /// Grows with each owner. See [`Put::under`](crate::Put::under).
+    /// The fencing token, which increases with each new owner. See [`Put::fenced_by`](super::Put::fenced_by).
     pub fence: u64,
     expires_in_ms: u64,
 }
 
 impl OwnedLock {
-    /// Returns how long the lock was held when the answer was made.
+    /// Returns the lock's remaining TTL at the time of the response.
     pub fn expires_in(&self) -> Duration {
         Duration::from_millis(self.expires_in_ms)
     }
 
-    /// Returns the header of writes that are made under the lock.
+    /// Returns the value of the fencing header for writes under this lock.
     pub(crate) fn header(&self) -> String {
         format!("{}={}", encode(self.name.as_bytes()), self.fence)
     }
 }
 
 impl Client {
-    /// Takes a lock for this time, or prolongs it if `owner` has it already. Waits while somebody else has it. Returns `None` if
-    /// that takes longer than `wait`. Owners need names that no other one has, such as a random one for each process.
+    /// Acquires a lock for `ttl`, or extends it if `owner` already holds it. Waits up to `wait` while another
+    /// owner holds it, then returns `None`. Each owner needs a unique name, such as a random one per process.
     ///
     /// # Errors
     /// As for [`Self::put`].
-    pub async fn take_lock(
+    pub async fn acquire_lock(
         &self,
         name: &str,
         owner: &str,
@@ -49,13 +50,13 @@ impl Client {
         let body = json!({ "owner": owner, "ttl_ms": ttl.as_millis() as u64 });
         let until = Instant::now() + wait;
         loop {
-            let left = until.saturating_duration_since(Instant::now()).min(self.timeout / WAIT_PARTS);
+            let left = until.saturating_duration_since(Instant::now()).min(self.timeout / WAIT_DIVISOR);
             let query =
                 if left.is_zero() { String::new() } else { format!("?wait={}ms", left.as_millis() + 1) };
             let request = ApiRequest::new(Method::PUT, self.lock_path(name) + &query).json(&body);
-            match self.call(&request.repeatable()).await {
-                Ok(answer) => return answer.parse().map(Some),
-                Err(ClientError::Refused(problem)) if problem.kind() == "locked" => {
+            match self.call(&request.idempotent()).await {
+                Ok(response) => return response.parse().map(Some),
+                Err(ClientError::Rejected(problem)) if problem.kind() == "locked" => {
                     if Instant::now() >= until {
                         return Ok(None);
                     }
@@ -65,18 +66,18 @@ impl Client {
         }
     }
 
-    /// Gives a lock back. Returns whether it was still held.
+    /// Releases a lock. Returns whether the owner still held it.
     ///
     /// # Errors
     /// As for [`Self::put`].
     pub async fn release_lock(&self, lock: &OwnedLock) -> Result<bool, ClientError> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct ReleaseResponse {
             released: bool,
         }
         let path = format!("{}?owner={}", self.lock_path(&lock.name), encode(lock.owner.as_bytes()));
-        let answer: Answer = self.call(&ApiRequest::new(Method::DELETE, path).repeatable()).await?.parse()?;
-        Ok(answer.released)
+        let response: ReleaseResponse = self.call(&ApiRequest::new(Method::DELETE, path).idempotent()).await?.parse()?;
+        Ok(response.released)
     }
 
     fn lock_path(&self, name: &str) -> String {

@@ -1,6 +1,7 @@
-//! Keeps the keys of one cluster in another one, too. What makes both equal is in `src/node/mirrored.rs`: states of keys that
-//! may come twice and in any order. So this part only has to carry each state that has changed, sooner or later. It may die at
-//! any time, and two of them may do the same work.
+//! Asynchronous mirroring of keys from one cluster to another.
+//!
+//! The destination merges key states idempotently and in any order, so the mirror only has to deliver each
+//! changed state eventually. It may crash at any time, and two mirrors may do the same work.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -18,65 +19,65 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::watch::ReceivedEvent;
-use crate::entry::key_of;
-use crate::{ApiAnswer, ApiRequest, ChangeStream, ChangesOf, Client, ClientError, encode};
+use crate::watch::RawEvent;
+use crate::entry::decode_key;
+use crate::{ApiResponse, ApiRequest, ChangeStream, WatchOptions, Client, ClientError, encode};
 use quorate_util::clock;
 
-/// The number of keys whose states are in an answer.
+/// The header with the number of key states in a response.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
-/// Most keys that are carried together.
-const KEYS_TOGETHER: usize = 500;
-/// Pages of keys that are carried at once while everything is copied.
-const PAGES_AT_ONCE: usize = 8;
-/// Pause before something is tried again that a cluster could not do.
+/// The maximum number of keys in a batch.
+const BATCH_KEYS_MAX: usize = 500;
+/// The number of pages in flight during a full copy.
+const PAGES_IN_FLIGHT: usize = 8;
+/// The delay before retrying after a temporary error.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How often it is confirmed that nothing is missing.
+/// The interval of the change feed's progress events.
 const PROGRESS: Duration = Duration::from_millis(250);
-/// How often the other cluster is told how far the mirror is.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+/// How often the mirror's cursor is saved in the destination cluster.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a mirror has done.
+/// The statistics of a mirror.
 #[derive(Debug, Default)]
-pub struct MirrorFigures {
-    /// States that the other cluster took.
-    pub taken: AtomicU64,
-    /// States that were older than what it had.
+pub struct MirrorStats {
+    /// Key states that the destination applied.
+    pub applied: AtomicU64,
+    /// Key states that the destination skipped because it had newer ones.
     pub older: AtomicU64,
-    /// Copies of all keys that were begun.
+    /// Full copies started.
     pub copies: AtomicU64,
-    /// Everything was carried that had changed by then, in ns of the boot clock. 0 before a copy is whole.
-    carried_ns: AtomicU64,
+    /// All changes up to this boot clock time, in ns, have been mirrored. 0 until a full copy is complete.
+    mirrored_ns: AtomicU64,
 }
 
-impl MirrorFigures {
-    /// Returns how far the other cluster is behind. `None` while the first copy is under way.
+impl MirrorStats {
+    /// Returns how far the destination lags behind the source. `None` during the first full copy.
     pub fn lag(&self) -> Option<Duration> {
-        let carried_ns = Some(self.carried_ns.load(Relaxed)).filter(|carried_ns| *carried_ns > 0)?;
-        Some(Duration::from_nanos(clock::boot_ns().saturating_sub(carried_ns)))
+        let mirrored_ns = Some(self.mirrored_ns.load(Relaxed)).filter(|mirrored_ns| *mirrored_ns > 0)?;
+        Some(Duration::from_nanos(clock::boot_ns().saturating_sub(mirrored_ns)))
     }
 }
 
-/// Carries a namespace's keys from one cluster to another.
+/// Mirrors a namespace's keys from one cluster to another.
 #[derive(Debug)]
 pub struct Mirror {
     from: Client,
     to: Client,
     prefix: String,
     from_id: String,
-    /// The key under which the other cluster keeps how far the mirror is, and the namespace of such keys.
-    saved_as: (String, Client),
-    figures: MirrorFigures,
+    /// The key under which the destination stores the mirror's cursor, and a client for that key's namespace.
+    cursor_key: (String, Client),
+    stats: MirrorStats,
 }
 
-/// The answer about a cluster.
+/// A cluster's id, and its namespace for mirror cursors.
 #[derive(Deserialize)]
 struct MirroredCluster {
     cluster_id: String,
     cursors: String,
 }
 
-/// What became of states.
+/// The result of merging a batch of key states.
 #[derive(Deserialize)]
 struct Merged {
     taken: u64,
@@ -90,7 +91,7 @@ struct KeysPage {
     cursor: Option<String>,
 }
 
-/// A key, and when it was deleted.
+/// A key, with the time and version of its deletion if it was deleted.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct NamedKey {
@@ -100,132 +101,132 @@ struct NamedKey {
     time_ms: u64,
 }
 
-/// A key in base64, with the time and the version of its deletion.
-type CarriedKeys = BTreeMap<String, Option<(u64, u64)>>;
+/// Maps base64 keys to the time and version of their deletion, if they were deleted.
+type KeyBatch = BTreeMap<String, Option<(u64, u64)>>;
 
 impl NamedKey {
     fn encoded(self) -> Option<String> {
-        key_of(self.key, self.key_b64).map(|key| BASE64.encode(key))
+        decode_key(self.key, self.key_b64).map(|key| BASE64.encode(key))
     }
 }
 
 impl Mirror {
-    /// Creates a mirror of the keys that begin with `prefix`, in the namespaces of these clients.
+    /// Creates a mirror of the keys with `prefix`, between the namespaces of the two clients.
     ///
     /// # Errors
-    /// If a cluster does not answer, or if both are the same.
+    /// If a cluster is unreachable, or both clients point to the same cluster.
     pub async fn new(from: Client, to: Client, prefix: &str) -> Result<Self, ClientError> {
         let (source, target) = (cluster(&from).await?, cluster(&to).await?);
         if source.cluster_id == target.cluster_id {
-            return Err(ClientError::Invalid("both addresses are of the same cluster".into()));
+            return Err(ClientError::Invalid("the source and the destination are the same cluster".into()));
         }
-        let saved_as = format!("{}/{}/{prefix}", source.cluster_id, from.namespace);
-        let saved_as = (saved_as, to.namespace(&target.cursors));
-        let (prefix, figures) = (prefix.to_owned(), MirrorFigures::default());
-        let mirror = Self { from, to, prefix, from_id: source.cluster_id, saved_as, figures };
-        // Without any state, this makes the namespaces that the other cluster needs.
+        let cursor_key = format!("{}/{}/{prefix}", source.cluster_id, from.namespace);
+        let cursor_key = (cursor_key, to.namespace(&target.cursors));
+        let (prefix, stats) = (prefix.to_owned(), MirrorStats::default());
+        let mirror = Self { from, to, prefix, from_id: source.cluster_id, cursor_key, stats };
+        // Merging an empty batch creates the namespaces that the destination needs.
         mirror.merge(Bytes::new()).await?;
         Ok(mirror)
     }
 
-    /// Returns what the mirror has done.
-    pub fn figures(&self) -> &MirrorFigures {
-        &self.figures
+    /// Returns the mirror's statistics.
+    pub fn stats(&self) -> &MirrorStats {
+        &self.stats
     }
 
-    /// Carries what changes, for ever. Goes on where the last mirror was, or copies everything first.
+    /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     ///
     /// # Errors
-    /// If a cluster refuses what the mirror needs.
+    /// If a cluster rejects a request with a permanent error.
     pub async fn run(&self) -> Result<(), ClientError> {
-        let (key, saved) = &self.saved_as;
-        let after = lasting(|| saved.get(key)).await?;
+        let (key, saved) = &self.cursor_key;
+        let after = retry_temporary(|| saved.get(key)).await?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
-        let mut is_whole = after.is_some();
-        let of = ChangesOf { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
-        let mut changes = self.from.changes(of);
-        changes.begin().await?;
+        let mut in_sync = after.is_some();
+        let options = WatchOptions { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
+        let mut changes = self.from.changes(options);
+        changes.ensure_connected().await?;
         loop {
-            if is_whole {
-                is_whole = self.follow(&mut changes).await?;
+            if in_sync {
+                in_sync = self.follow(&mut changes).await?;
             } else {
-                // What changes meanwhile is carried too, so that the past of the source need not be long.
-                self.figures.copies.fetch_add(1, Relaxed);
+                // Keep mirroring changes during the copy, so that the source need not retain a long history.
+                self.stats.copies.fetch_add(1, Relaxed);
                 let copy = std::pin::pin!(self.copy());
-                is_whole = self.follow_during(&mut changes, copy).await?;
+                in_sync = self.follow_during(&mut changes, copy).await?;
             }
         }
     }
 
-    /// Carries what changes. Returns `false` once everything has to be copied.
+    /// Mirrors changes. Returns `false` when a full copy is needed.
     async fn follow(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
         let mut saved = Instant::now();
-        while self.carry_next(changes).await? {
-            if let Some(known_ns) = changes.known_ns() {
-                self.figures.carried_ns.store(known_ns, Relaxed);
+        while self.mirror_next_batch(changes).await? {
+            if let Some(known_ns) = changes.caught_up_ns() {
+                self.stats.mirrored_ns.store(known_ns, Relaxed);
             }
-            if saved.elapsed() >= SAVE_EVERY
+            if saved.elapsed() >= SAVE_INTERVAL
                 && let Some(cursor) = changes.cursor()
             {
                 saved = Instant::now();
-                let (key, to) = &self.saved_as;
-                // Without it, the next mirror does some work again.
+                let (key, to) = &self.cursor_key;
+                // If saving fails, the next mirror only repeats some work.
                 let _ = to.put(key, cursor).await;
             }
         }
         Ok(false)
     }
 
-    /// Carries what changes until the copy is done. Returns whether it is whole.
+    /// Mirrors changes until the copy finishes. Returns `false` if another full copy is needed.
     async fn follow_during(
         &self,
         changes: &mut ChangeStream,
         mut copy: std::pin::Pin<&mut impl Future<Output = Result<(), ClientError>>>,
     ) -> Result<bool, ClientError> {
-        let mut is_whole = true;
+        let mut in_sync = true;
         loop {
-            let mut carried = std::pin::pin!(self.carry_next(changes));
+            let mut transfer = std::pin::pin!(self.mirror_next_batch(changes));
             tokio::select! {
-                carried = &mut carried => is_whole &= carried?,
+                transfer = &mut transfer => in_sync &= transfer?,
                 copied = &mut copy => {
                     copied?;
-                    // What it has taken from the stream does not come again.
-                    return Ok(carried.await? && is_whole);
+                    // Finish the batch in progress: the stream does not deliver its events again.
+                    return Ok(transfer.await? && in_sync);
                 }
             }
         }
     }
 
-    /// Carries the next changes. Returns `false` if everything has to be copied.
-    async fn carry_next(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
-        let (mut keys, mut is_whole) = (CarriedKeys::new(), true);
+    /// Mirrors the next batch of changes. Returns `false` if a full copy is needed.
+    async fn mirror_next_batch(&self, changes: &mut ChangeStream) -> Result<bool, ClientError> {
+        let (mut keys, mut in_sync) = (KeyBatch::new(), true);
         let mut next = Some(changes.receive().await?);
         while let Some(event) = next {
-            is_whole &= note(event, &mut keys)?;
-            next = if keys.len() < KEYS_TOGETHER { changes.received() } else { None };
+            in_sync &= add_event_key(event, &mut keys)?;
+            next = if keys.len() < BATCH_KEYS_MAX { changes.try_receive() } else { None };
         }
-        self.carry(keys, false).await?;
-        Ok(is_whole)
+        self.mirror_keys(keys, false).await?;
+        Ok(in_sync)
     }
 
-    /// Copies all keys, and removes those that are gone.
+    /// Copies all keys of the source, then removes those that exist only at the destination.
     async fn copy(&self) -> Result<(), ClientError> {
         self.each_page(&self.from, false).await?;
         self.each_page(&self.to, true).await
     }
 
-    /// Carries the states of all keys that a cluster has, or only that they are gone.
-    async fn each_page(&self, of: &Client, only_gone: bool) -> Result<(), ClientError> {
-        let mut carried = FuturesUnordered::new();
+    /// Mirrors the state of every key that the cluster `of` has. With `only_removed`, mirrors only removals.
+    async fn each_page(&self, of: &Client, only_removed: bool) -> Result<(), ClientError> {
+        let mut in_flight = FuturesUnordered::new();
         let mut cursor = None;
         loop {
-            let page = lasting(|| self.page(of, cursor.as_deref())).await?;
+            let page = retry_temporary(|| self.page(of, cursor.as_deref())).await?;
             let keys = page.entries.into_iter().filter_map(NamedKey::encoded).map(|key| (key, None));
-            carried.push(self.carry(keys.collect(), only_gone));
+            in_flight.push(self.mirror_keys(keys.collect(), only_removed));
             cursor = page.cursor;
-            while carried.len() >= PAGES_AT_ONCE || cursor.is_none() {
-                match carried.next().await {
-                    Some(carried) => carried?,
+            while in_flight.len() >= PAGES_IN_FLIGHT || cursor.is_none() {
+                match in_flight.next().await {
+                    Some(transfer) => transfer?,
                     None => return Ok(()),
                 }
             }
@@ -235,40 +236,40 @@ impl Mirror {
     async fn page(&self, of: &Client, cursor: Option<&str>) -> Result<KeysPage, ClientError> {
         let cursor = cursor.map_or(String::new(), |cursor| format!("&cursor={}", encode(cursor.as_bytes())));
         let (namespace, prefix) = (encode(of.namespace.as_bytes()), encode(self.prefix.as_bytes()));
-        let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={KEYS_TOGETHER}{cursor}");
+        let path = format!("/v1/kv/{namespace}?prefix={prefix}&values=false&limit={BATCH_KEYS_MAX}{cursor}");
         of.call(&ApiRequest::new(Method::GET, path)).await?.parse()
     }
 
-    /// Carries the states of these keys.
-    async fn carry(&self, mut keys: CarriedKeys, only_gone: bool) -> Result<(), ClientError> {
+    /// Reads the states of these keys from the source and merges them into the destination.
+    async fn mirror_keys(&self, mut keys: KeyBatch, only_removed: bool) -> Result<(), ClientError> {
         while !keys.is_empty() {
-            let states = lasting(|| self.states(&keys, only_gone)).await?;
+            let states = retry_temporary(|| self.states(&keys, only_removed)).await?;
             let count =
                 states.headers.get(KEYS).and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
-            let merged = lasting(|| self.merge(states.body.clone())).await?;
-            self.figures.taken.fetch_add(merged.taken, Relaxed);
-            self.figures.older.fetch_add(merged.older, Relaxed);
-            // Those behind had no room in the answer.
+            let merged = retry_temporary(|| self.merge(states.body.clone())).await?;
+            self.stats.applied.fetch_add(merged.taken, Relaxed);
+            self.stats.older.fetch_add(merged.older, Relaxed);
+            // The remaining keys did not fit into the response.
             keys = keys.into_iter().skip(count).collect();
         }
         Ok(())
     }
 
-    async fn states(&self, keys: &CarriedKeys, only_gone: bool) -> Result<ApiAnswer, ClientError> {
-        let wanted = keys.iter().map(|(key, deleted)| match deleted {
+    async fn states(&self, keys: &KeyBatch, only_removed: bool) -> Result<ApiResponse, ClientError> {
+        let requested = keys.iter().map(|(key, deleted)| match deleted {
             Some((time_ms, version)) => {
                 json!({ "key_b64": key, "deleted_ms": time_ms, "deleted_version": version })
             }
             None => json!({ "key_b64": key }),
         });
-        let body = json!({ "keys": wanted.collect::<Vec<_>>() });
-        let path = format!("/v1/mirror/{}/states?gone={only_gone}", encode(self.from.namespace.as_bytes()));
-        self.from.call(&ApiRequest::new(Method::POST, path).json(&body).repeatable()).await
+        let body = json!({ "keys": requested.collect::<Vec<_>>() });
+        let path = format!("/v1/mirror/{}/states?gone={only_removed}", encode(self.from.namespace.as_bytes()));
+        self.from.call(&ApiRequest::new(Method::POST, path).json(&body).idempotent()).await
     }
 
     async fn merge(&self, states: Bytes) -> Result<Merged, ClientError> {
         let path = format!("/v1/mirror/{}?from={}", encode(self.to.namespace.as_bytes()), self.from_id);
-        let request = ApiRequest::new(Method::POST, path).bytes(states).repeatable();
+        let request = ApiRequest::new(Method::POST, path).bytes(states).idempotent();
         self.to.call(&request).await?.parse()
     }
 }
@@ -278,15 +279,15 @@ async fn cluster(client: &Client) -> Result<MirroredCluster, ClientError> {
     client.call(&ApiRequest::new(Method::GET, path)).await?.parse()
 }
 
-/// Notes which key an event is about. Returns `false` if it may be any key.
-fn note(event: ReceivedEvent, keys: &mut CarriedKeys) -> Result<bool, ClientError> {
+/// Adds the event's key to `keys`. Returns `false` if the event may affect any key.
+fn add_event_key(event: RawEvent, keys: &mut KeyBatch) -> Result<bool, ClientError> {
     let deleted = match event.name.as_str() {
         "put" => None,
         "delete" => {
             let NamedKey { time_ms, version, .. } = event.parse()?;
             Some((time_ms, version))
         }
-        // The other cluster lets keys expire by itself, and has its own room.
+        // The destination expires and evicts keys independently.
         "expire" | "evict" | "progress" => return Ok(true),
         _ => return Ok(false),
     };
@@ -296,15 +297,15 @@ fn note(event: ReceivedEvent, keys: &mut CarriedKeys) -> Result<bool, ClientErro
     Ok(true)
 }
 
-/// Tries again until a cluster has an answer that lasts.
-async fn lasting<T, F>(ask: impl Fn() -> F) -> Result<T, ClientError>
+/// Retries `request` for as long as it fails with a temporary error.
+async fn retry_temporary<T, F>(request: impl Fn() -> F) -> Result<T, ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
     loop {
-        match ask().await {
+        match request().await {
             Err(error) if error.is_temporary() => sleep(RETRY_PAUSE).await,
-            answer => return answer,
+            result => return result,
         }
     }
 }

@@ -1,13 +1,14 @@
-//! A cache inside the application. What it returns is never older than the bound that was chosen, also when the connection is
-//! lost, the process was stopped, or the machine slept.
+//! The near cache: a client-side cache with bounded staleness. The limit holds even if the connection is
+//! lost, the process is paused or the machine is suspended.
 //!
-//! The cache follows what changes in the keys ([`ChangeStream`]), and each entry it keeps has to pass four checks:
-//! - Its key has not changed since the read was *sent*. A change takes away the entry, and also the place that waits for an
-//!   answer. So an answer that was overtaken by a change is not kept, whatever comes first.
-//! - Changes were followed without a gap since then.
-//! - Its own deadline has not passed.
-//! - Everything is known that had changed up to the bound ago. That a node confirms again and again. The time is counted from
-//!   when the *request* was sent, by a clock that goes on while the machine sleeps and that nobody can set.
+//! The cache watches the keys through a [`ChangeStream`], and serves an entry only if it passes four checks:
+//! - The key has not changed since the read was *sent*. A change removes the entry, or the placeholder of a
+//!   read in flight, so a response that races with a change is never cached.
+//! - The change feed has had no gap since then.
+//! - The entry has not expired.
+//! - The node's progress events confirm that all changes older than `max_age` have been received. That time
+//!   is measured from when the *request* was sent, on the boot clock, which runs during suspend and cannot be
+//!   set.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -19,60 +20,60 @@ use quick_cache::sync::Cache;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::{ChangeEvent, ChangeStream, ChangesOf, Client, ClientError, FetchedEntry, Put, WrittenKey};
+use crate::{ChangeEvent, ChangeStream, WatchOptions, Client, ClientError, FetchedEntry, Put, PutResult};
 use quorate_util::clock::boot_ns;
 
-/// What an entry takes beside its key and value, in bytes.
+/// The overhead of an entry in addition to its key and value, in bytes.
 const ENTRY_BYTES: u64 = 250;
-/// The size of an entry that the map expects.
+/// The estimated average size of an entry, used to size the map.
 const ENTRY_BYTES_EXPECTED: u64 = 500;
-/// Pause after the cluster refused to tell what changes.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before retrying after the watch failed.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What a near cache keeps.
+/// The options of a near cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NearOptions {
-    /// Keys that begin so are kept. Others are read from the cluster.
+pub struct NearCacheOptions {
+    /// Only keys with this prefix are cached. Others are always read from the cluster.
     pub prefix: String,
-    /// The bound: nothing is returned that is older. Nodes confirm about once a second that nothing has changed, so with much less
-    /// than two seconds entries have to be read again although they have not changed.
+    /// The maximum staleness of a read. Nodes confirm about once a second that nothing has changed, so well
+    /// below two seconds, unchanged entries have to be fetched again.
     pub max_age: Duration,
-    /// The most memory for entries, in bytes.
+    /// The memory limit for entries, in bytes.
     pub max_bytes: u64,
 }
 
-impl Default for NearOptions {
+impl Default for NearCacheOptions {
     fn default() -> Self {
         Self { prefix: String::new(), max_age: Duration::from_secs(3), max_bytes: 64 << 20 }
     }
 }
 
-/// What was read.
+/// The result of a near cache read.
 #[derive(Debug, Clone)]
 pub struct NearRead {
     /// The entry, or `None` if the key is absent.
     pub entry: Option<Arc<FetchedEntry>>,
-    /// The key was so at some moment since this long ago.
+    /// The maximum staleness: the result was current at some point within this time.
     pub age: Duration,
 }
 
-/// A cache of a client's entries.
+/// A client-side cache with invalidation and bounded staleness.
 #[derive(Debug)]
 pub struct NearCache {
     client: Client,
     shared: Arc<NearShared>,
-    /// Follows the changes until the cache is dropped.
+    /// The task that watches for changes. It is aborted when the cache is dropped.
     _follower: JoinSet<()>,
 }
 
 #[derive(Debug)]
 struct NearShared {
-    options: NearOptions,
+    options: NearCacheOptions,
     entries: Cache<Vec<u8>, NearEntry, EntryWeight>,
-    /// Entries that were read before, by the boot clock, are not followed.
+    /// Entries read before this boot clock time, in ns, are not covered by the change feed.
     followed_from_ns: AtomicU64,
-    /// Everything is known that had changed by then.
-    known_ns: AtomicU64,
+    /// All changes up to this boot clock time, in ns, have been received.
+    caught_up_ns: AtomicU64,
 }
 
 /// An entry, or the absence of one.
@@ -82,31 +83,31 @@ struct NearEntry {
     /// When the read was sent.
     read_ns: u64,
     /// When the key expires at the earliest.
-    ends_ns: u64,
+    expires_ns: u64,
 }
 
 #[derive(Debug, Clone)]
 struct EntryWeight;
 
 impl Weighter<Vec<u8>, NearEntry> for EntryWeight {
-    fn weight(&self, key: &Vec<u8>, kept: &NearEntry) -> u64 {
-        ENTRY_BYTES + (key.len() + kept.found.as_ref().map_or(0, |entry| entry.value.bytes().len())) as u64
+    fn weight(&self, key: &Vec<u8>, cached: &NearEntry) -> u64 {
+        ENTRY_BYTES + (key.len() + cached.found.as_ref().map_or(0, |entry| entry.value.bytes().len())) as u64
     }
 }
 
 impl NearCache {
-    /// Creates an empty cache, which follows the changes from now on. It needs a tokio runtime.
-    pub fn new(client: Client, options: NearOptions) -> Self {
+    /// Creates an empty cache and starts watching for changes. Must be called within a tokio runtime.
+    pub fn new(client: Client, options: NearCacheOptions) -> Self {
         let shared = Arc::new(NearShared::new(options));
         let progress = (shared.options.max_age / 4).clamp(Duration::from_millis(100), Duration::from_secs(1));
-        let of = ChangesOf { prefix: shared.options.prefix.clone(), values: false, progress, after: None };
+        let watch_options = WatchOptions { prefix: shared.options.prefix.clone(), values: false, progress, after: None };
         let mut follower = JoinSet::new();
-        follower.spawn(shared.clone().follow(client.changes(of)));
+        follower.spawn(shared.clone().follow(client.changes(watch_options)));
         Self { client, shared, _follower: follower }
     }
 
-    /// Reads a key: from memory if that is as fresh as the bound asks, or else from the cluster. Callers that miss the same key at
-    /// the same time share one request.
+    /// Reads a key from memory if the cached entry is within `max_age`, or else from the cluster. Concurrent
+    /// misses of the same key share one request.
     ///
     /// # Errors
     /// As for [`Client::get`].
@@ -122,29 +123,30 @@ impl NearCache {
         match shared.entries.get_value_or_guard_async(key).await {
             Ok(_) => match shared.read(key) {
                 Some(read) => Ok(read),
-                // What somebody else read has changed already.
+                // The entry that another caller fetched has already been invalidated.
                 None => Ok(self.fetch(key).await?.into_read()),
             },
             Err(guard) => {
                 let fetched = self.fetch(key).await?;
-                // If the key has changed meanwhile, its place is gone. The answer is good all the same.
+                // If the key changed meanwhile, the placeholder is gone and the insert fails. The response is
+                // still valid for this read.
                 let _ = guard.insert(fetched.clone());
                 Ok(fetched.into_read())
             }
         }
     }
 
-    /// Sets a key. What this cache returns from then on is not older than that.
+    /// Sets a key. Later reads through this cache see this write or a newer one.
     ///
     /// # Errors
     /// As for [`Client::put`].
-    pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<WrittenKey, ClientError> {
+    pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, ClientError> {
         let written = self.client.put(&key, put).await;
         self.shared.entries.remove(key.as_ref());
         written
     }
 
-    /// Deletes a key. What this cache returns from then on is not older than that.
+    /// Deletes a key. Later reads through this cache see this deletion or a newer write.
     ///
     /// # Errors
     /// As for [`Client::delete`].
@@ -158,8 +160,8 @@ impl NearCache {
         let read_ns = boot_ns();
         let found = self.client.get(key).await?.map(Arc::new);
         let left = found.as_ref().and_then(|entry| entry.expires_in);
-        let ends_ns = left.map_or(u64::MAX, |left| read_ns.saturating_add(left.as_nanos() as u64));
-        Ok(NearEntry { found, read_ns, ends_ns })
+        let expires_ns = left.map_or(u64::MAX, |left| read_ns.saturating_add(left.as_nanos() as u64));
+        Ok(NearEntry { found, read_ns, expires_ns })
     }
 }
 
@@ -172,39 +174,40 @@ impl NearEntry {
 }
 
 impl NearShared {
-    fn new(options: NearOptions) -> Self {
+    fn new(options: NearCacheOptions) -> Self {
         let items = options.max_bytes / ENTRY_BYTES_EXPECTED;
         Self {
             entries: Cache::with_weighter(items as usize, options.max_bytes, EntryWeight),
             followed_from_ns: AtomicU64::new(u64::MAX),
-            known_ns: AtomicU64::new(0),
+            caught_up_ns: AtomicU64::new(0),
             options,
         }
     }
 
-    /// Returns what is kept of a key if it passes all checks.
+    /// Returns the cached entry of a key if it passes all checks.
     fn read(&self, key: &[u8]) -> Option<NearRead> {
-        // This comes first. Keys that changed before that moment are gone by now, so the entry cannot miss a change.
-        let known_ns = self.known_ns.load(Acquire);
-        let kept = self.entries.get(key)?;
-        let age = self.check(&kept, known_ns, boot_ns())?;
-        Some(NearRead { entry: kept.found, age })
+        // Load this before the entry. Keys that changed before that time have been removed by now, so the
+        // entry cannot have missed such a change.
+        let caught_up_ns = self.caught_up_ns.load(Acquire);
+        let cached = self.entries.get(key)?;
+        let age = self.check(&cached, caught_up_ns, boot_ns())?;
+        Some(NearRead { entry: cached.found, age })
     }
 
     fn remove_unusable(&self, key: &[u8]) {
-        let known_ns = self.known_ns.load(Acquire);
-        self.entries.remove_if(key, |kept| self.check(kept, known_ns, boot_ns()).is_none());
+        let caught_up_ns = self.caught_up_ns.load(Acquire);
+        self.entries.remove_if(key, |cached| self.check(cached, caught_up_ns, boot_ns()).is_none());
     }
 
     /// Returns the age of an entry, or `None` if it may not be used.
-    fn check(&self, kept: &NearEntry, known_ns: u64, now_ns: u64) -> Option<Duration> {
-        let is_followed = kept.read_ns >= self.followed_from_ns.load(Acquire);
-        let age = Duration::from_nanos(now_ns.saturating_sub(known_ns.max(kept.read_ns)));
-        (is_followed && now_ns < kept.ends_ns && age <= self.options.max_age).then_some(age)
+    fn check(&self, cached: &NearEntry, caught_up_ns: u64, now_ns: u64) -> Option<Duration> {
+        let is_followed = cached.read_ns >= self.followed_from_ns.load(Acquire);
+        let age = Duration::from_nanos(now_ns.saturating_sub(caught_up_ns.max(cached.read_ns)));
+        (is_followed && now_ns < cached.expires_ns && age <= self.options.max_age).then_some(age)
     }
 
-    /// Forgets everything that was read before now.
-    fn begin_anew(&self) {
+    /// Invalidates all entries, including those of reads in flight.
+    fn reset(&self) {
         self.followed_from_ns.store(boot_ns(), Release);
         self.entries.clear();
     }
@@ -212,16 +215,16 @@ impl NearShared {
     async fn follow(self: Arc<Self>, mut changes: ChangeStream) {
         loop {
             match changes.next().await {
-                Ok(ChangeEvent::Put { key, .. } | ChangeEvent::Gone { key, .. }) => {
+                Ok(ChangeEvent::Put { key, .. } | ChangeEvent::Removed { key, .. }) => {
                     self.entries.remove(&key[..]);
                 }
                 Ok(ChangeEvent::Reset | ChangeEvent::Flushed { .. } | ChangeEvent::Invalidated) => {
-                    self.begin_anew()
+                    self.reset()
                 }
-                Ok(ChangeEvent::Progress) => self.known_ns.store(changes.known_ns().unwrap_or(0), Release),
+                Ok(ChangeEvent::Progress) => self.caught_up_ns.store(changes.caught_up_ns().unwrap_or(0), Release),
                 Err(error) => {
-                    tracing::debug!(%error, "the near cache is not told what changes");
-                    sleep(REFUSED_PAUSE).await;
+                    tracing::debug!(%error, "the near cache's watch failed");
+                    sleep(WATCH_RETRY_DELAY).await;
                 }
             }
         }

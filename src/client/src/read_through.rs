@@ -1,4 +1,5 @@
-//! Reads through the cache: one of all clients that miss a key fetches it, and the others wait for what it brings.
+//! Read-through with cache stampede protection: of all clients that miss a key, one fetches it from the
+//! origin and the others wait.
 
 use std::time::Duration;
 
@@ -7,53 +8,55 @@ use hyper::{HeaderMap, Method};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{CACHE_STATUS, Client, ClientError, EntryValue, FILL, FetchedEntry, Put, ReceivedProblem, WAIT_PARTS};
+use crate::{CACHE_STATUS, Client, ClientError, EntryValue, FILL, FetchedEntry, Put, ProblemDetails, WAIT_DIVISOR};
 
-/// How long fetching a key may take. Then another client fetches it, too.
-const LOAD_WITHIN: Duration = Duration::from_secs(10);
+/// The duration of the fill lease. After it, another client may fetch the key too.
+const FILL_LEASE: Duration = Duration::from_secs(10);
 
-/// What was found where a key comes from.
+/// The result of fetching a key from the origin.
 #[derive(Debug, Clone)]
-pub enum OriginAnswer {
-    /// A value to set.
+pub enum OriginResult {
+    /// A value to store.
     Value(Put),
-    /// Nothing. Nobody looks again for so long, unless the key is written or deleted.
+    /// The key does not exist at the origin. This is cached for the given time, or until the key is written
+    /// or deleted.
     Absent(Duration),
 }
 
-impl From<Put> for OriginAnswer {
+impl From<Put> for OriginResult {
     fn from(put: Put) -> Self {
         Self::Value(put)
     }
 }
 
-/// Why a key could not be had.
+/// The error of a read-through.
 #[derive(Debug, thiserror::Error)]
 pub enum OriginError<E> {
-    /// The cluster could not be asked.
+    /// The request to the cluster failed.
     #[error(transparent)]
     Client(ClientError),
-    /// Where the key comes from it could not be had.
+    /// Fetching the key from the origin failed.
     #[error("the key could not be loaded")]
     Load(#[source] E),
 }
 
-/// What a node answers about a key that may be missing.
-struct FillAnswer {
+/// The response to a read that also requests the fill lease.
+struct FillResponse {
     found: Option<FetchedEntry>,
-    /// The token, if this client has the turn.
+    /// The fill token, if this client was granted the fill lease.
     token: Option<String>,
     is_known_absent: bool,
 }
 
 impl Client {
-    /// Reads a key. If it is missing, `load` fetches it from where it comes from, and it is set for the next ones. Of all clients
-    /// that miss it at the same time one does that, and the others wait. A value that was loaded before the key was changed or
-    /// deleted is returned, but not set. Returns `None` if there is nothing where the key comes from.
+    /// Reads a key. On a miss, `load` fetches it from the origin and the value is stored. If several clients
+    /// miss at the same time, one loads and the others wait. If the key is changed or deleted during the
+    /// load, the loaded value is returned but not stored. Returns `None` if the key does not exist at the
+    /// origin.
     ///
     /// # Errors
-    /// If no node could answer, or `load` fails.
-    pub async fn get_or_load<E, L: Into<OriginAnswer>, F: Future<Output = Result<L, E>>>(
+    /// If no node could serve the request, or `load` fails.
+    pub async fn get_or_load<E, L: Into<OriginResult>, F: Future<Output = Result<L, E>>>(
         &self,
         key: impl AsRef<[u8]>,
         load: impl FnOnce() -> F,
@@ -61,56 +64,57 @@ impl Client {
         self.get_or_refresh(key, Duration::ZERO, load).await
     }
 
-    /// Does the same as [`Self::get_or_load`], and loads a key anew in this last part of its life. The others read it meanwhile.
+    /// Like [`Self::get_or_load`], but also reloads a key whose remaining TTL is below `refresh`. Other
+    /// clients read the old value meanwhile.
     ///
     /// # Errors
-    /// If no node could answer, or `load` fails while there is nothing to read.
-    pub async fn get_or_refresh<E, L: Into<OriginAnswer>, F: Future<Output = Result<L, E>>>(
+    /// If no node could serve the request, or `load` fails and there is no cached value.
+    pub async fn get_or_refresh<E, L: Into<OriginResult>, F: Future<Output = Result<L, E>>>(
         &self,
         key: impl AsRef<[u8]>,
         refresh: Duration,
         load: impl FnOnce() -> F,
     ) -> Result<Option<EntryValue>, OriginError<E>> {
-        let (key, until) = (key.as_ref(), Instant::now() + LOAD_WITHIN);
-        let FillAnswer { found, token, .. } = loop {
-            let answer = self.turn(key, refresh).await.map_err(OriginError::Client)?;
-            let is_over = answer.token.is_some() || Instant::now() >= until;
-            match answer.found {
-                Some(entry) if answer.token.is_none() => return Ok(Some(entry.value)),
-                None if answer.is_known_absent => return Ok(None),
-                _ if is_over => break answer,
+        let (key, until) = (key.as_ref(), Instant::now() + FILL_LEASE);
+        let FillResponse { found, token, .. } = loop {
+            let response = self.get_or_acquire_fill_lease(key, refresh).await.map_err(OriginError::Client)?;
+            let should_load = response.token.is_some() || Instant::now() >= until;
+            match response.found {
+                Some(entry) if response.token.is_none() => return Ok(Some(entry.value)),
+                None if response.is_known_absent => return Ok(None),
+                _ if should_load => break response,
                 _ => {}
             }
         };
         let loaded = match (load().await, found) {
             (Ok(loaded), _) => loaded.into(),
-            // It stays until its time is over.
+            // The refresh failed. Serve the cached value until it expires.
             (Err(_), Some(entry)) => return Ok(Some(entry.value)),
             (Err(error), None) => return Err(OriginError::Load(error)),
         };
-        let value = if let OriginAnswer::Value(put) = &loaded { Some(put.value().clone()) } else { None };
+        let value = if let OriginResult::Value(put) = &loaded { Some(put.value().clone()) } else { None };
         if let Some(token) = token {
-            // The caller has its value in any case, and the next one may set it.
+            // Ignore errors: the caller gets the value anyway, and the next reader can store it.
             let _ = match loaded {
-                OriginAnswer::Value(put) => self.put(key, put.filled(token)).await.map(drop),
-                OriginAnswer::Absent(ttl) => self.put_absent(key, ttl, token).await,
+                OriginResult::Value(put) => self.put(key, put.with_fill_token(token)).await.map(drop),
+                OriginResult::Absent(ttl) => self.put_absent(key, ttl, token).await,
             };
         }
         Ok(value)
     }
 
-    async fn turn(&self, key: &[u8], refresh: Duration) -> Result<FillAnswer, ClientError> {
-        let wait = (self.timeout / WAIT_PARTS).max(Duration::from_millis(1));
-        let [fill, wait, refresh] = [LOAD_WITHIN, wait, refresh].map(|time| time.as_millis());
+    async fn get_or_acquire_fill_lease(&self, key: &[u8], refresh: Duration) -> Result<FillResponse, ClientError> {
+        let wait = (self.timeout / WAIT_DIVISOR).max(Duration::from_millis(1));
+        let [fill, wait, refresh] = [FILL_LEASE, wait, refresh].map(|time| time.as_millis());
         let query = format!("?fill={fill}ms&wait={wait}ms&refresh={refresh}ms");
         match self.call(&self.request_with(Method::GET, key, &query)).await {
-            Ok(answer) => {
+            Ok(response) => {
                 let (found, token) =
-                    (Some(FetchedEntry::parse(&answer.body)?), text_of(&answer.headers, &FILL));
-                Ok(FillAnswer { found, token, is_known_absent: false })
+                    (Some(FetchedEntry::parse(&response.body)?), header_text(&response.headers, &FILL));
+                Ok(FillResponse { found, token, is_known_absent: false })
             }
-            Err(ClientError::Refused(problem)) if problem.kind() == "miss" => {
-                Ok(FillAnswer { found: None, token: problem.fill, is_known_absent: problem.is_known_absent })
+            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {
+                Ok(FillResponse { found: None, token: problem.fill, is_known_absent: problem.is_known_absent })
             }
             Err(error) => Err(error),
         }
@@ -123,14 +127,14 @@ impl Client {
     }
 }
 
-impl ReceivedProblem {
-    /// Notes the token of a miss.
+impl ProblemDetails {
+    /// Adds the fill token and the negative cache status from the headers of a miss.
     pub(crate) fn with_headers(self, headers: &HeaderMap) -> Self {
-        let is_known_absent = text_of(headers, &CACHE_STATUS).is_some_and(|status| status.contains("absent"));
-        Self { fill: text_of(headers, &FILL), is_known_absent, ..self }
+        let is_known_absent = header_text(headers, &CACHE_STATUS).is_some_and(|status| status.contains("absent"));
+        Self { fill: header_text(headers, &FILL), is_known_absent, ..self }
     }
 }
 
-fn text_of(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned)
 }

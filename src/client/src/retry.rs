@@ -1,9 +1,9 @@
-//! Sends a request to one node after the other, until one gives an answer that counts.
+//! Request execution with retries: tries one node after another until one returns a final response.
 //!
-//! It goes on to the next node only if the request certainly did nothing: no connection could be made, the node answered 503 with
-//! `not_applied`, or the request was a read. A write that may have been applied is sent again only if it names the version it
-//! replaces. Then it cannot be applied twice. If the version has changed meanwhile, nobody can tell by whom, and the outcome
-//! stays unknown.
+//! The next node is tried only if the request certainly had no effect: the connection failed, the node
+//! responded 503 with `not_applied`, or the request was a read. A write that may have been applied is retried
+//! only if repeating it is safe, for example because it names the version that it replaces. If such a retry
+//! finds that the version has changed, the first attempt may have changed it, so the outcome stays unknown.
 
 use std::fmt;
 use std::future::ready;
@@ -17,18 +17,18 @@ use hyper::{Method, Request, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{AnswerBody, Client, ClientError, IDEMPOTENCY_KEY, PeerError, ReceivedProblem};
+use crate::{ResponseBody, Client, ClientError, IDEMPOTENCY_KEY, PeerError, ProblemDetails};
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 
-/// The longest time that a node takes for a request.
+/// The longest request timeout that a node accepts.
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// How much longer than the node the client waits for the answer to a write.
+/// How much longer than the node's own timeout the client waits for the response to a write.
 const WRITE_GRACE: Duration = Duration::from_millis(500);
-/// The shortest time that one node gets.
+/// The minimum timeout of one attempt.
 const ATTEMPT_MIN: Duration = Duration::from_millis(1);
-/// The length of the longest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// The maximum size of a response body, in bytes.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// One request to the HTTP API.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct ApiRequest {
     headers: Vec<(HeaderName, String)>,
     body: Bytes,
     key: Option<Vec<u8>>,
-    may_come_twice: bool,
+    idempotent: bool,
     timeout: Option<Duration>,
 }
 
@@ -46,7 +46,7 @@ impl ApiRequest {
     /// Creates a request without a body. `path` is percent-encoded and begins with `/`.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         let (headers, body) = Default::default();
-        Self { method, path: path.into(), headers, body, key: None, may_come_twice: false, timeout: None }
+        Self { method, path: path.into(), headers, body, key: None, idempotent: false, timeout: None }
     }
 
     /// Adds a header.
@@ -61,32 +61,34 @@ impl ApiRequest {
         self.header(header::CONTENT_TYPE, "application/json")
     }
 
-    /// Sets the body, which is anything but JSON.
+    /// Sets a binary (`application/octet-stream`) body.
     pub fn bytes(mut self, body: impl Into<Bytes>) -> Self {
         self.body = body.into();
         self.header(header::CONTENT_TYPE, "application/octet-stream")
     }
 
-    /// Says that it does no harm if the request is carried out twice, so that it may be sent again.
-    pub fn repeatable(mut self) -> Self {
-        self.may_come_twice = true;
+    /// Marks the request as idempotent, so that it may be retried even if it may already have been executed.
+    pub fn idempotent(mut self) -> Self {
+        self.idempotent = true;
         self
     }
 
-    /// Gives the request a name, by which the cluster knows it if it comes again. So it is carried out once, and may be sent again.
-    pub fn once(self) -> Self {
-        self.repeatable().header(IDEMPOTENCY_KEY, format!("{:032x}", random::bits128()))
+    /// Adds a random idempotency key. The cluster then executes the request at most once, so it may be
+    /// retried.
+    pub fn with_idempotency_key(self) -> Self {
+        self.idempotent().header(IDEMPOTENCY_KEY, format!("{:032x}", random::bits128()))
     }
 
-    /// Says which key it is about, so that its leader is asked first.
-    pub fn about_key(mut self, key: &[u8]) -> Self {
+    /// Sets the routing key, so that the leader of its slot is tried first.
+    pub fn routing_key(mut self, key: &[u8]) -> Self {
         self.key = Some(key.to_owned());
         self
     }
 
-    /// Changes only this version of the key. So the request cannot be applied twice, and may be sent again.
+    /// Makes the write conditional on the key's version. It then cannot be applied twice, so it may be
+    /// retried.
     pub fn if_version(self, version: u64) -> Self {
-        self.repeatable().header(header::IF_MATCH, format!("\"{version}\""))
+        self.idempotent().header(header::IF_MATCH, format!("\"{version}\""))
     }
 
     /// Sets a timeout that replaces the client's.
@@ -99,13 +101,13 @@ impl ApiRequest {
         self.method != Method::GET && self.method != Method::HEAD
     }
 
-    /// Returns whether it does no harm to send the request again, whatever became of it.
-    fn is_repeatable(&self) -> bool {
-        !self.is_write() || self.may_come_twice
+    /// Returns whether the request is safe to retry, whatever the outcome of earlier attempts.
+    fn is_retryable(&self) -> bool {
+        !self.is_write() || self.idempotent
     }
 
-    /// Returns the request to one node, which has this much time.
-    fn to_node(&self, endpoint: &str, time: Duration) -> Result<Request<Bytes>, hyper::http::Error> {
+    /// Builds the HTTP request for one attempt on `endpoint`, with the timeout `time`.
+    fn to_http(&self, endpoint: &str, time: Duration) -> Result<Request<Bytes>, hyper::http::Error> {
         let uri = format!("{endpoint}{}", with_timeout(&self.path, time));
         let mut builder = Request::builder().method(&self.method).uri(uri);
         for (name, value) in &self.headers {
@@ -115,92 +117,94 @@ impl ApiRequest {
     }
 }
 
-/// A successful answer.
+/// A successful response of the HTTP API.
 #[derive(Debug, Clone)]
-pub struct ApiAnswer {
+pub struct ApiResponse {
     /// The headers.
     pub headers: HeaderMap,
     /// The body as it was received.
     pub body: Bytes,
-    /// The node that gave it.
+    /// The node that responded.
     pub endpoint: String,
 }
 
-impl ApiAnswer {
+impl ApiResponse {
     /// Parses the body as JSON.
     ///
     /// # Errors
-    /// If it is something else.
+    /// If the body is not a valid `T`.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body).map_err(|error| ClientError::Unanswered {
+        serde_json::from_slice(&self.body).map_err(|error| ClientError::NoResponse {
             endpoint: self.endpoint.clone(),
-            detail: format!("the answer makes no sense: {error}"),
+            detail: format!("invalid response: {error}"),
             is_write: false,
         })
     }
 }
 
-/// What one node did with a request that did not succeed.
-enum NoAnswer {
-    /// The request did nothing, or does no harm a second time. The next node is tried.
-    GoOn(ClientError),
+/// The failure of one attempt on one node.
+enum AttemptError {
+    /// The request had no effect, or is safe to repeat. The next node is tried.
+    Retry(ClientError),
     /// A final failure.
     Final(ClientError),
 }
 
-/// Reads an answer by a deadline. The error is a text for people.
-type ReadBody<T> = fn(AnswerBody, Instant) -> BoxFuture<'static, Result<T, String>>;
+/// Reads a response body before a deadline. The error is a human-readable message.
+type ReadBody<T> = fn(ResponseBody, Instant) -> BoxFuture<'static, Result<T, String>>;
 
 impl Client {
-    /// Sends a request, and reads the whole answer.
+    /// Sends a request and reads the entire response.
     ///
     /// # Errors
-    /// The last node's refusal, or the reason why none could be reached.
-    pub async fn call(&self, request: &ApiRequest) -> Result<ApiAnswer, ClientError> {
+    /// The cluster's rejection, or the reason why no node could be reached.
+    pub async fn call(&self, request: &ApiRequest) -> Result<ApiResponse, ClientError> {
         let (endpoint, headers, body) =
-            self.first(request, |body, deadline| Box::pin(whole(body, deadline))).await?;
-        Ok(ApiAnswer { headers, body, endpoint })
+            self.send_with_retries(request, |body, deadline| Box::pin(read_body(body, deadline))).await?;
+        Ok(ApiResponse { headers, body, endpoint })
     }
 
-    /// Sends a request whose answer goes on and on, and returns its body.
+    /// Sends a request with a streaming response, and returns the response body.
     ///
     /// # Errors
     /// As for [`Self::call`].
-    pub async fn open(&self, request: &ApiRequest) -> Result<AnswerBody, ClientError> {
-        Ok(self.first(request, |body, _| Box::pin(ready(Ok(body)))).await?.2)
+    pub async fn open(&self, request: &ApiRequest) -> Result<ResponseBody, ClientError> {
+        Ok(self.send_with_retries(request, |body, _| Box::pin(ready(Ok(body)))).await?.2)
     }
 
-    /// Returns what `read` makes of the first successful answer, with the node that gave it.
-    async fn first<T>(
+    /// Tries the nodes in order. Returns the endpoint, the headers and the body (as read by `read`) of the
+    /// first successful response.
+    async fn send_with_retries<T>(
         &self,
         request: &ApiRequest,
         read: ReadBody<T>,
     ) -> Result<(String, HeaderMap, T), ClientError> {
         let deadline = Instant::now() + request.timeout.unwrap_or(self.timeout);
         let endpoints = self.router.endpoints(request.key.as_deref());
-        let (mut refused, mut unreached, mut unknown) = (None, None, None);
+        let (mut rejected, mut unreachable, mut unknown) = (None, None, None);
         for (tried, endpoint) in endpoints.iter().enumerate() {
             let left = deadline.saturating_duration_since(Instant::now());
-            let time = share(request, left, endpoints.len() - tried);
+            let time = attempt_timeout(request, left, endpoints.len() - tried);
             let error = match self.attempt(endpoint, request, time, read).await {
-                Ok((headers, answer)) => return Ok((endpoint.clone(), headers, answer)),
-                // The version may have changed by the attempt of which nothing was heard.
-                Err(NoAnswer::Final(error)) if error.is_version_mismatch() => {
+                Ok((headers, response)) => return Ok((endpoint.clone(), headers, response)),
+                // An earlier attempt whose response was lost may have changed the version.
+                Err(AttemptError::Final(error)) if error.is_version_mismatch() => {
                     return Err(unknown.unwrap_or(error));
                 }
-                Err(NoAnswer::Final(error)) => return Err(error),
-                Err(NoAnswer::GoOn(error)) => error,
+                Err(AttemptError::Final(error)) => return Err(error),
+                Err(AttemptError::Retry(error)) => error,
             };
             self.router.failed(endpoint);
             match error {
                 error if error.outcome() == Outcome::Unknown => unknown = Some(error),
-                ClientError::Unreached { .. } => unreached = Some(error),
-                error => refused = Some(error),
+                ClientError::Unreachable { .. } => unreachable = Some(error),
+                error => rejected = Some(error),
             }
         }
-        // A refusal by a node tells more than an endpoint that does not answer.
-        let error = unknown.or(refused).or(unreached);
-        Err(error.unwrap_or_else(|| ClientError::Invalid("no endpoint is given".into())))
+        // Return the most informative error. An unknown outcome must never be hidden, and a rejection says
+        // more than an unreachable endpoint.
+        let error = unknown.or(rejected).or(unreachable);
+        Err(error.unwrap_or_else(|| ClientError::Invalid("no endpoint is configured".into())))
     }
 
     async fn attempt<T>(
@@ -209,53 +213,54 @@ impl Client {
         request: &ApiRequest,
         time: Duration,
         read: ReadBody<T>,
-    ) -> Result<(HeaderMap, T), NoAnswer> {
+    ) -> Result<(HeaderMap, T), AttemptError> {
         let grace = if request.is_write() { WRITE_GRACE } else { Duration::ZERO };
         let deadline = Instant::now() + time + grace;
         let mut built = request
-            .to_node(endpoint, time)
-            .map_err(|error| NoAnswer::Final(ClientError::Invalid(error.to_string())))?;
+            .to_http(endpoint, time)
+            .map_err(|error| AttemptError::Final(ClientError::Invalid(error.to_string())))?;
         built.headers_mut().extend(self.token.clone().map(|token| (header::AUTHORIZATION, token)));
-        let lost = |detail| unanswered(request, endpoint, detail);
-        let answer = match timeout_at(deadline, self.peers.send(built)).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(PeerError::Unreached(detail))) => {
-                return Err(NoAnswer::GoOn(ClientError::Unreached { endpoint: endpoint.to_owned(), detail }));
+        let lost = |detail| classify_no_response(request, endpoint, detail);
+        let response = match timeout_at(deadline, self.peers.send(built)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(PeerError::Unreachable(detail))) => {
+                return Err(AttemptError::Retry(ClientError::Unreachable { endpoint: endpoint.to_owned(), detail }));
             }
-            Ok(Err(PeerError::Unanswered(detail))) => return Err(lost(detail)),
-            Err(_) => return Err(lost("no answer in time".to_owned())),
+            Ok(Err(PeerError::NoResponse(detail))) => return Err(lost(detail)),
+            Err(_) => return Err(lost("timed out waiting for a response".to_owned())),
         };
-        let status = answer.status();
+        let status = response.status();
         if status.is_success() {
-            let (head, body) = answer.into_parts();
+            let (head, body) = response.into_parts();
             return Ok((head.headers, read(body, deadline).await.map_err(lost)?));
         }
-        let (head, body) = answer.into_parts();
-        let body = whole(body, deadline).await.map_err(lost)?;
-        Err(refusal(
+        let (head, body) = response.into_parts();
+        let body = read_body(body, deadline).await.map_err(lost)?;
+        Err(classify_rejection(
             request,
             status,
-            ReceivedProblem::parse(status.as_u16(), &body).with_headers(&head.headers),
+            ProblemDetails::parse(status.as_u16(), &body).with_headers(&head.headers),
         ))
     }
 }
 
-async fn whole(body: AnswerBody, deadline: Instant) -> Result<Bytes, String> {
-    match timeout_at(deadline, Limited::new(body, ANSWER_BYTES_MAX).collect()).await {
+async fn read_body(body: ResponseBody, deadline: Instant) -> Result<Bytes, String> {
+    match timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("the answer did not end in time".to_owned()),
+        Err(_) => Err("timed out reading the response".to_owned()),
     }
 }
 
-/// Returns the part of the remaining time that one node gets. If a node hangs, a request that may be sent again needs time for
-/// the other nodes. Any other write gets all the time, because it is not sent to another node after a timeout.
-fn share(request: &ApiRequest, left: Duration, nodes_left: usize) -> Duration {
-    let shares = if request.is_repeatable() { nodes_left } else { 1 };
+/// Returns the share of the remaining time that one attempt gets. A retryable request must leave time for the
+/// other nodes in case this one hangs. Any other write gets all the time, because it is not retried after a
+/// timeout.
+fn attempt_timeout(request: &ApiRequest, left: Duration, nodes_left: usize) -> Duration {
+    let shares = if request.is_retryable() { nodes_left } else { 1 };
     (left / u32::try_from(shares).unwrap_or(u32::MAX)).max(ATTEMPT_MIN)
 }
 
-/// Adds the node's timeout to the path. So it is the node that gives up and says what happened to the request.
+/// Adds the `timeout` query parameter, so that the node times out first and reports the request's outcome.
 fn with_timeout(path: &str, timeout: Duration) -> String {
     if !path.starts_with("/v1/") {
         return path.to_owned();
@@ -264,24 +269,24 @@ fn with_timeout(path: &str, timeout: Duration) -> String {
     format!("{path}{mark}timeout={}ms", timeout.min(NODE_TIMEOUT_MAX).as_millis())
 }
 
-/// Returns what an answer means that is no success.
-fn refusal(request: &ApiRequest, status: StatusCode, mut problem: ReceivedProblem) -> NoAnswer {
+/// Classifies an error response as retryable or final.
+fn classify_rejection(request: &ApiRequest, status: StatusCode, mut problem: ProblemDetails) -> AttemptError {
     let did_nothing = !request.is_write() || problem.outcome == Some(Outcome::NotApplied);
     if status.is_server_error() && !did_nothing {
         // A server error that does not say `not_applied` may have applied the write.
         problem.outcome = Some(Outcome::Unknown);
     }
-    let goes_on = status == StatusCode::SERVICE_UNAVAILABLE && did_nothing
-        || problem.outcome == Some(Outcome::Unknown) && request.is_repeatable();
-    let error = ClientError::Refused(Box::new(problem));
-    if goes_on { NoAnswer::GoOn(error) } else { NoAnswer::Final(error) }
+    let retry = status == StatusCode::SERVICE_UNAVAILABLE && did_nothing
+        || problem.outcome == Some(Outcome::Unknown) && request.is_retryable();
+    let error = ClientError::Rejected(Box::new(problem));
+    if retry { AttemptError::Retry(error) } else { AttemptError::Final(error) }
 }
 
-/// Returns the result of a request that was sent but not answered.
-fn unanswered(request: &ApiRequest, endpoint: &str, detail: String) -> NoAnswer {
+/// Classifies a request that was sent but got no response.
+fn classify_no_response(request: &ApiRequest, endpoint: &str, detail: String) -> AttemptError {
     let error =
-        ClientError::Unanswered { endpoint: endpoint.to_owned(), detail, is_write: request.is_write() };
-    if request.is_repeatable() { NoAnswer::GoOn(error) } else { NoAnswer::Final(error) }
+        ClientError::NoResponse { endpoint: endpoint.to_owned(), detail, is_write: request.is_write() };
+    if request.is_retryable() { AttemptError::Retry(error) } else { AttemptError::Final(error) }
 }
 
 #[cfg(test)]

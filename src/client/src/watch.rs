@@ -1,4 +1,5 @@
-//! What changes in keys, as it happens (`docs/watch.md`). When a connection breaks, the next node goes on where it ended.
+//! The client side of the change feed (`docs/watch.md`). If a connection breaks, the stream resumes from its
+//! cursor on the next node.
 
 use std::time::Duration;
 
@@ -10,94 +11,94 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use crate::entry::{ReceivedEntry, key_of};
-use crate::{AnswerBody, ApiRequest, Client, ClientError, FetchedEntry, encode};
+use crate::entry::{ReceivedEntry, decode_key};
+use crate::{ResponseBody, ApiRequest, Client, ClientError, FetchedEntry, encode};
 use quorate_util::clock;
 
-/// The header that says where to go on (HTML standard, "server-sent events").
+/// The header that carries the resume cursor (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// The end of an event.
 const EVENT_END: &[u8] = b"\n\n";
-/// The longest event, in bytes: an entry of the largest size.
+/// The maximum size of an event, in bytes. It fits the largest entry.
 const EVENT_BYTES_MAX: usize = 256 << 20;
-/// Pause before another connection is tried.
+/// The delay before reconnecting.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a connection lasts. Each new one compares the clocks of client and node again.
-const CONNECTION_LASTS: Duration = Duration::from_secs(20);
-/// Two clocks run alike within one part of so many.
+/// The lifetime of a connection. Reconnecting resynchronises the client's and the node's clocks.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
+/// The assumed maximum drift between two clocks: one part in this many.
 const CLOCK_DRIFT_PARTS: u64 = 100;
 /// How late `progress` may be before the connection counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Which changes to follow.
+/// Options for watching keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangesOf {
-    /// The keys that begin so. All keys of the namespace begin with nothing.
+pub struct WatchOptions {
+    /// Watch only keys with this prefix. The empty prefix matches the entire namespace.
     pub prefix: String,
-    /// Whether entries come with the changes.
+    /// Whether events include the entry.
     pub values: bool,
-    /// How often to confirm that nothing is missing: from 100 ms on.
+    /// The interval of progress events, which confirm that no change is missing. At least 100 ms.
     pub progress: Duration,
-    /// Where to go on: what [`ChangeStream::cursor`] returned. `None`: from now on.
+    /// The position to resume from, as returned by [`ChangeStream::cursor`]. `None`: start now.
     pub after: Option<String>,
 }
 
-impl Default for ChangesOf {
+impl Default for WatchOptions {
     fn default() -> Self {
         Self { prefix: String::new(), values: true, progress: Duration::from_secs(1), after: None }
     }
 }
 
-/// What has changed.
+/// An event of the change feed.
 #[derive(Debug, Clone)]
 pub enum ChangeEvent {
-    /// Changes from now on follow, and some earlier ones may be missing. So read again what you keep of these keys. This is
-    /// the first event, unless the stream goes on after another one.
+    /// Earlier changes may have been missed, so cached keys must be read again. This is the first event,
+    /// unless the stream resumes from a cursor.
     Reset,
     /// A key has a new value or deadline.
     Put {
         /// The key.
         key: Bytes,
-        /// Its new version.
+        /// The key's new version.
         version: u64,
-        /// The entry, if it was asked for. It is missing if the key has changed again, which comes next.
+        /// The entry, if values were requested. `None` if the key has changed again; that change follows.
         entry: Option<FetchedEntry>,
     },
-    /// A key is gone.
-    Gone {
+    /// A key was removed.
+    Removed {
         /// The key.
         key: Bytes,
-        /// A key that is put later has a larger version.
+        /// The version of the removal. A later write of the key has a larger version.
         version: u64,
         /// The reason.
-        cause: GoneCause,
+        cause: RemovalCause,
     },
-    /// All keys of the namespace in these slots are gone.
+    /// All keys of the namespace in these slots were removed.
     Flushed {
         /// The first and the last slot of each range.
         slots: Vec<(u16, u16)>,
     },
-    /// Some keys are gone that have a prefix or a tag in common. Each also comes as [`Self::Gone`], within a minute.
+    /// Keys were invalidated by prefix or by tag. Each is also reported as [`Self::Removed`] within a minute.
     Invalidated,
-    /// Nothing is missing. See [`ChangeStream::age`].
+    /// Confirms that no change is missing. See [`ChangeStream::age`].
     Progress,
 }
 
-/// Why a key is gone.
+/// Why a key was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GoneCause {
-    /// Somebody deleted it.
+pub enum RemovalCause {
+    /// A client deleted the key.
     Delete,
-    /// Its time was over.
+    /// The key expired.
     Expire,
-    /// It made room for others.
+    /// The key was evicted.
     Evict,
 }
 
-/// An event as it was received.
+/// A server-sent event whose data has not been parsed yet.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct ReceivedEvent {
+pub struct RawEvent {
     pub name: String,
     pub(crate) id: String,
     /// JSON.
@@ -111,7 +112,7 @@ struct ReceivedChange {
     key: Option<String>,
     key_b64: Option<String>,
     slots: Vec<(u16, u16)>,
-    /// What the keys that are gone have in common.
+    /// The prefix or tag of an invalidation.
     prefix: Option<String>,
     tag: Option<String>,
 }
@@ -123,41 +124,42 @@ struct ReceivedProgress {
     at_ms: Option<i64>,
 }
 
-/// The changes of some keys, one after the other.
+/// An ordered stream of changes to the watched keys.
 #[derive(Debug)]
 pub struct ChangeStream {
     client: Client,
-    of: ChangesOf,
+    options: WatchOptions,
     connection: Option<EventConnection>,
     /// The id of the last event.
-    last: Option<String>,
-    /// Everything is known that had changed by then, in ns of the boot clock.
-    known_ns: Option<u64>,
+    last_event_id: Option<String>,
+    /// All changes up to this boot clock time, in ns, have been received.
+    caught_up_ns: Option<u64>,
 }
 
 #[derive(Debug)]
 struct EventConnection {
-    body: AnswerBody,
+    body: ResponseBody,
     received: BytesMut,
-    /// Up to where no event ends. A long one comes in many parts.
+    /// The length of the prefix of `received` that contains no event terminator. A long event arrives in many
+    /// chunks.
     searched: usize,
     /// When the request was sent.
     sent_ns: u64,
 }
 
 impl ChangeStream {
-    pub(crate) fn new(client: Client, of: ChangesOf) -> Self {
-        let last = of.after.clone();
-        Self { client, of, connection: None, last, known_ns: None }
+    pub(crate) fn new(client: Client, options: WatchOptions) -> Self {
+        let last = options.after.clone();
+        Self { client, options, connection: None, last_event_id: last, caught_up_ns: None }
     }
 
-    /// Returns the next change. Waits for it, also while no node answers, but for the first time. Nothing is lost if the caller
-    /// stops waiting.
+    /// Waits for the next event. Once the stream has started, it reconnects for as long as no node is
+    /// reachable. Cancel safe: no event is lost if the future is dropped.
     ///
     /// # Errors
-    /// If the cluster refuses to tell, or if the first connection fails. The next call tries again.
+    /// If the cluster rejects the watch, or the first connection fails. The next call retries.
     pub async fn next(&mut self) -> Result<ChangeEvent, ClientError> {
-        if self.last.is_none() && self.connection.is_none() {
+        if self.last_event_id.is_none() && self.connection.is_none() {
             self.connect().await?;
             return Ok(ChangeEvent::Reset);
         }
@@ -169,74 +171,74 @@ impl ChangeStream {
                 let entry = received.has_value().then(|| received.entry()).transpose()?;
                 ChangeEvent::Put { key: event.key()?, version, entry }
             }
-            "delete" => event.gone(GoneCause::Delete)?,
-            "expire" => event.gone(GoneCause::Expire)?,
-            "evict" => event.gone(GoneCause::Evict)?,
+            "delete" => event.removal(RemovalCause::Delete)?,
+            "expire" => event.removal(RemovalCause::Expire)?,
+            "evict" => event.removal(RemovalCause::Evict)?,
             "invalidate" => {
                 let ReceivedChange { slots, prefix, tag, .. } = event.parse()?;
-                let is_part = prefix.is_some() || tag.is_some();
-                if is_part { ChangeEvent::Invalidated } else { ChangeEvent::Flushed { slots } }
+                let is_selective = prefix.is_some() || tag.is_some();
+                if is_selective { ChangeEvent::Invalidated } else { ChangeEvent::Flushed { slots } }
             }
             "progress" => ChangeEvent::Progress,
-            // An event of a later version may say anything.
+            // An unknown event from a newer server could mean any change.
             _ => ChangeEvent::Reset,
         })
     }
 
-    /// Returns where another stream can go on, at any node. `None` before the first event.
+    /// Returns the cursor from which another stream can resume, on any node. `None` before the first event.
     pub fn cursor(&self) -> Option<&str> {
-        self.last.as_deref()
+        self.last_event_id.as_deref()
     }
 
-    /// Returns how long ago it was that everything was known which had changed by then. `None`: that is not known yet. It grows
-    /// while there is no connection.
+    /// Returns the stream's staleness: all changes older than this have been received. `None` until the first
+    /// progress event. It grows while the stream is disconnected.
     pub fn age(&self) -> Option<Duration> {
-        self.known_ns.map(|known| Duration::from_nanos(clock::boot_ns().saturating_sub(known)))
+        self.caught_up_ns.map(|known| Duration::from_nanos(clock::boot_ns().saturating_sub(known)))
     }
 
-    pub(crate) fn known_ns(&self) -> Option<u64> {
-        self.known_ns
+    pub(crate) fn caught_up_ns(&self) -> Option<u64> {
+        self.caught_up_ns
     }
 
-    /// Waits until changes from now on are sure to be told.
-    pub async fn begin(&mut self) -> Result<(), ClientError> {
+    /// Connects if necessary, so that every later change is guaranteed to be delivered.
+    pub async fn ensure_connected(&mut self) -> Result<(), ClientError> {
         if self.connection.is_none() { self.connect().await } else { Ok(()) }
     }
 
-    /// Returns the next event if it was received already.
-    pub fn received(&mut self) -> Option<ReceivedEvent> {
+    /// Returns the next event if it is already buffered.
+    pub fn try_receive(&mut self) -> Option<RawEvent> {
         let event = self.connection.as_mut()?.next_event()?;
-        self.note(&event);
+        self.advance(&event);
         Some(event)
     }
 
-    /// Remembers how far the stream is.
-    fn note(&mut self, event: &ReceivedEvent) {
-        self.last = Some(event.id.clone());
+    /// Advances the cursor and the caught-up time.
+    fn advance(&mut self, event: &RawEvent) {
+        self.last_event_id = Some(event.id.clone());
         if event.name == "progress"
             && let Some(at_ms) = event.parse::<ReceivedProgress>().ok().and_then(|progress| progress.at_ms)
             && let Some(connection) = &self.connection
         {
-            self.known_ns = self.known_ns.max(Some(connection.moment_ns(at_ms)));
+            self.caught_up_ns = self.caught_up_ns.max(Some(connection.to_boot_ns(at_ms)));
         }
     }
 
-    /// Returns the next event as it comes.
-    pub async fn receive(&mut self) -> Result<ReceivedEvent, ClientError> {
+    /// Waits for the next raw event, reconnecting as needed.
+    pub async fn receive(&mut self) -> Result<RawEvent, ClientError> {
         loop {
             let Some(connection) = &mut self.connection else {
                 match self.connect().await {
-                    Err(error) if self.last.is_none() || !error.is_temporary() => return Err(error),
+                    Err(error) if self.last_event_id.is_none() || !error.is_temporary() => return Err(error),
                     Err(_) => sleep(RETRY_PAUSE).await,
                     Ok(()) => {}
                 }
                 continue;
             };
             if let Some(event) = connection.next_event() {
-                self.note(&event);
+                self.advance(&event);
                 return Ok(event);
             }
-            let silence_max = self.of.progress + SILENCE_MAX;
+            let silence_max = self.options.progress + SILENCE_MAX;
             match timeout(silence_max, connection.body.frame()).await {
                 Ok(Some(Ok(frame))) if connection.received.len() < EVENT_BYTES_MAX => {
                     connection.received.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
@@ -247,16 +249,16 @@ impl ChangeStream {
     }
 
     async fn connect(&mut self) -> Result<(), ClientError> {
-        let ChangesOf { prefix, values, progress, .. } = &self.of;
+        let WatchOptions { prefix, values, progress, .. } = &self.options;
         let path = format!(
             "/v1/watch/{}?prefix={}&values={values}&progress={}ms&for={}ms",
             encode(self.client.namespace.as_bytes()),
             encode(prefix.as_bytes()),
             progress.as_millis().max(1),
-            CONNECTION_LASTS.as_millis(),
+            CONNECTION_LIFETIME.as_millis(),
         );
         let request = ApiRequest::new(Method::GET, path);
-        let request = match &self.last {
+        let request = match &self.last_event_id {
             Some(id) => request.header(LAST_EVENT_ID, id),
             None => request,
         };
@@ -268,17 +270,18 @@ impl ChangeStream {
 }
 
 impl EventConnection {
-    /// Returns the moment that a node means which counts from the arrival of the request. The request arrived after it was sent,
-    /// and the node's clock may be fast, so the true moment is this one or later.
-    fn moment_ns(&self, at_ms: i64) -> u64 {
+    /// Converts `at_ms`, which the node measures from the arrival of the request, to a lower bound on the
+    /// client's boot clock. The request arrived after it was sent, and the node's clock may run fast, so the
+    /// true time is this or later.
+    fn to_boot_ns(&self, at_ms: i64) -> u64 {
         let (after, before) = (at_ms.max(0) as u64, at_ms.min(0).unsigned_abs());
         let least = (after - after.div_ceil(CLOCK_DRIFT_PARTS)) * NS_PER_MS;
         let most = (before + before.div_ceil(CLOCK_DRIFT_PARTS)) * NS_PER_MS;
         (self.sent_ns + least).saturating_sub(most)
     }
 
-    /// Takes the first whole event out of what was received.
-    fn next_event(&mut self) -> Option<ReceivedEvent> {
+    /// Removes the first complete event from the buffer and returns it.
+    fn next_event(&mut self) -> Option<RawEvent> {
         let new = &self.received[self.searched..];
         let Some(end) = new.windows(EVENT_END.len()).position(|two| two == EVENT_END) else {
             self.searched = self.received.len().saturating_sub(EVENT_END.len() - 1);
@@ -291,27 +294,27 @@ impl EventConnection {
             let value = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
             value.trim().to_owned()
         };
-        Some(ReceivedEvent { name: field("event:"), id: field("id:"), data: field("data:") })
+        Some(RawEvent { name: field("event:"), id: field("id:"), data: field("data:") })
     }
 }
 
-impl ReceivedEvent {
-    /// Reads the data.
+impl RawEvent {
+    /// Parses the event's JSON data.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.data).map_err(|error| {
-            ClientError::Invalid(format!("the event `{}` makes no sense: {error}", self.name))
+            ClientError::Invalid(format!("invalid `{}` event: {error}", self.name))
         })
     }
 
     fn key(&self) -> Result<Bytes, ClientError> {
         let ReceivedChange { key, key_b64, .. } = self.parse()?;
         let missing = || ClientError::Invalid(format!("the event `{}` has no key", self.name));
-        key_of(key, key_b64).ok_or_else(missing)
+        decode_key(key, key_b64).ok_or_else(missing)
     }
 
-    fn gone(&self, cause: GoneCause) -> Result<ChangeEvent, ClientError> {
+    fn removal(&self, cause: RemovalCause) -> Result<ChangeEvent, ClientError> {
         let version = self.parse::<ReceivedEntry>()?.version();
-        Ok(ChangeEvent::Gone { key: self.key()?, version, cause })
+        Ok(ChangeEvent::Removed { key: self.key()?, version, cause })
     }
 }
 
@@ -320,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_may_come_in_any_parts() {
+    fn events_parse_across_chunk_boundaries() {
         let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
         let mut connection = EventConnection { body, received: BytesMut::new(), searched: 0, sent_ns: 0 };
         let mut names = Vec::new();

@@ -1,16 +1,16 @@
-//! The API's views of the cluster: plain data that nodes write and clients read.
+//! The JSON types of the cluster and admin API, shared by the server and its clients.
 
 use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::namespace::{Eviction, NamespaceSettings};
+use crate::namespace::{EvictionPolicy, NamespaceSettings};
 
-/// `GET /v1/cluster`.
+/// The cluster's status: the response to `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterView {
-    /// Random id the cluster got when it was formed.
+    /// The random id assigned when the cluster was bootstrapped.
     pub cluster_id: String,
     /// Epoch of the slot table.
     pub epoch: u64,
@@ -18,9 +18,9 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     /// Every group, the meta group (0) first.
     pub groups: Vec<GroupSummary>,
-    /// The slot table: ranges in order, together all 16,384 slots.
+    /// The slot table: sorted ranges that cover all 16,384 slots.
     pub slots: Vec<SlotRange>,
-    /// How it is doing.
+    /// The health summary.
     pub health: HealthView,
 }
 
@@ -28,7 +28,7 @@ pub struct ClusterView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthView {
-    /// Nodes that answer.
+    /// The number of reachable nodes.
     pub nodes_up: u32,
     /// Groups with a leader.
     pub groups_ok: u32,
@@ -36,7 +36,7 @@ pub struct HealthView {
     pub slots_served: u32,
 }
 
-/// `GET /v1/cluster/history`: the last hour of all nodes together.
+/// Cluster-wide statistics for the last hour: the response to `GET /v1/cluster/history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HistoryView {
@@ -44,103 +44,105 @@ pub struct HistoryView {
     pub period_ms: u64,
     /// Upper bounds of the durations in `latency`, µs.
     pub latency_bounds_us: Vec<u64>,
-    /// The periods, the oldest first. One is missing if no node ran.
+    /// The periods, oldest first. Periods in which no node was running are omitted.
     pub periods: Vec<PeriodView>,
 }
 
-/// What happened in one period.
+/// The statistics of one period.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeriodView {
-    /// When it ended, ms since 1970.
+    /// The end of the period, as Unix time in ms.
     pub at_ms: u64,
-    /// Operations over HTTP, each key by itself.
+    /// Operations over HTTP, counting each key separately.
     pub http: u64,
-    /// Operations over the Redis protocol, each key by itself.
+    /// Operations over the Redis protocol, counting each key separately.
     pub resp: u64,
-    /// Operations of both that were refused, or whose outcome is unknown.
+    /// Operations over either protocol that were rejected, or whose outcome is unknown.
     pub failed: u64,
-    /// Look-ups of keys.
+    /// Key lookups.
     pub reads: u64,
-    /// Look-ups that found one.
+    /// Lookups that found the key.
     pub hits: u64,
-    /// Calls by duration: up to each bound, and above all of them.
+    /// Latency histogram: one count for each upper bound, plus an overflow bucket.
     pub latency: Vec<u64>,
-    /// Keys at its end.
+    /// The number of keys at the end of the period.
     pub keys: u64,
-    /// Bytes of maps and logs in memory at its end, of all replicas.
+    /// Memory used by the maps and logs of all replicas at the end of the period, in bytes.
     pub memory_bytes: u64,
 }
 
-/// One node. What is `None` is not known: the node does not answer.
+/// The status of one node. Values that only the node can report are `None` if it is unreachable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeView {
-    /// Its id.
+    /// The node id.
     pub id: NodeId,
-    /// Where its HTTP API listens.
+    /// The address of the node's HTTP API.
     pub http: String,
-    /// Where its peers reach it.
+    /// The address at which peers reach the node.
     pub peer: String,
     /// Failure zone, empty if none was given.
     pub zone: String,
-    /// `active`, `drained` while it is to have no replicas, `stopping`, or `down` when it does not answer this node.
+    /// `active`, `drained` (must host no replicas), `stopping`, or `down` (unreachable from the responding
+    /// node).
     pub state: String,
-    /// Its program version; empty when it does not answer.
+    /// The node's software version; empty if it is unreachable.
     pub version: String,
-    /// Groups it leads.
+    /// The number of groups that the node leads.
     pub leads: Option<u32>,
-    /// Groups it holds a replica of.
+    /// The number of replicas on the node.
     pub replicas: Option<u32>,
-    /// Bytes that its maps and its log hold in memory.
+    /// Memory used by the node's maps and log, in bytes.
     pub memory_bytes: Option<u64>,
-    /// The bound on that.
+    /// The node's memory limit, in bytes.
     pub memory_bytes_max: Option<u64>,
-    /// Whether keys of the default namespace make room when the bound is near.
+    /// Whether keys of the default namespace are evicted near the memory limit.
     #[serde(default)]
     pub evicts: bool,
-    /// Bytes its log and snapshots take on disk.
+    /// Disk space used by the node's log and snapshots, in bytes.
     pub disk_bytes: Option<u64>,
-    /// Bytes free where its data folder is; `None` when unknown.
+    /// Free space on the file system of the data directory, in bytes; `None` if unknown.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// Groups whose replica here waits for a peer's snapshot, because its own is damaged.
+    /// Groups whose replica on this node has a damaged snapshot and is waiting for one from a peer.
     #[serde(default)]
     pub repairing: Vec<GroupId>,
-    /// Why it refuses clients' writes for want of disk space, while it does.
+    /// While the node rejects client writes because its disk is full: the reason.
     #[serde(default)]
     pub disk_full: Option<String>,
-    /// Its wall clock when it answered, ms since 1970; for comparing the nodes', nothing rests on it.
+    /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
+    /// nodes.
     #[serde(default)]
     pub clock_ms: Option<u64>,
-    /// When the first of its TLS certificates expires, ms since 1970; `None`: it has none.
+    /// The earliest expiry of the node's TLS certificates, as Unix time in ms; `None` if it has none.
     #[serde(default)]
     pub certificate_expires_ms: Option<u64>,
-    /// How the node that answers finds it by the traffic between them; `None`: it is that node.
+    /// The node's liveness as observed by the responding node; `None` for the responding node itself.
     #[serde(default)]
-    pub seen: Option<SeenView>,
+    pub seen: Option<LivenessView>,
 }
 
-/// What one node makes of another.
+/// The liveness of a peer, as one node observes it from their traffic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct SeenView {
-    /// `alive`, `suspect` (nothing was heard from it for a moment) or `down`.
+pub struct LivenessView {
+    /// `alive`, `suspect` (briefly silent) or `down`.
     pub state: String,
-    /// Why, in a few words.
+    /// A short explanation of the state.
     pub reason: String,
-    /// How long it has been in this state, ms.
+    /// How long the peer has been in this state, in ms.
     pub for_ms: u64,
 }
 
 impl NodeView {
-    /// Returns whether the node answers, whatever else is the matter with it.
+    /// Returns whether the node is reachable, regardless of other problems.
     pub fn is_up(&self) -> bool {
         ["active", "drained", "stopping"].contains(&self.state.as_str())
     }
 
-    /// Returns the view of a node of which only the membership is known.
-    pub fn unheard(member: MemberSpec, state: &str) -> Self {
+    /// Returns the view of a node for which only its membership record is known.
+    pub fn from_member(member: MemberSpec, state: &str) -> Self {
         Self {
             id: member.id,
             http: member.http,
@@ -164,47 +166,48 @@ impl NodeView {
     }
 }
 
-/// One namespace: what it may hold, and what it holds.
+/// The settings and usage of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceView {
-    /// Its name, or the number that `SELECT` takes.
+    /// The namespace's name, or its database number for `SELECT`.
     pub name: String,
-    /// Its own settings.
+    /// The settings that are set on this namespace itself.
     pub settings: NamespaceSettings,
-    /// How keys are chosen that make room. If its settings do not say it, it is as in the namespace `default`.
-    pub eviction: Eviction,
-    /// Its keys, including expired ones that are not removed yet.
+    /// The effective eviction policy, inherited from the `default` namespace if unset.
+    pub eviction: EvictionPolicy,
+    /// The number of keys, including expired keys that have not been removed yet.
     pub keys: u64,
-    /// The bytes of these keys and their values in memory, counted once and not for each replica.
+    /// Memory used by the keys and values, in bytes, not counting replicas.
     pub bytes: u64,
-    /// The keys that have a deadline.
+    /// The number of keys with a TTL.
     pub expiring: u64,
 }
 
-/// One group in short.
+/// A summary of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupSummary {
-    /// Its number.
+    /// The group id.
     pub id: GroupId,
-    /// Its leader, if it has one.
+    /// The leader, if there is one.
     pub leader: Option<NodeId>,
-    /// Its term, if any of its replicas answers.
+    /// The current term, if any replica is reachable.
     pub term: Option<u64>,
-    /// Its voters.
+    /// The voting members.
     pub voters: Vec<NodeId>,
-    /// Its learners.
+    /// The learners (non-voting members).
     pub learners: Vec<NodeId>,
-    /// Number of slots it owns.
+    /// The number of slots that the group owns.
     pub slots: u32,
 }
 
-/// `GET /v1/cluster/groups/{g}`: one group as its leader sees it, or as this node does when there is none.
+/// The response to `GET /v1/cluster/groups/{g}`: one group as seen by its leader, or by the responding node
+/// if there is no leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupView {
-    /// Number, leader, term, members and slots.
+    /// Id, leader, term, members and slots.
     #[serde(flatten)]
     pub summary: GroupSummary,
     /// The node whose view this is.
@@ -221,34 +224,34 @@ pub struct GroupView {
     pub snapshot: Option<u64>,
     /// Bytes of log since the last purge.
     pub log_bytes: Option<u64>,
-    /// How far each replica is; from the leader only.
+    /// The replication progress of each replica. Only the leader reports it.
     pub replicas: Vec<ReplicaView>,
     /// Group time, ms.
     pub time_ms: Option<u64>,
-    /// Entries held.
+    /// The number of keys stored.
     pub items: Option<u64>,
-    /// Bytes they hold.
+    /// The size of the stored keys and values, in bytes.
     pub bytes: Option<u64>,
-    /// Checksum of the whole replicated state at `applied`; asked for by `?digest=true`.
+    /// Checksum of the entire replicated state at `applied`. Requested with `?digest=true`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub digest: Option<String>,
 }
 
-/// How far one replica is.
+/// The replication progress of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReplicaView {
     /// The node.
     pub node: NodeId,
-    /// Last index known to be in its log.
+    /// The highest log index known to be replicated to this replica.
     pub matched: Option<u64>,
-    /// Entries it is behind the leader's log.
+    /// The number of entries by which the replica trails the leader's log.
     pub lag: u64,
-    /// Whether it acknowledged a heartbeat just now.
+    /// Whether the replica acknowledged a recent heartbeat.
     pub healthy: bool,
 }
 
-/// A run of slots of one group.
+/// A contiguous range of slots owned by one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SlotRange {
@@ -260,24 +263,24 @@ pub struct SlotRange {
     pub group: GroupId,
 }
 
-/// State of a long operation.
+/// The state of a long-running operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum OperationState {
-    /// Under way.
+    /// In progress.
     Running,
     /// Finished.
     Done,
-    /// Ended without success; `detail` says why.
+    /// Failed; `detail` gives the reason.
     Failed,
 }
 
-/// `GET /v1/operations/{id}`.
+/// A long-running operation: the response to `GET /v1/operations/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Operation {
-    /// Its id.
+    /// The operation id.
     pub id: String,
     /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-member`, `spread-leaders`, `add-groups`,
     /// `remove-group`, `move-slots`.
@@ -286,34 +289,35 @@ pub struct Operation {
     pub group: Option<GroupId>,
     /// The node concerned.
     pub node: Option<NodeId>,
-    /// The node that carries it out.
+    /// The node that executes the operation.
     #[serde(default)]
     pub by: Option<NodeId>,
-    /// How it stands.
+    /// The operation's state.
     pub state: OperationState,
-    /// What it does now, or how it ended.
+    /// The current step, or the final result.
     pub detail: String,
-    /// Why the cluster began it by itself; absent if somebody asked for it.
+    /// Why the cluster started the operation automatically; absent if an operator requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why it failed, if it did.
+    /// The error, if the operation failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Error>,
-    /// When it began, ms since 1970.
+    /// When the operation started, as Unix time in ms.
     pub started_ms: u64,
-    /// When this was last written, ms since 1970.
+    /// When this record was last updated, as Unix time in ms.
     pub updated_ms: u64,
 }
 
-/// `GET /v1/cluster/rebalance`: what moves by itself.
+/// The status of automatic rebalancing: the response to `GET /v1/cluster/rebalance`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RebalanceView {
-    /// Whether nothing moves by itself.
+    /// Whether automatic rebalancing is paused.
     pub paused: bool,
-    /// Replicas that each group should have.
+    /// The replication factor: the target number of replicas per group.
     pub replication: usize,
-    /// The plan, also while it is paused: at most 64 moves of replicas in their order, then leaderships and slots.
+    /// The planned moves, even while paused: up to 64 replica moves in order, then leadership transfers and
+    /// slot migrations.
     pub next: Vec<MoveView>,
     /// The nodes that are not in the plan yet, because they have been up for too short a time.
     #[serde(default)]
@@ -323,49 +327,49 @@ pub struct RebalanceView {
     pub leaderless: Vec<GroupId>,
 }
 
-/// A move of a replica, a leadership or slots.
+/// A planned replica move, leadership transfer or slot migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MoveView {
     /// `add-replica`, `remove-replica`, `lead` or `move-slots`.
     pub kind: String,
-    /// The group, or the one that gets slots.
+    /// The group; for a slot migration, the destination group.
     pub group: GroupId,
-    /// The node that gets or gives up the replica, or is to lead; absent for slots.
+    /// The node that gains or loses the replica, or becomes leader; absent for a slot migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// Why.
+    /// The reason for the move.
     pub reason: String,
 }
 
-/// A node that wants to be a member, `POST /v1/cluster/members` and the join between peers.
+/// The identity and addresses of a member. Sent in `POST /v1/cluster/members` and in a peer's join request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MemberSpec {
-    /// Its id.
+    /// The node id.
     pub id: NodeId,
-    /// Where its HTTP API listens.
+    /// The address of the node's HTTP API.
     pub http: String,
-    /// Where its peers reach it.
+    /// The address at which peers reach the node.
     pub peer: String,
     /// Failure zone.
     #[serde(default)]
     pub zone: String,
-    /// Where it speaks the Redis protocol, if it does.
+    /// The address of the standalone Redis port, if enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resp: Option<String>,
-    /// Where it speaks the Redis protocol as a node of a Redis Cluster, if it does.
+    /// The address of the Redis Cluster port, if enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resp_cluster: Option<String>,
 }
 
-/// `GET /readyz?verbose`.
+/// The node's readiness: the response to `GET /readyz?verbose`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadyView {
     /// Whether every check passed.
     pub ready: bool,
-    /// Each check by name, with what it found.
+    /// The result of each check.
     pub checks: Vec<ReadyCheck>,
 }
 
@@ -373,11 +377,11 @@ pub struct ReadyView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadyCheck {
-    /// Its name: `member`, `leaders`, `caught-up`, `disk`.
+    /// The name of the check: `member`, `leaders`, `caught-up` or `disk`.
     pub name: String,
-    /// Whether it passed.
+    /// Whether the check passed.
     pub ok: bool,
-    /// What it found.
+    /// Details of the result.
     pub detail: String,
 }
 
@@ -385,19 +389,19 @@ pub struct ReadyCheck {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenView {
-    /// Its id, which is no secret.
+    /// The token id, which is not secret.
     pub id: String,
-    /// Its name.
+    /// The token name.
     pub name: String,
-    /// The name of its user in the Redis protocol.
+    /// The token's username in the Redis protocol.
     pub user: String,
-    /// What it allows, a rule each.
+    /// The token's permission rules.
     pub allow: Vec<String>,
-    /// When it was made, ms since 1970.
+    /// When the token was created, as Unix time in ms.
     pub created_ms: u64,
-    /// When it ends, ms since 1970; `null`: never.
+    /// When the token expires, as Unix time in ms; `null` if it never expires.
     pub expires_ms: Option<u64>,
-    /// The most operations a second with it, through each node; absent: no bound.
+    /// The token's rate limit in operations per second, per node; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations_per_second: Option<u64>,
 }

@@ -10,7 +10,7 @@ pub use quorate_util::outcome::Outcome;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ErrorKind {
-    /// The request makes no sense.
+    /// The request is malformed.
     BadRequest,
     /// The key is empty, too long or badly encoded.
     BadKey,
@@ -26,33 +26,33 @@ pub enum ErrorKind {
     UnknownOperation,
     /// No such token.
     UnknownToken,
-    /// No token, or none that holds.
+    /// The token is missing or invalid.
     Unauthenticated,
-    /// The token does not allow this.
+    /// The token lacks the required permission.
     Forbidden,
-    /// The request is for a name that is none of this node's.
+    /// The request's host name is not allowed for this node.
     Misdirected,
-    /// More operations a second came than a namespace or a token may have, or too many wrong tokens from one address.
+    /// The rate limit of a namespace or token was exceeded, or one address had too many failed logins.
     RateLimited,
     /// Nothing is served at this path.
     NotFound,
-    /// The path does not take this method.
+    /// The path does not support this method.
     MethodNotAllowed,
     /// Too few healthy voters would be left.
     WouldLoseQuorum,
-    /// Another change of the same group is under way.
+    /// Another change to the same group is in progress.
     OperationRunning,
-    /// The node id or the cluster is already in use by another.
+    /// The node id or the cluster is already in use.
     Conflict,
-    /// Somebody else holds the lock.
+    /// Another client holds the lock.
     Locked,
-    /// The condition of a write did not hold.
+    /// The condition of a conditional write was not met.
     VersionMismatch,
     /// Key, value, body or batch is too large.
     TooLarge,
-    /// The body's media type is not understood.
+    /// The body's media type is not supported.
     MediaType,
-    /// The value does not fit the operation.
+    /// The value is not valid for the operation.
     InvalidValue,
     /// The value is not an integer.
     NotANumber,
@@ -64,17 +64,17 @@ pub enum ErrorKind {
     NoLeader,
     /// The node is not part of a cluster yet, starting or stopping.
     NotReady,
-    /// The local copy is older than the reader allows.
+    /// The local replica is staler than the request allows.
     TooStale,
-    /// The slot is moving to another group.
+    /// The slot is being migrated to another group.
     Moving,
-    /// No answer in time.
+    /// The request timed out.
     Timeout,
-    /// The memory bound is reached.
+    /// The memory limit or a quota was reached.
     QuotaExceeded,
     /// The disk of the node that would have to write is full.
     DiskFull,
-    /// A missing key could not be fetched from where it comes from.
+    /// A read-through fetch from the origin failed.
     OriginFailed,
 }
 
@@ -85,17 +85,17 @@ pub enum ErrorKind {
 pub struct Error {
     /// What went wrong.
     pub kind: ErrorKind,
-    /// One sentence for a person.
+    /// A human-readable message.
     pub detail: String,
-    /// What became of the write; `None` for reads and look-ups.
+    /// Whether the write may have been applied; `None` for reads.
     pub outcome: Option<Outcome>,
     /// The group concerned.
     pub group: Option<GroupId>,
     /// That group's leader, if known.
     pub leader: Option<NodeId>,
-    /// When to try again, ms.
+    /// How long to wait before retrying, in ms.
     pub retry_after_ms: Option<u64>,
-    /// The version the key has, for `VersionMismatch`.
+    /// The key's current version, for `VersionMismatch`.
     pub current_version: Option<u64>,
 }
 
@@ -113,7 +113,7 @@ impl Error {
         Self::new(kind, detail, Some(Outcome::Unknown))
     }
 
-    /// Returns the error of a request that is not a write.
+    /// Returns an error without an outcome, for a request that is not a write.
     pub fn of_read(kind: ErrorKind, detail: impl Into<String>) -> Self {
         Self::new(kind, detail, None)
     }

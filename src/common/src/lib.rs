@@ -12,5 +12,5 @@ pub mod trace;
 pub mod yield_budget;
 pub mod api_types;
 
-/// A list that mostly has one item, which needs no allocation.
+/// A list that stores a single item without allocating.
 pub type Few<T> = smallvec::SmallVec<[T; 1]>;

@@ -1,28 +1,28 @@
-//! Splits long work into pieces. A node has few threads, and its heartbeats need them too.
+//! Cooperative yielding for long-running work. A node has few threads, so a task that does not yield delays
+//! heartbeats.
 
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::limits::TURN_MAX;
+use crate::limits::TIME_SLICE_MAX;
 
-/// The time for which a task has used its thread without a break.
+/// Tracks how long a task has run without yielding.
 #[derive(Debug)]
-pub struct Turn {
-    began: Instant,
+pub struct YieldBudget {
+    started: Instant,
 }
 
-impl Turn {
-    /// Starts a turn now.
-    pub fn begin() -> Self {
-        Self { began: Instant::now() }
+impl YieldBudget {
+    /// Starts a new time slice.
+    pub fn start() -> Self {
+        Self { started: Instant::now() }
     }
 
-    /// Lets all other tasks run if this turn has taken [`TURN_MAX`]. Callers use this between two pieces of
-    /// work.
-    pub async fn give_way(&mut self) {
-        if self.began.elapsed() >= TURN_MAX {
+    /// Yields to other tasks if the time slice has lasted [`TIME_SLICE_MAX`]. Call this between units of work.
+    pub async fn yield_if_exhausted(&mut self) {
+        if self.started.elapsed() >= TIME_SLICE_MAX {
             yield_now().await;
-            *self = Self::begin();
+            *self = Self::start();
         }
     }
 }
@@ -36,11 +36,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn others_have_their_turn_once_one_took_long() {
-        let mut turn = Turn::begin();
-        sleep(TURN_MAX);
-        assert!(turn.give_way().now_or_never().is_none(), "nobody else had a turn");
-        let mut turn = Turn { began: Instant::now() + 1000 * TURN_MAX };
-        assert!(turn.give_way().now_or_never().is_some(), "a short turn is interrupted");
+    async fn yields_only_when_budget_is_exhausted() {
+        let mut budget = YieldBudget::start();
+        sleep(TIME_SLICE_MAX);
+        assert!(budget.yield_if_exhausted().now_or_never().is_none(), "an exhausted budget did not yield");
+        let mut budget = YieldBudget { started: Instant::now() + 1000 * TIME_SLICE_MAX };
+        assert!(budget.yield_if_exhausted().now_or_never().is_some(), "a fresh budget yielded");
     }
 }

@@ -1,20 +1,20 @@
-//! What the rest of the group learns from the state machine after each applied entry.
+//! The apply observer: passes state changes to the rest of the group after each applied entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_state::map::{KeyEvent, TtlMap, WatchedChange};
+use quorate_state::map::{KeyEvent, TtlMap, ChangeRecord};
 use raft_store::ApplyObserver;
 use raft_store::types::{LeaderId, LogId};
 use quorate_base::{GroupId, NodeId};
 use tokio::sync::{Notify, watch};
 
 use crate::GroupDeps;
-use crate::watch::blocked_keys::AwaitedKeys;
-use crate::watch::{ChangePlace, RecentChanges};
+use crate::watch::blocked_keys::BlockedKeys;
+use crate::watch::{ChangePosition, ChangeBuffer};
 use crate::group_time::GroupClock;
 use crate::eviction::Evictor;
-use crate::election::log_floor::Floor;
+use crate::election::log_floor::LogFloor;
 use crate::watch::keyspace_events::KeyEventFeed;
 
 const NO_DEADLINE: u64 = u64::MAX;
@@ -25,20 +25,20 @@ pub(crate) struct AppliedState {
     pub(crate) group: GroupId,
     key_events: Arc<KeyEventFeed>,
     pub(crate) clock: GroupClock,
-    /// Keeps the map within its bounds.
+    /// Keeps the map within its quotas.
     pub(crate) evictor: Evictor,
     /// The latest changes.
-    pub(crate) changes: RecentChanges,
-    /// The keys for which clients wait.
-    pub(crate) awaited: AwaitedKeys,
+    pub(crate) changes: ChangeBuffer,
+    /// The keys on which clients are blocked.
+    pub(crate) blocked_keys: BlockedKeys,
     deadline: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
     /// The newest version that the snapshot is known to cover.
-    covered: AtomicU64,
-    /// Whether transactions over several groups hold any keys.
-    holds_keys: AtomicBool,
-    /// Wakes the ticker when the earliest deadline has come closer.
+    snapshot_version: AtomicU64,
+    /// Whether any key is locked by a cross-group transaction.
+    has_locked_keys: AtomicBool,
+    /// Wakes the ticker when the earliest deadline moves earlier.
     pub(crate) deadline_closer: Notify,
     /// Wakes the task that follows the map's content.
     pub(crate) content_changed: Notify,
@@ -51,12 +51,12 @@ impl AppliedState {
             key_events: deps.key_events.clone(),
             clock: GroupClock::new(),
             evictor: Evictor::default(),
-            changes: RecentChanges::new(deps.changes.clone()),
-            awaited: AwaitedKeys::default(),
+            changes: ChangeBuffer::new(deps.changes.clone()),
+            blocked_keys: BlockedKeys::default(),
             deadline: AtomicU64::new(NO_DEADLINE),
             version: AtomicU64::new(0),
-            covered: AtomicU64::new(0),
-            holds_keys: AtomicBool::new(false),
+            snapshot_version: AtomicU64::new(0),
+            has_locked_keys: AtomicBool::new(false),
             deadline_closer: Notify::new(),
             content_changed: Notify::new(),
         })
@@ -72,23 +72,23 @@ impl AppliedState {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Returns whether transactions over several groups hold any keys.
-    pub(crate) fn holds_keys(&self) -> bool {
-        self.holds_keys.load(Ordering::Acquire)
+    /// Returns whether any key is locked by a cross-group transaction.
+    pub(crate) fn has_locked_keys(&self) -> bool {
+        self.has_locked_keys.load(Ordering::Acquire)
     }
 
-    /// Notes that the snapshot covers everything up to `version`.
-    pub(crate) fn cover(&self, version: u64) {
-        self.covered.fetch_max(version, Ordering::AcqRel);
+    /// Records that the snapshot covers everything up to `version`.
+    pub(crate) fn record_snapshot(&self, version: u64) {
+        self.snapshot_version.fetch_max(version, Ordering::AcqRel);
     }
 
     /// Returns the number of changes that the snapshot does not cover. The number is a little too high if
     /// changes were applied while the snapshot was taken.
     pub(crate) fn changes_since_snapshot(&self) -> u64 {
-        self.version().saturating_sub(self.covered.load(Ordering::Acquire))
+        self.version().saturating_sub(self.snapshot_version.load(Ordering::Acquire))
     }
 
-    fn note_deadline(&self, map: &TtlMap) {
+    fn update_deadline(&self, map: &TtlMap) {
         let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
         if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
             self.deadline_closer.notify_one();
@@ -98,35 +98,35 @@ impl AppliedState {
 
 impl ApplyObserver for AppliedState {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
-        self.clock.hear(&log_id.leader_id, map.time_ms());
+        self.clock.observe_entry(&log_id.leader_id, map.time_ms());
         self.version.store(map.version(), Ordering::Release);
-        self.holds_keys.store(map.holds_keys(), Ordering::Release);
-        self.evictor.look(map);
-        self.awaited.look_again();
-        self.note_deadline(map);
+        self.has_locked_keys.store(map.has_locked_keys(), Ordering::Release);
+        self.evictor.check_quotas(map);
+        self.blocked_keys.on_applied();
+        self.update_deadline(map);
         self.content_changed.notify_one();
     }
 
     fn wants_events(&self) -> bool {
-        self.key_events.is_wanted()
+        self.key_events.is_enabled()
     }
 
-    fn happened(&self, events: Vec<KeyEvent>) {
+    fn on_key_events(&self, events: Vec<KeyEvent>) {
         self.key_events.add(self.group, events);
     }
 
-    fn watches(&self) -> bool {
+    fn wants_changes(&self) -> bool {
         true
     }
 
-    fn changed(&self, log_id: &LogId, version: u64, changes: Vec<WatchedChange>) {
-        self.changes.add(ChangePlace::index_of(log_id.index, version), changes);
+    fn on_changes(&self, log_id: &LogId, version: u64, changes: Vec<ChangeRecord>) {
+        self.changes.add(ChangePosition::index_of(log_id.index, version), changes);
     }
 
     fn restored(&self, map: &TtlMap) {
         self.version.store(map.version(), Ordering::Release);
-        self.cover(map.version());
-        self.evictor.look(map);
+        self.record_snapshot(map.version());
+        self.evictor.check_quotas(map);
     }
 }
 
@@ -162,13 +162,13 @@ impl Progress {
     }
 
     /// Returns whether the last applied entry is at `floor` or after it.
-    pub(crate) fn is_at(&self, floor: Floor) -> bool {
-        self.0.borrow().is_some_and(|last| Floor::from(last) >= floor)
+    pub(crate) fn is_at(&self, floor: LogFloor) -> bool {
+        self.0.borrow().is_some_and(|last| LogFloor::from(last) >= floor)
     }
 
     /// Waits until [`Self::is_at`] holds. Returns `false` if the group stops first.
-    pub(crate) async fn reached_floor(&self, floor: Floor) -> bool {
-        self.until(|last| Floor::from(*last) >= floor).await
+    pub(crate) async fn reached_floor(&self, floor: LogFloor) -> bool {
+        self.until(|last| LogFloor::from(*last) >= floor).await
     }
 
     /// Returns whether the task that applies entries has ended.
@@ -181,8 +181,8 @@ impl Progress {
         self.until(|_| false).await;
     }
 
-    async fn until(&self, holds: impl Fn(&LogId) -> bool) -> bool {
+    async fn until(&self, predicate: impl Fn(&LogId) -> bool) -> bool {
         let mut last = self.0.clone();
-        last.wait_for(|last| last.as_ref().is_some_and(&holds)).await.is_ok()
+        last.wait_for(|last| last.as_ref().is_some_and(&predicate)).await.is_ok()
     }
 }

@@ -61,16 +61,16 @@ impl GroupClock {
         *self.led.lock() >= Some(*leader)
     }
 
-    /// Notes that a leader other than this node is alive. That leader has accounted for any outage of the
-    /// whole group.
-    pub(crate) fn met_other_leader(&self) {
+    /// Records that another node is a live leader. That leader has accounted for any outage of the whole
+    /// group.
+    pub(crate) fn observe_other_leader(&self) {
         self.has_seen_leader.store(true, Ordering::Release);
     }
 
     /// Makes this clock the group's. Called once everything before this leadership is applied to `map`.
     pub(crate) fn lead(&self, leader: &LeaderId, map: &TtlMap) {
         let recorded = Recorded { time_ms: map.time_ms(), wall_ms: map.wall_ms() };
-        self.advance_to(recorded.leads_on_from(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
+        self.advance_to(recorded.resume_time(self.has_seen_leader.load(Ordering::Acquire), wall_ms()));
         // An outage of the whole group counts only once, and this node has now accounted for it.
         self.has_seen_leader.store(true, Ordering::Release);
         let mut led = self.led.lock();
@@ -80,7 +80,7 @@ impl GroupClock {
     /// Sets the clock by the time of an applied entry of `leader`. An entry that did not move group time is
     /// ignored: without a stamp of its own, it says nothing new. This node's own entries are ignored too,
     /// since its clock is ahead of them.
-    pub(crate) fn hear(&self, leader: &LeaderId, time_ms: u64) {
+    pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
         if time_ms > self.received_ms.fetch_max(time_ms, Ordering::AcqRel) && !self.leads(leader) {
             self.offset.store(offset_of(time_ms), Ordering::Release);
         }
@@ -105,11 +105,11 @@ struct Recorded {
 }
 
 impl Recorded {
-    /// Returns the time from which a new leader goes on at least. A group without time begins at the wall
-    /// clock. If all leaders were down, time moves on by the wall-clock gap since the last entry, but only
-    /// once, and never back. This is the only place where a wall clock moves group time. If any leader was
-    /// alive meanwhile, it has already accounted for the gap.
-    fn leads_on_from(self, has_seen_leader: bool, wall_ms: u64) -> u64 {
+    /// Returns the minimum group time for a new leader. A new group starts at the wall clock. If all leaders
+    /// were down, time advances by the wall-clock gap since the last entry, only once and never backwards;
+    /// this is the only place where a wall clock moves group time. If any leader was alive meanwhile, it has
+    /// already accounted for the gap.
+    fn resume_time(self, has_seen_leader: bool, wall_ms: u64) -> u64 {
         match (self.time_ms, has_seen_leader) {
             (0, _) => wall_ms,
             (time_ms, true) => time_ms,
@@ -135,7 +135,7 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
         let due_at = (Instant::now() + due_in.min(TICK_INTERVAL)).max(earliest);
         tokio::select! {
             () = tokio::time::sleep_until(due_at) => {
-                leadership.rest.disturb(&leadership.raft);
+                leadership.quiescence.record_activity(&leadership.raft);
                 let pause = if batcher.propose(Batch::tick()).await.is_ok() { TICK_PAUSE_MIN } else { TICK_RETRY };
                 earliest = Instant::now() + pause;
             }
@@ -148,56 +148,56 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher) {
 mod tests {
     use super::*;
     use openraft::vote::RaftLeaderId as _;
-    use quorate_state::command::Packer;
+    use quorate_state::command::BatchBuilder;
 
     const HOUR: u64 = 3_600_000;
 
     fn map_at(time_ms: u64, wall_ms: u64) -> TtlMap {
         let mut map = TtlMap::new();
-        map.apply(&Packer::new().finish(time_ms, wall_ms)).unwrap();
+        map.apply(&BatchBuilder::new().finish(time_ms, wall_ms)).unwrap();
         map
     }
 
     #[test]
-    fn a_stepped_wall_clock_does_not_move_time_at_failover() {
+    fn wall_clock_step_does_not_move_time_at_failover() {
         let recorded = Recorded { time_ms: 1000, wall_ms: 5000 };
-        assert_eq!(recorded.leads_on_from(true, 5000 + 1000 * HOUR), 1000);
-        assert_eq!(recorded.leads_on_from(true, 0), 1000);
+        assert_eq!(recorded.resume_time(true, 5000 + 1000 * HOUR), 1000);
+        assert_eq!(recorded.resume_time(true, 0), 1000);
     }
 
     #[test]
-    fn an_outage_of_the_whole_group_counts_once_and_never_backwards() {
+    fn full_outage_counts_once_and_never_backwards() {
         let recorded = Recorded { time_ms: 1000, wall_ms: 5000 };
-        assert_eq!(recorded.leads_on_from(false, 5000 + HOUR), 1000 + HOUR);
-        assert_eq!(recorded.leads_on_from(false, 4000), 1000);
+        assert_eq!(recorded.resume_time(false, 5000 + HOUR), 1000 + HOUR);
+        assert_eq!(recorded.resume_time(false, 4000), 1000);
     }
 
     #[test]
-    fn a_follower_keeps_to_the_last_time_heard_and_a_leader_to_its_own() {
+    fn follower_tracks_leader_time_and_leader_keeps_its_own() {
         let (clock, other, own) = (GroupClock::new(), LeaderId::new(1, 2), LeaderId::new(2, 1));
         assert_eq!(clock.now_ms(), 0);
-        clock.hear(&other, 10 * HOUR);
+        clock.observe_entry(&other, 10 * HOUR);
         // The other leader's clock runs slower than this one, so this one is set back.
         clock.offset.store(offset_of(20 * HOUR), Ordering::Release);
-        clock.hear(&other, 10 * HOUR);
+        clock.observe_entry(&other, 10 * HOUR);
         assert!(clock.now_ms() >= 20 * HOUR, "an entry without a stamp of its own says nothing new");
-        clock.hear(&other, 10 * HOUR + 1);
+        clock.observe_entry(&other, 10 * HOUR + 1);
         let follows = clock.now_ms();
         assert!((10 * HOUR..10 * HOUR + 60_000).contains(&follows), "{follows}");
         clock.lead(&own, &map_at(11 * HOUR, wall_ms()));
-        clock.hear(&own, 10 * HOUR);
+        clock.observe_entry(&own, 10 * HOUR);
         let leads = clock.now_ms();
         assert!((11 * HOUR..11 * HOUR + 60_000).contains(&leads), "{leads}");
     }
 
     #[test]
-    fn a_clock_leads_only_from_its_own_leadership_on() {
+    fn clock_is_authoritative_only_from_its_own_leadership() {
         let clock = GroupClock::new();
-        clock.met_other_leader();
+        clock.observe_other_leader();
         let (old, new) = (LeaderId::new(4, 1), LeaderId::new(5, 1));
         clock.lead(&old, &map_at(HOUR, wall_ms() - 10 * HOUR));
         assert!(clock.leads(&old) && !clock.leads(&new));
         let now = clock.now_ms();
-        assert!((HOUR..HOUR + 60_000).contains(&now), "the gap was another leader's to count: {now}");
+        assert!((HOUR..HOUR + 60_000).contains(&now), "the other leader has accounted for the gap: {now}");
     }
 }

@@ -1,7 +1,7 @@
-//! One Raft group on this node: the only layer that calls openraft.
+//! This node's replica of one Raft group: the only layer that calls openraft.
 //!
-//! Writes go through the `batcher`, and reads through the shared rounds of `reads`. `clock` moves group time.
-//! Answers contain only what openraft has committed and this replica has applied.
+//! Writes are batched into log entries, linearizable reads share read-index rounds, and the leader's clock
+//! advances group time. Results reflect only what openraft has committed and this replica has applied.
 
 mod election;
 mod quiesce;
@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 use quorate_base::codec::DecodeError;
 use quorate_state::command::{Command, Decide, Prepare, Replies, decode_commands};
 use quorate_base::key::Key;
-use raft_store::{CommitGate, GroupStateMachine, Loads, SharedMap};
+use raft_store::{CommitGuard, GroupStateMachine, SnapshotPreloads, SharedMap};
 use raft_store::types::TypeConfig;
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_snapshots::SnapshotStore;
@@ -48,23 +48,23 @@ use tokio::time::Instant;
 
 use quorate_util::clock::boot_ms;
 use quorate_common::tasks::TaskMonitor;
-use quorate_net::transport::{AnswerSender, Service, Transport};
+use quorate_net::transport::{Responder, Service, Transport};
 use propose::Batcher;
-use read::lease::HeldLease;
+use read::lease::LeaderLease;
 use replication::inbound::Inbound;
 use election::leadership::Leadership;
-use read::{Allegiance, ReadRounds, Rounds};
-use snapshot::outgoing::Outgoing;
+use read::{LeaderView, ReadRounds, Rounds};
+use snapshot::outgoing::OutgoingSnapshot;
 
 pub use watch::blocked_keys::WaitingTime;
 pub use propose::{Batch, ProposeError};
-pub use watch::ChangeNews;
-pub use watch::{ChangePlace, ChangesAfter, ChangesPage, PlacedChange, WatchedKeys};
-pub use eviction::{Bounds, HeatPart, HotKeys, NamespaceBounds, ReadNews};
+pub use watch::ChangeNotifier;
+pub use watch::{ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
+pub use eviction::{GroupQuotas, FrequencyChunk, HotKeys, GroupNamespaceQuota, ReadReport};
 pub use quiesce::keepalive::{receive_keepalive, send_keepalives};
-pub use election::log_floor::Floor;
-pub use election::log_floor::{clear, held};
-pub use migration::{FollowedSlots, GivenSlots};
+pub use election::log_floor::LogFloor;
+pub use election::log_floor::{clear, stored_log_end};
+pub use migration::{MigrationSource, ReleasedSlots};
 pub use watch::keyspace_events::KeyEventFeed;
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::ChangeError;
@@ -72,17 +72,17 @@ pub use replication::network::AppendTimes;
 pub use open::settings;
 #[cfg(feature = "simulation")]
 pub use probe::{GroupProbe, MembersProbe, Role, VoteProbe};
-pub use read::query::{Findings, GroupQuery, Reading};
-pub use read::{Follower, Proof, ReadIndexError};
+pub use read::query::{QueryOutput, GroupQuery, QueryResult};
+pub use read::{Follower, LeadershipProof, ReadIndexError};
 pub use snapshot::receive::{Destination, SnapshotReceiver};
 pub use snapshot::repair::{NeedsSnapshot, Repair, inspect_snapshot};
-pub use snapshot::send::Pace;
-pub use status::{ReplicaStanding, Standing};
+pub use snapshot::send::SnapshotThrottle;
+pub use status::{ReplicaProgress, ReplicationStatus};
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;
 pub(crate) type GroupMetrics = openraft::RaftMetrics<TypeConfig>;
 
-/// The parts of a node that all its groups share.
+/// The node-wide resources that all groups share.
 #[derive(Clone)]
 pub struct GroupDeps {
     pub node: NodeId,
@@ -90,22 +90,23 @@ pub struct GroupDeps {
     pub log: SharedLog,
     pub snapshots: SnapshotStore,
     /// The groups' maps, which are built from their snapshots while the node starts.
-    pub loads: Arc<Loads>,
-    /// Lets one replica at a time take over a received snapshot, because its old map stays until the new one is there.
-    pub takeover: Arc<Semaphore>,
+    pub loads: Arc<SnapshotPreloads>,
+    /// Limits snapshot installation to one replica at a time, because the old map stays in memory until the
+    /// new one is complete.
+    pub install_permit: Arc<Semaphore>,
     pub raft: Arc<openraft::Config>,
     /// The rate limit for all snapshots that this node sends.
-    pub pace: Arc<Pace>,
-    /// The times that followers take to store entries.
+    pub snapshot_throttle: Arc<SnapshotThrottle>,
+    /// Append latencies of followers.
     pub appends: Arc<AppendTimes>,
-    /// Lets the entries of all groups leave together.
-    pub waves: Arc<propose::group_commit::Waves>,
-    /// The time without requests after which a group rests, or zero if no group does.
-    pub rest_after: Duration,
-    /// What happens to keys, for those who tell subscribers of it.
+    /// Group commit: proposes the entries of all groups at the same time.
+    pub group_commit: Arc<propose::group_commit::GroupCommit>,
+    /// The idle time after which a group quiesces. Zero disables quiescence.
+    pub quiesce_after: Duration,
+    /// Keyspace events, for delivery to subscribers.
     pub key_events: Arc<KeyEventFeed>,
-    /// What the groups' latest changes have in common.
-    pub changes: Arc<ChangeNews>,
+    /// State shared by the change buffers of all groups.
+    pub changes: Arc<ChangeNotifier>,
     /// The repairs that an operator recorded while the node was stopped.
     pub manual_repairs: Arc<ManualRepairs>,
 }
@@ -133,22 +134,22 @@ pub struct Group {
     batcher: Batcher,
     read_index: ReadRounds,
     lease: ReadRounds,
-    held_lease: Arc<HeldLease>,
-    allegiances: Rounds<Option<Allegiance>>,
+    leader_lease: Arc<LeaderLease>,
+    leader_views: Rounds<Option<LeaderView>>,
     inbound: Inbound,
     snapshots: SnapshotReceiver,
-    /// The gate through which this instance's snapshots become current. It closes when the replica stops.
-    gate: CommitGate,
-    outgoing: Arc<Outgoing>,
+    /// Guards the commit of this instance's snapshots. Closed when the replica stops.
+    commit_guard: CommitGuard,
+    outgoing: Arc<OutgoingSnapshot>,
     /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
     /// clock. That clock also counts the time for which the machine is suspended.
     fresh_at: Mutex<Option<u64>>,
-    /// Whether a round is under way that renews `fresh_at` for local reads.
+    /// Whether a round that renews `fresh_at` for stale reads is in flight.
     refreshing: AtomicBool,
-    /// Whether overdue transactions over several groups are being ended.
-    ending: AtomicBool,
-    /// The number of keys and pages that this replica was asked for.
-    looked_up: AtomicU64,
+    /// Whether overdue cross-group transactions are being resolved.
+    resolving: AtomicBool,
+    /// The number of keys and scan pages read from this replica.
+    lookups: AtomicU64,
     /// The smallest size of the map, in bytes, since [`Self::take_growth`] last returned `true`.
     growth_base: AtomicU64,
     /// Updated whenever a snapshot fails validation while it is written.
@@ -176,13 +177,13 @@ impl Group {
         &self,
         service: Service,
         body: Bytes,
-        answer: AnswerSender,
+        responder: Responder,
     ) -> Result<(), DecodeError> {
         match service {
-            replication::wire::RECOVER => self.help_to_recover(answer),
+            replication::wire::RECOVER => self.handle_recovery_poll(responder),
             replication::wire::SNAPSHOT_BEGIN if self.diverges_from(&replication::wire::decode(body.clone(), replication::wire::Offer::read)?) => {}
-            _ if replication::wire::is_snapshot(service) => self.snapshots.handle(service, body, answer)?,
-            _ => self.inbound.handle(service, body, answer)?,
+            _ if replication::wire::is_snapshot(service) => self.snapshots.handle(service, body, responder)?,
+            _ => self.inbound.handle(service, body, responder)?,
         }
         Ok(())
     }
@@ -191,35 +192,36 @@ impl Group {
         self.recovery().diverges(self.leadership.progress.last(), offer.meta.last_log_id)
     }
 
-    /// Proposes commands and waits until they are applied here, unless they are answered early (`early`).
+    /// Proposes commands and waits until they are applied on this replica, unless they are acknowledged
+    /// asynchronously.
     pub async fn propose(&self, batch: Batch) -> Result<Replies, ProposeError> {
-        self.leadership.rest.disturb(&self.raft);
+        self.leadership.quiescence.record_activity(&self.raft);
         self.batcher.propose(batch).await
     }
 
-    /// Waits until no transaction over several groups holds a key that these commands need. Such a
-    /// transaction ends soon. Returns at once if the group has no held keys.
+    /// Waits until no cross-group transaction locks a key that these commands need. Locks are short-lived.
+    /// Returns at once if the group has no locked keys.
     ///
-    /// Parts of other transactions wait only if those ask their groups in ascending order. So nobody waits in
-    /// a ring.
-    pub async fn await_held_keys(&self, batch: &Batch) {
-        if !self.leadership.applied.holds_keys() {
+    /// Steps of other transactions wait only if they lock their groups in ascending order, which rules out
+    /// deadlock.
+    pub async fn await_locked_keys(&self, batch: &Batch) {
+        if !self.leadership.applied.has_locked_keys() {
             return;
         }
         let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else { return };
         let may_wait = |command: &&Command| {
-            let goes_first = matches!(
+            let is_unordered = matches!(
                 command,
                 Command::Prepare(Prepare { in_order: false, .. })
                     | Command::Decide(Decide { in_order: false, .. })
             );
-            !goes_first || mutant!(WaitInRing)
+            !is_unordered || mutant!(TxnDeadlock)
         };
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
             let is_free = {
                 let map = self.map.read();
-                !commands.iter().filter(may_wait).any(|command| map.blocks(command))
+                !commands.iter().filter(may_wait).any(|command| map.is_blocked_by_lock(command))
             };
             if is_free || !self.leadership.progress.reached(next).await {
                 return;
@@ -227,20 +229,20 @@ impl Group {
         }
     }
 
-    /// Returns an index that covers every write acknowledged before the call. Only the leader can do that.
-    /// With `lease` it relies on its lease while that holds, and otherwise it asks a quorum.
+    /// Returns a read index that covers every write acknowledged before the call. Leader only. With `lease`,
+    /// a valid leader lease replaces the quorum round.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
-        self.leadership.rest.disturb(&self.raft);
-        self.batcher.early.await_end().await;
+        self.leadership.quiescence.record_activity(&self.raft);
+        self.batcher.async_writes.await_settled().await;
         if lease { self.lease.read_index().await } else { self.read_index.read_index().await }
     }
 
-    /// Waits until this replica has applied `index`, which a round gave that began at `started_ms` (boot
-    /// clock). Then notes that the replica was up to date at that time.
+    /// Waits until this replica has applied `index`, obtained by a read-index round that started at
+    /// `started_ms` (boot clock), then records that the replica was up to date at that time.
     pub async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
         self.applied(index).await?;
-        // An older leader's entry at that index may be one that the group has lost (`gaps::power_loss`).
-        let leader = self.leadership.seen(|metrics| metrics.vote.leader_id);
+        // An older leader's entry at that index may have been lost by the group in a power failure.
+        let leader = self.leadership.with_metrics(|metrics| metrics.vote.leader_id);
         if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
             let mut fresh_at = self.fresh_at.lock();
             *fresh_at = (*fresh_at).max(Some(started_ms));
@@ -249,13 +251,13 @@ impl Group {
     }
 
     async fn applied(&self, index: u64) -> Result<(), ReadIndexError> {
-        if !mutant!(AnswerBeforeApplied) && !self.leadership.progress.reached(index).await {
+        if !mutant!(ReadBeforeApplied) && !self.leadership.progress.reached(index).await {
             return Err(ReadIndexError::NoQuorum("the group is stopping".into()));
         }
         Ok(())
     }
 
-    /// Moves group time to the leader's clock. All entries before are then on the disks of a majority.
+    /// Advances group time to the leader's clock. On success, all earlier entries are durable on a majority.
     pub async fn tick(&self) -> Result<(), ReadIndexError> {
         let ticked = self.propose(Batch::tick()).await;
         ticked.map(drop).map_err(|error| match error {
@@ -278,15 +280,15 @@ impl Group {
         !self.refreshing.swap(true, Ordering::AcqRel)
     }
 
-    /// Returns whether the caller is the one that must end overdue transactions. If so, it calls
-    /// [`Self::end_ending`] afterwards.
-    pub fn begin_ending(&self) -> bool {
-        !self.ending.swap(true, Ordering::AcqRel)
+    /// Claims the resolution of overdue transactions. If this returns `true`, the caller must call
+    /// [`Self::end_resolving`] afterwards.
+    pub fn begin_resolving(&self) -> bool {
+        !self.resolving.swap(true, Ordering::AcqRel)
     }
 
-    /// Lets overdue transactions be ended again.
-    pub fn end_ending(&self) {
-        self.ending.store(false, Ordering::Release);
+    /// Releases the claim on resolving overdue transactions.
+    pub fn end_resolving(&self) {
+        self.resolving.store(false, Ordering::Release);
     }
 
     /// Lets the next renewal begin.
@@ -305,9 +307,9 @@ impl Group {
         self.leadership.applied.content_changed.notified().await;
     }
 
-    /// Returns the number of `async` writes that this replica has answered and then failed to commit.
-    pub fn early_writes_failed(&self) -> u64 {
-        self.batcher.early.failed()
+    /// Returns the number of `async` writes that this replica acknowledged and then failed to commit.
+    pub fn async_writes_failed(&self) -> u64 {
+        self.batcher.async_writes.failed()
     }
 
     /// Returns the number of commands that wait for the batcher.
@@ -315,13 +317,13 @@ impl Group {
         self.batcher.queued()
     }
 
-    /// Sets what the group may hold. If it holds more, keys go until it does not, even if nobody writes.
-    pub async fn keep_to(&self, bounds: Bounds) {
+    /// Sets the group's quotas, and evicts keys until they are met, even if there are no writes.
+    pub async fn enforce_quotas(&self, quotas: GroupQuotas) {
         let evictor = &self.leadership.applied.evictor;
-        evictor.keep_to(bounds, &self.map.read());
+        evictor.set_quotas(quotas, &self.map.read());
         let evicted = || self.map.read().stats().evicted_total;
         let mut before = None;
-        // A round that evicts nothing is the last one: only keys are left that must not go.
+        // Stop after a round that evicts nothing: the remaining keys are not evictable.
         while evictor.is_over() && self.leadership.current().is_ok() && before != Some(evicted()) {
             before = Some(evicted());
             if self.propose(Batch::tick()).await.is_err() {
@@ -330,76 +332,78 @@ impl Group {
         }
     }
 
-    /// Returns which keys were read lately, if this replica remembers that. It does once the group is near its bounds.
+    /// Returns the recently read keys, if this replica tracks them. Tracking starts when the group nears its
+    /// quotas.
     pub fn hot_keys(&self) -> Option<HotKeys> {
         self.leadership.applied.evictor.hot_keys(&self.map.read())
     }
 
-    /// Lets some of the keys go that nobody used for a while, if this replica leads. Returns what a leader elsewhere has
-    /// to know of the reads here.
-    pub async fn evict_idle(&self) -> ReadNews {
+    /// On the leader, evicts a batch of idle keys. On a follower, returns the local reads that must be
+    /// reported to the leader.
+    pub async fn evict_idle(&self) -> ReadReport {
         let (evictor, leads) = (&self.leadership.applied.evictor, self.leads());
         let evict = evictor.evict_idle(&self.map.read(), self.now_ms(), leads);
         if let Some(evict) = evict {
             // If that fails, the keys are found again.
             let _ = self.propose(Batch::new(&[evict])).await;
         }
-        let news = evictor.take_news();
-        if leads { ReadNews::new() } else { news }
+        let report = evictor.take_read_report();
+        if leads { ReadReport::new() } else { report }
     }
 
-    /// Gives back the memory of what was invalidated, while this replica leads. Others have half of the time.
+    /// Frees the memory of invalidated keys while this replica is the leader, using at most half of the time.
     pub async fn remove_invalidated(&self) {
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             let step = self.leadership.applied.evictor.sweep(&self.map.read(), self.leads());
             let Some(command) = step else { return };
             if let Some(command) = command
                 && self.propose(Batch::new(&[command])).await.is_err()
             {
-                // What is left is found again.
+                // The next sweep finds the remaining keys.
                 return;
             }
-            tokio::time::sleep(began.elapsed()).await;
+            tokio::time::sleep(started.elapsed()).await;
         }
     }
 
-    /// Takes note that the leader did not hear what [`Self::evict_idle`] returned.
-    pub fn note_news_lost(&self, news: &ReadNews) {
-        self.leadership.applied.evictor.note_lost(news);
+    /// Records that the read report returned by [`Self::evict_idle`] did not reach the leader.
+    pub fn record_report_lost(&self, report: &ReadReport) {
+        self.leadership.applied.evictor.record_report_lost(report);
     }
 
-    /// Notes which keys were read at another replica.
-    pub fn hear_reads(&self, news: ReadNews) {
-        self.leadership.applied.evictor.hear(news, self.now_ms());
+    /// Records the keys that were read on another replica.
+    pub fn record_remote_reads(&self, report: ReadReport) {
+        self.leadership.applied.evictor.record_remote_reads(report, self.now_ms());
     }
 
-    /// Returns a part of what this replica knows of the use of its keys, the next one with each turn.
-    pub fn heat_part(&self, turn: usize) -> Option<HeatPart> {
-        self.leadership.applied.evictor.heat_part(&self.map.read(), turn)
+    /// Returns one chunk of this replica's access frequencies. Successive values of `round` cycle through the
+    /// chunks.
+    pub fn frequency_chunk(&self, round: usize) -> Option<FrequencyChunk> {
+        self.leadership.applied.evictor.frequency_chunk(&self.map.read(), round)
     }
 
-    /// Adds what another replica knows of the use of the keys. Returns the same part as it is known here then.
-    pub fn join_heat(&self, part: &HeatPart) -> Option<HeatPart> {
-        self.leadership.applied.evictor.join_heat(&self.map.read(), part, self.leads())
+    /// Merges a chunk of another replica's access frequencies, and returns the merged chunk.
+    pub fn merge_frequencies(&self, chunk: &FrequencyChunk) -> Option<FrequencyChunk> {
+        self.leadership.applied.evictor.merge_frequencies(&self.map.read(), chunk, self.leads())
     }
 
-    /// Returns whether the replica knows what its group may hold.
-    pub fn is_bounded(&self) -> bool {
-        self.leadership.applied.evictor.is_bounded()
+    /// Returns whether the replica has received its group's quotas.
+    pub fn has_quotas(&self) -> bool {
+        self.leadership.applied.evictor.has_quotas()
     }
 
-    /// Returns whether keys make room for others, so that writes need not be refused for want of memory.
-    pub fn makes_room(&self) -> bool {
-        self.leadership.applied.evictor.makes_room()
+    /// Returns whether eviction can free memory, so that writes need not be rejected when memory is full.
+    pub fn can_evict(&self) -> bool {
+        self.leadership.applied.evictor.can_evict()
     }
 
-    /// Returns the number of reads and writes that this replica has carried out since it was opened.
+    /// Returns the number of reads and writes that this replica has executed since it was opened.
     pub fn operations(&self) -> u64 {
-        self.looked_up.load(Ordering::Relaxed) + self.entry_sizes().sum()
+        self.lookups.load(Ordering::Relaxed) + self.entry_sizes().sum()
     }
 
-    /// Returns the bytes of the map, and of what is remembered of the use of its keys.
+    /// Returns the size of the map and of the access statistics, in bytes.
     pub fn memory_bytes(&self) -> u64 {
         self.map.read().bytes() + self.leadership.applied.evictor.bytes()
     }
@@ -426,9 +430,9 @@ impl Group {
             tracing::warn!(group = self.id, %error, "group did not stop cleanly");
         }
         self.leadership.applied.content_changed.notify_one();
-        // Closing the gate waits for the disk. If that panics, the panic hook reports it.
-        let gate = self.gate.clone();
-        let _ = quorate_base::blocking::run(move || gate.close()).await;
+        // Closing the commit guard blocks on the disk. The panic hook reports any panic.
+        let guard = self.commit_guard.clone();
+        let _ = quorate_base::blocking::run(move || guard.close()).await;
     }
 }
 

@@ -47,7 +47,7 @@ impl ManualRepairs {
 
     /// Returns the keys of a group whose removal may be incomplete.
     pub fn keys_to_remove(&self, group: GroupId, snapshots: &SnapshotStore) -> Vec<Key> {
-        let covered = snapshots.current(group).and_then(|snapshot| snapshot.covers().last);
+        let covered = snapshots.current(group).and_then(|snapshot| snapshot.metadata().last);
         let is_pending = |removed: &&RemovedKey| {
             removed.address.group == group && covered.is_none_or(|last| last.index <= removed.last_index)
         };

@@ -1,41 +1,41 @@
-//! What the old owner of slots does while these go to another group: it copies their keys, and notes which change.
+//! The source side of a slot migration: copies the slots' keys and tracks which of them change.
 
 use std::sync::Arc;
 
-use quorate_state::command::{KeepInvalidated, TxnId};
+use quorate_state::command::{ImportInvalidations, TxnId};
 use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 use quorate_base::mutant;
 use quorate_base::slot::Slot;
 
 use crate::Group;
 
-/// Slots that are being copied. While this exists, the replica notes which of their keys change.
-pub struct FollowedSlots {
+/// Slots that are being copied. While this exists, the replica tracks their dirty keys.
+pub struct MigrationSource {
     replica: Arc<Group>,
     slots: SlotSet,
 }
 
-/// What an old owner has given away.
+/// The slots that the source group has released, and the state that migrates with them.
 #[derive(Debug)]
-pub struct GivenSlots {
-    /// The slots. Some that were copied may have stayed, because transactions held keys of theirs.
+pub struct ReleasedSlots {
+    /// The released slots. Copied slots with keys locked by a transaction are not included.
     pub slots: SlotSet,
-    /// The epoch of the old owner since then.
+    /// The source group's epoch after the release.
     pub epoch: u64,
-    /// The version of the old owner.
+    /// The source group's version.
     pub version: u64,
     /// The slots from which keys were removed, each with the largest version among these.
     pub removed: Vec<(Slot, u64)>,
-    /// What was invalidated in these slots, and may still be there.
-    pub invalidated: Vec<KeepInvalidated>,
+    /// The invalidations in these slots whose entries may still be stored.
+    pub invalidated: Vec<ImportInvalidations>,
 }
 
-impl FollowedSlots {
-    /// Begins to follow the first of these slots that take `bytes` together.
+impl MigrationSource {
+    /// Starts tracking the first of these slots, up to a total size of `bytes`.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {
         let mut map = replica.map.write();
         let slots = map.first_slots(slots, bytes);
-        map.note_changes(Some(slots.clone()));
+        map.track_dirty_keys(Some(slots.clone()));
         drop(map);
         Self { replica: replica.clone(), slots }
     }
@@ -48,30 +48,30 @@ impl FollowedSlots {
         &self.replica
     }
 
-    /// Returns the map as it is now. Any thread can read the copy without holding up the replica.
-    pub fn still(&self) -> TtlMap {
-        self.replica.map.read().still()
+    /// Returns a frozen view of the map, which any thread can read without blocking the replica.
+    pub fn frozen_view(&self) -> TtlMap {
+        self.replica.map.read().frozen_view()
     }
 
-    /// Returns the keys that have changed since the last call, as they are now. Returns `None` if it is not known which
-    /// have: the copy has to begin anew.
-    pub fn changed(&self) -> Option<Vec<CopiedKey>> {
-        let changed = self.replica.map.write().take_changes()?;
+    /// Returns the current state of the keys that changed since the last call. Returns `None` if the dirty
+    /// set was lost, in which case the copy must restart.
+    pub fn take_dirty_keys(&self) -> Option<Vec<CopiedKey>> {
+        let changed = self.replica.map.write().take_dirty_keys()?;
         mutant!(ForgetChanged => return Some(Vec::new()));
         Some(self.replica.map.read().copy_keys(changed))
     }
 
-    /// Returns what this transaction gives away. The replica must have applied that.
-    pub fn given(&self, id: TxnId) -> Option<GivenSlots> {
+    /// Returns the slots that this transaction releases. The replica must have applied it.
+    pub fn released_by(&self, id: TxnId) -> Option<ReleasedSlots> {
         let map = self.replica.map.read();
-        let slots = map.given_by(id)?;
-        let (removed, invalidated) = (map.removed_from(&slots), map.invalidated_in(&slots));
-        Some(GivenSlots { slots, epoch: map.owned().0, version: map.version(), removed, invalidated })
+        let slots = map.released_slots(id)?;
+        let (removed, invalidated) = (map.tombstone_versions(&slots), map.invalidated_in(&slots));
+        Some(ReleasedSlots { slots, epoch: map.owned().0, version: map.version(), removed, invalidated })
     }
 }
 
-impl Drop for FollowedSlots {
+impl Drop for MigrationSource {
     fn drop(&mut self) {
-        self.replica.map.write().note_changes(None);
+        self.replica.map.write().track_dirty_keys(None);
     }
 }

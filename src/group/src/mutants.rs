@@ -1,13 +1,13 @@
-//! The seeded bugs of a group (`quorate_base::mutants`) that need more than leaving something out.
+//! Mutants (`raft_store::mutants`) of the group layer that need code of their own.
 
 use openraft::Instant as _;
-use quorate_state::command::PackedEntry;
+use quorate_state::command::CommandBatch;
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_base::mutant;
 use raft_store::types::LeaderId;
 use raft_store::SharedMap;
 
-use crate::propose::{Waiters, hand_out};
+use crate::propose::{Waiters, send_results};
 use crate::read::query::deadline_of;
 use crate::read::Confirm;
 use crate::{Raft, metrics_of};
@@ -18,14 +18,14 @@ use quorate_util::clock::wall_ms;
 pub(crate) struct Ahead(Option<(LeaderId, TtlMap)>);
 
 impl Ahead {
-    /// Answers all callers that wait for `entry` at once, and returns those that still wait. The answers are
-    /// the ones that the entry gets if it is committed: a leadership has nothing under way when it starts,
-    /// and it applies entries in the order in which it proposes them.
-    pub(crate) fn answer(
+    /// Mutant: replies at once to all waiters of `entry`, and returns those that still wait. The replies are
+    /// those that the entry produces if it is committed, because a leadership starts with nothing in flight
+    /// and applies entries in proposal order.
+    pub(crate) fn reply_before_commit(
         &mut self,
         leader: LeaderId,
         map: &SharedMap,
-        entry: &PackedEntry,
+        entry: &CommandBatch,
         waiters: Waiters,
     ) -> Waiters {
         if !mutant!(AckBeforeMajority) {
@@ -36,30 +36,29 @@ impl Ahead {
             _ => self.0.insert((leader, TtlMap::from_frozen(map.read().freeze()))),
         };
         match ahead.apply(entry) {
-            Ok(replies) => hand_out(Ok(replies), waiters),
+            Ok(replies) => send_results(Ok(replies), waiters),
             Err(_) => return waiters,
         }
         Waiters::new()
     }
 }
 
-/// Returns a read index that nobody has confirmed, if a seeded bug wants that.
+/// Mutant: returns a read index that no quorum has confirmed.
 pub(crate) fn unconfirmed(raft: &Raft, confirm: &Confirm) -> Option<u64> {
     let metrics = metrics_of(raft);
     let trusted = match confirm {
         Confirm::ReadIndex => mutant!(SkipReadRound),
-        Confirm::Lease(held) => {
-            held.demand.want();
+        Confirm::Lease(leader_lease) => {
+            leader_lease.demand.record_read();
             let acked = metrics.last_quorum_acked;
-            mutant!(LongLease) && acked.is_some_and(|acked| acked.elapsed() < held.lease * 3 / 2)
+            mutant!(LongLease) && acked.is_some_and(|acked| acked.elapsed() < leader_lease.lease * 3 / 2)
         }
     };
     let committed = metrics.local_committed.map_or(0, |id| id.index);
     (trusted && raft.as_leader().is_ok()).then_some(committed)
 }
 
-/// Returns a result as this node's wall clock judges it, if a seeded bug wants that: a key that is due by
-/// this clock counts as missing.
+/// Mutant: treats a key as missing if it has expired by this node's wall clock.
 pub(crate) fn by_own_clock(found: Lookup) -> Lookup {
     let is_due = deadline_of(&found).is_some_and(|deadline| deadline <= wall_ms());
     if mutant!(ExpireByOwnClock) && is_due { Lookup::Miss } else { found }

@@ -1,5 +1,4 @@
-//! What a simulator sees of a replica: everything that Raft's invariants are about. Only reads, and waits for
-//! nothing.
+//! Replica probes for the simulator: the state that Raft's invariants refer to. Read-only and non-blocking.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +49,7 @@ pub struct MembersProbe {
     pub learners: BTreeSet<NodeId>,
 }
 
-/// The present state of a replica. What its Raft core knows is from the end of the core's last turn.
+/// The current state of a replica. The Raft core's state is as of the end of its last iteration.
 #[derive(Debug, Clone)]
 pub struct GroupProbe {
     /// The number of the group.
@@ -88,9 +87,8 @@ pub struct GroupProbe {
 }
 
 impl Group {
-    /// Returns everything about this replica. With `digest` that includes a checksum of the whole state,
-    /// which has to be read for it. Between turns of the runtime, all parts that concern the state are from
-    /// the same moment.
+    /// Returns the state of this replica. With `digest`, it includes a checksum that requires reading the
+    /// whole map. Between task polls, all state machine fields are from the same moment.
     pub fn probe(&self, digest: bool) -> GroupProbe {
         let metrics = self.metrics();
         let (purged, last) = self.log.bounds(self.id).unwrap_or_default();

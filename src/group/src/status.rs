@@ -1,4 +1,4 @@
-//! What one replica knows of its group.
+//! Status of a replica and its group: leader, replication lag, health and failures.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use crate::{Group, GroupMetrics, metrics_of};
 use quorate_common::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
 
-/// A group as its leader sees it now.
+/// A group's replication status, as seen by its leader.
 #[derive(Debug, Clone)]
-pub struct Standing {
+pub struct ReplicationStatus {
     /// The number of voters.
     pub voters: usize,
     /// The number of voters that acknowledged a heartbeat recently, including the leader.
     pub healthy: usize,
     /// All replicas except the leader's own.
-    pub replicas: Vec<ReplicaStanding>,
+    pub replicas: Vec<ReplicaProgress>,
 }
 
-/// One replica as its leader sees it now.
+/// One replica's replication status, as seen by its leader.
 #[derive(Debug, Clone)]
-pub struct ReplicaStanding {
+pub struct ReplicaProgress {
     /// The node of the replica.
     pub node: NodeId,
     /// The number of entries by which it lags behind the leader's log.
@@ -39,18 +39,18 @@ pub struct ReplicaStanding {
 
 impl Group {
     /// Returns the state of the group's replicas, or `None` if this node does not lead.
-    pub fn standing(&self) -> Option<Standing> {
+    pub fn replication_status(&self) -> Option<ReplicationStatus> {
         let metrics = self.metrics();
         if !self.leads() {
             return None;
         }
         let others = self.replicas(&metrics).into_iter().filter(|replica| replica.node != self.node);
-        let replicas = others.map(|replica| ReplicaStanding {
+        let replicas = others.map(|replica| ReplicaProgress {
             node: replica.node,
             lag: replica.lag,
             acked_ago: self.acked_ago(&metrics, replica.node),
         });
-        Some(Standing {
+        Some(ReplicationStatus {
             voters: metrics.membership_config.voter_ids().count(),
             healthy: self.healthy_voters(&metrics, VOTER_ACKED_WITHIN).len(),
             replicas: replicas.collect(),
@@ -62,10 +62,10 @@ impl Group {
         metrics_of(&self.raft)
     }
 
-    /// Returns the leader that this replica knows, while that node shows signs of life. openraft itself
-    /// remembers the last leader for ever. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
+    /// Returns the known leader if it has been in contact recently; openraft itself remembers the last leader
+    /// indefinitely. A deposed leader may be returned for up to [`HEALTHY_WITHIN`].
     pub fn leader(&self) -> Option<NodeId> {
-        self.leadership.seen(|metrics| self.live_leader(metrics))
+        self.leadership.with_metrics(|metrics| self.live_leader(metrics))
     }
 
     /// Returns the numbers of commands in the entries that this replica proposed.
@@ -75,25 +75,25 @@ impl Group {
 
     /// Returns the current term and its leader, alive or not, if this replica knows one.
     pub fn leadership_seen(&self) -> Option<(u64, NodeId)> {
-        self.leadership.seen(|metrics| Some((metrics.current_term, metrics.current_leader?)))
+        self.leadership.with_metrics(|metrics| Some((metrics.current_term, metrics.current_leader?)))
     }
 
-    /// Returns how late a key may expire at most now: how far group time lags behind the leader's clock, as
-    /// this replica knows it. Returns zero if no key is due by that clock.
-    pub fn late(&self) -> Duration {
+    /// Returns the expiry lag: how far group time is behind the leader's clock, as this replica knows it.
+    /// Returns zero if no key's deadline has passed by that clock.
+    pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.now_ms();
         let is_due = self.leadership.applied.deadline().is_some_and(|deadline| deadline <= now_ms);
         let behind = now_ms.saturating_sub(self.map.read().time_ms());
         Duration::from_millis(if is_due { behind } else { 0 })
     }
 
-    /// Returns the leader that this replica's vote names, however long ago the last message came from it.
+    /// Returns the leader that this replica last voted for or followed, even if it is unreachable.
     pub fn last_leader(&self) -> Option<NodeId> {
         self.leadership.last_leader()
     }
 
-    /// Waits until this replica knows a leader other than `other`. If the group has stopped, waits for ever.
-    pub async fn leader_but(&self, other: Option<NodeId>) {
+    /// Waits until this replica knows a leader other than `other`. Never returns if the group has stopped.
+    pub async fn await_other_leader(&self, other: Option<NodeId>) {
         // The same source as that of `last_leader`: openraft's other metrics still name a leader whose core has failed.
         let mut raft_state = self.raft.metrics();
         loop {
@@ -117,7 +117,7 @@ impl Group {
             if alone {
                 Some(Duration::ZERO)
             } else {
-                metrics.last_quorum_acked.map(|acked| self.leadership.rest.age(acked.elapsed()))
+                metrics.last_quorum_acked.map(|acked| self.leadership.quiescence.age(acked.elapsed()))
             }
         } else {
             self.inbound.silence_of(leader)
@@ -132,7 +132,7 @@ impl Group {
 
     /// Returns whether the replica has no log entries and no snapshot.
     pub fn is_empty(&self) -> bool {
-        self.leadership.seen(|metrics| metrics.last_log_index.is_none() && metrics.snapshot.is_none())
+        self.leadership.with_metrics(|metrics| metrics.last_log_index.is_none() && metrics.snapshot.is_none())
     }
 
     /// Returns whether the replica has never taken part in the group: it has no vote and no log.
@@ -142,8 +142,8 @@ impl Group {
 
     /// Returns whether this node is in the replica's newest configuration, or `None` if there is no
     /// configuration yet.
-    pub fn names_this_node(&self) -> Option<bool> {
-        self.leadership.seen(|metrics| {
+    pub fn is_member(&self) -> Option<bool> {
+        self.leadership.with_metrics(|metrics| {
             let mut nodes = metrics.membership_config.nodes().peekable();
             nodes.peek()?;
             Some(nodes.any(|(&node, _)| node == self.node))
@@ -153,7 +153,7 @@ impl Group {
     /// Returns why the replica has stopped for good, if it has: its disk failed, or openraft found a state
     /// that must not occur.
     pub fn failure(&self) -> Option<String> {
-        self.leadership.seen(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
+        self.leadership.with_metrics(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
     }
 
     /// Returns the name of a task of this replica that is no longer running. openraft does not report a panic in its
@@ -164,7 +164,7 @@ impl Group {
             ("Raft core", self.failure().is_some() || self.leadership.has_core_stopped()),
             ("write batcher", self.batcher.has_stopped()),
             ("read index", self.read_index.has_stopped() || self.lease.has_stopped()),
-            ("leader confirmation", self.allegiances.has_stopped()),
+            ("leader confirmation", self.leader_views.has_stopped()),
             ("log replication", self.inbound.has_stopped()),
             ("snapshot receiver", self.snapshots.has_stopped()),
         ];
@@ -177,12 +177,12 @@ impl Group {
     /// operator has marked for removal must be gone.
     pub fn caught_up_within(&self, lag: u64) -> bool {
         let metrics = self.metrics();
-        let word = match self.live_leader(&metrics) {
+        let reported = match self.live_leader(&metrics) {
             Some(leader) if leader == self.node => Some((metrics.vote.leader_id, metrics.local_committed)),
             Some(leader) => self.inbound.committed_by(leader),
             None => None,
         };
-        let (Some((leader, Some(committed))), Some(applied)) = (word, self.leadership.progress.last()) else {
+        let (Some((leader, Some(committed))), Some(applied)) = (reported, self.leadership.progress.last()) else {
             return false;
         };
         applied.leader_id >= leader
@@ -241,12 +241,12 @@ impl Group {
         }
     }
 
-    /// Returns the applied index, the frozen map if `freeze` is set, the group time, and the map's figures.
-    /// All of them are from one moment.
+    /// Returns a consistent view of the applied index, the frozen map (if `freeze` is set), the group time
+    /// and the map's statistics.
     fn consistent_state(
         &self,
         freeze: bool,
-    ) -> (Option<u64>, Option<quorate_state::map::Frozen>, u64, quorate_state::map::MapStats) {
+    ) -> (Option<u64>, Option<quorate_state::map::FrozenMap>, u64, quorate_state::map::MapStats) {
         // The index is published under the map's lock, so it belongs to what is read here.
         let map = self.map.read();
         let applied = self.leadership.progress.index();
@@ -267,17 +267,17 @@ impl Group {
         replication.iter().map(view).collect()
     }
 
-    /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, not counting times
-    /// at rest.
+    /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding quiesced
+    /// time.
     pub(crate) fn acked_within(&self, metrics: &GroupMetrics, node: NodeId, window: Duration) -> bool {
         self.acked_ago(metrics, node).is_some_and(|ago| ago < window)
     }
 
-    /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged, not counting
-    /// times at rest. The result is at least as long as the replica's node has been silent.
+    /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged, excluding
+    /// quiesced time. The result is at least as long as the replica's node has been silent.
     fn acked_ago(&self, metrics: &GroupMetrics, node: NodeId) -> Option<Duration> {
         let ago = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
         let silent = self.inbound.election.transport.last_contact(node);
-        Some(self.leadership.rest.age(ago).max(silent.unwrap_or(ago)))
+        Some(self.leadership.quiescence.age(ago).max(silent.unwrap_or(ago)))
     }
 }

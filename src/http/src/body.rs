@@ -1,5 +1,4 @@
-//! Reads request bodies. They are limited in size and time, and the JSON paths accept only fitting media
-//! types.
+//! Reading of request bodies, with size limits, timeouts and a content type check for JSON endpoints.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
@@ -12,11 +11,11 @@ use tokio::time::{Instant, timeout_at};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::content_type;
 
-/// The most characters of serde's message that an answer quotes.
+/// Maximum number of characters of a serde error to quote in a response.
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Reads a whole body of at most `bytes_max` bytes. A body that announces more is refused unread. One that
-/// turns out to be longer is refused as soon as it passes the limit.
+/// Reads a body of at most `bytes_max` bytes. A body that declares a larger size is rejected without being
+/// read; otherwise it is rejected as soon as it exceeds the limit.
 pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
@@ -24,8 +23,8 @@ pub(crate) async fn read(body: Body, bytes_max: usize, deadline: Instant) -> Res
     match timeout_at(deadline, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(bytes_max)),
-        Ok(Err(error)) => Err(bad_request(format!("the body did not arrive whole: {error}"))),
-        Err(_) => Err(Error::not_applied(ErrorKind::Timeout, "the body did not arrive in time")),
+        Ok(Err(error)) => Err(bad_request(format!("incomplete request body: {error}"))),
+        Err(_) => Err(Error::not_applied(ErrorKind::Timeout, "timed out reading the request body")),
     }
 }
 
@@ -44,31 +43,30 @@ pub(crate) async fn read_json(
 pub(crate) fn object<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T> {
     // serde would also accept an array, with the fields of the struct in order.
     if text.trim_ascii_start().first() != Some(&b'{') {
-        return Err(bad_request("a JSON object is expected"));
+        return Err(bad_request("expected a JSON object"));
     }
-    serde_json::from_slice(text).map_err(|error| bad_request(format!("bad JSON: {}", brief(&error))))
+    serde_json::from_slice(text).map_err(|error| bad_request(format!("bad JSON: {}", truncated_message(&error))))
 }
 
-/// Refuses bodies that have another media type than JSON. A body without a type counts as JSON. So does the
-/// type that `curl -d` sends by default.
+/// Rejects content types other than JSON. A missing type and the default type of `curl -d` count as JSON.
 fn expect_json(headers: &HeaderMap) -> Result<()> {
     let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
-    let normal = content_type.to_str().map(content_type::normal).unwrap_or_default();
+    let normal = content_type.to_str().map(content_type::normalize_media_type).unwrap_or_default();
     let essence = normal.split(';').next().unwrap_or_default();
     match essence {
         "application/json" | "text/json" | "application/x-www-form-urlencoded" => Ok(()),
         other if other.ends_with("+json") => Ok(()),
-        _ => Err(Error::not_applied(ErrorKind::MediaType, "this path takes application/json")),
+        _ => Err(Error::not_applied(ErrorKind::MediaType, "unsupported content type: expected application/json")),
     }
 }
 
-/// Returns serde's message, cut off because it may quote a long field name.
-fn brief(error: &serde_json::Error) -> String {
+/// Returns serde's message, truncated because it may quote a long field name.
+fn truncated_message(error: &serde_json::Error) -> String {
     error.to_string().chars().take(DETAIL_CHARS_MAX).collect()
 }
 
 fn too_large(bytes_max: usize) -> Error {
-    Error::not_applied(ErrorKind::TooLarge, format!("a body here has at most {bytes_max} bytes"))
+    Error::not_applied(ErrorKind::TooLarge, format!("request body too large: the limit is {bytes_max} bytes"))
 }
 
 fn bad_request(detail: impl Into<String>) -> Error {
@@ -90,7 +88,7 @@ mod tests {
         a: u8,
     }
 
-    fn in_a_while() -> Instant {
+    fn far_deadline() -> Instant {
         Instant::now() + Duration::from_secs(60)
     }
 
@@ -100,25 +98,25 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_up_to_the_limit_is_read() {
-        assert_eq!(read(Body::from("abcd"), 4, in_a_while()).await, Ok(Bytes::from("abcd")));
-        assert_eq!(read(chunked(&["ab", "cd"]), 4, in_a_while()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(Body::from("abcd"), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(chunked(&["ab", "cd"]), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
     }
 
     #[tokio::test]
-    async fn a_longer_body_is_too_large_whether_it_says_so_or_not() {
+    async fn oversized_body_is_rejected_with_or_without_content_length() {
         for body in [Body::from("abcde"), chunked(&["ab", "cd", "e"])] {
-            assert_eq!(read(body, 4, in_a_while()).await.unwrap_err().kind, ErrorKind::TooLarge);
+            assert_eq!(read(body, 4, far_deadline()).await.unwrap_err().kind, ErrorKind::TooLarge);
         }
     }
 
     #[tokio::test]
-    async fn a_body_that_never_comes_times_out() {
+    async fn stalled_body_times_out() {
         let silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
         assert_eq!(read(silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
     }
 
     #[test]
-    fn only_whole_objects_with_known_fields_are_taken() {
+    fn only_complete_objects_with_known_fields_are_accepted() {
         assert_eq!(object(b" {\"a\":1} "), Ok(One { a: 1 }));
         for bad in
             ["", "[1]", "{", "{}", "{\"a\":1,\"b\":2}", "{\"a\":1,\"a\":1}", "{\"a\":1}x", "{\"a\":256}"]

@@ -1,4 +1,4 @@
-//! Collections as JSON.
+//! The JSON representation of collections: hashes, lists, sets, sorted sets and streams.
 
 use quorate_state::collection::Collection;
 use serde::Serialize;
@@ -8,14 +8,14 @@ use crate::value::{ValueView, encode_base64};
 
 /// A collection, and whether all its strings are UTF-8. If not, all are written in base64.
 #[derive(Debug)]
-pub(crate) struct PartsView<'a> {
+pub(crate) struct CollectionView<'a> {
     collection: &'a Collection,
     is_text: bool,
 }
 
-impl<'a> PartsView<'a> {
-    /// Chooses the form for a collection.
-    pub(crate) fn of(collection: &'a Collection) -> Self {
+impl<'a> CollectionView<'a> {
+    /// Creates the view, choosing between text and base64.
+    pub(crate) fn new(collection: &'a Collection) -> Self {
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok();
         let is_text = match collection {
             Collection::Hash(hash) => hash.iter().all(|(field, value)| is_text(field) && is_text(value)),
@@ -27,9 +27,9 @@ impl<'a> PartsView<'a> {
         Self { collection, is_text }
     }
 
-    /// Returns the collection as the JSON view names it.
-    pub(crate) fn named(self) -> ValueView<'a> {
-        if self.is_text { ValueView::Parts(self) } else { ValueView::PartsBase64(self) }
+    /// Wraps the collection so that it is serialised as `value` or `value_b64`.
+    pub(crate) fn into_value_view(self) -> ValueView<'a> {
+        if self.is_text { ValueView::Collection(self) } else { ValueView::CollectionBase64(self) }
     }
 
     fn string(&self, bytes: &[u8]) -> String {
@@ -37,16 +37,16 @@ impl<'a> PartsView<'a> {
     }
 }
 
-impl Serialize for PartsView<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl Serialize for CollectionView<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.collection {
             Collection::Hash(hash) => {
-                to.collect_map(hash.iter().map(|(field, value)| (self.string(field), self.string(value))))
+                serializer.collect_map(hash.iter().map(|(field, value)| (self.string(field), self.string(value))))
             }
-            Collection::List(list) => to.collect_seq(list.iter().map(|element| self.string(element))),
-            Collection::Set(set) => to.collect_seq(set.iter().map(|(member, _)| self.string(member))),
+            Collection::List(list) => serializer.collect_seq(list.iter().map(|element| self.string(element))),
+            Collection::Set(set) => serializer.collect_seq(set.iter().map(|(member, _)| self.string(member))),
             Collection::SortedSet(set) => {
-                let mut members = to.serialize_seq(Some(set.len()))?;
+                let mut members = serializer.serialize_seq(Some(set.len()))?;
                 for (score, member) in set.iter() {
                     match score.is_finite() {
                         true => members.serialize_element(&(self.string(member), score))?,
@@ -56,7 +56,7 @@ impl Serialize for PartsView<'_> {
                 }
                 members.end()
             }
-            Collection::Stream(stream) => to.collect_seq(stream.iter().map(|(id, fields)| {
+            Collection::Stream(stream) => serializer.collect_seq(stream.iter().map(|(id, fields)| {
                 let fields: Vec<String> = fields.iter().map(|field| self.string(field)).collect();
                 (id.to_string(), fields)
             })),
@@ -72,23 +72,23 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn assert_shown(command: &str, arguments: &[&'static [u8]], expected: &str) {
+    fn assert_json(command: &str, arguments: &[&'static [u8]], expected: &str) {
         let command = CollectionCommand::find(command.as_bytes()).unwrap();
         let arguments = arguments.iter().map(|argument| (*argument).into()).collect();
         let mut collection = command.kind().empty();
-        CollectionCall { command, arguments }.edit(&mut collection, &mut Default::default()).unwrap();
+        CollectionCall { command, arguments }.execute(&mut collection, &mut Default::default()).unwrap();
         let content = Content::Collection(collection);
-        assert_eq!(serde_json::to_string(&ValueView::of(b"", &content)).unwrap(), expected);
+        assert_eq!(serde_json::to_string(&ValueView::new(b"", &content)).unwrap(), expected);
     }
 
     #[test]
     fn collections_are_objects_and_arrays() {
-        assert_shown("hset", &[b"a", b"1"], r#"{"value":{"a":"1"}}"#);
-        assert_shown("rpush", &[b"b", b"a"], r#"{"value":["b","a"]}"#);
-        assert_shown("sadd", &[b"a"], r#"{"value":["a"]}"#);
-        assert_shown("zadd", &[b"1.5", b"a", b"inf", b"b"], r#"{"value":[["a",1.5],["b","inf"]]}"#);
+        assert_json("hset", &[b"a", b"1"], r#"{"value":{"a":"1"}}"#);
+        assert_json("rpush", &[b"b", b"a"], r#"{"value":["b","a"]}"#);
+        assert_json("sadd", &[b"a"], r#"{"value":["a"]}"#);
+        assert_json("zadd", &[b"1.5", b"a", b"inf", b"b"], r#"{"value":[["a",1.5],["b","inf"]]}"#);
         let time = &[0; 8];
-        assert_shown("xadd", &[b"1-1", b"f", b"v", time], r#"{"value":[["1-1",["f","v"]]]}"#);
-        assert_shown("rpush", &[b"a", b"\xff"], r#"{"value_b64":["YQ==","/w=="]}"#);
+        assert_json("xadd", &[b"1-1", b"f", b"v", time], r#"{"value":[["1-1",["f","v"]]]}"#);
+        assert_json("rpush", &[b"a", b"\xff"], r#"{"value_b64":["YQ==","/w=="]}"#);
     }
 }

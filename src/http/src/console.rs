@@ -1,11 +1,9 @@
-//! `/console`: a web page for people, embedded in the program. The page gets its data from this API, like any
-//! other client.
+//! `/console`: the web console, embedded in the binary. It uses the HTTP API like any other client.
 //!
-//! The files need nothing from the node, so they are served even while it starts. They need no token either:
-//! they hold no secret, and every program of this version has the same bytes. Guarantees: no file comes from
-//! anywhere else. Browsers are instructed to run, draw and request only what this origin serves, to embed the
-//! page in no other, and to treat no text as markup (`require-trusted-types-for`). So neither a key nor the
-//! name of a zone can become code.
+//! The files do not depend on the node, so they are served during startup too. They contain no secrets and
+//! require no token. The Content Security Policy restricts scripts, styles, images and requests to this
+//! origin, forbids framing, and prevents text from being parsed as markup (`require-trusted-types-for`), so a
+//! key or zone name cannot inject code.
 
 use crate::problem::ApiResult;
 use axum::Router;
@@ -17,24 +15,24 @@ use axum::routing::get;
 use crate::response::ascii;
 use quorate_common::error::{Error, ErrorKind};
 
-/// The Content Security Policy: what browsers may do with the page.
+/// The console's Content Security Policy.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The headers of every file, in addition to its type and tag.
+/// Headers sent with every file, in addition to `Content-Type` and `ETag`.
 const HEADERS: [(HeaderName, &str); 6] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    // Browsers may keep the files, but must check them each time. So a page of one version never runs with
-    // scripts of another.
+    // Browsers may cache the files but must revalidate them, so a page never runs with scripts of another
+    // version.
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-/// The name of the file with the page itself.
+/// The file name of the main page.
 const INDEX: &str = "index.html";
 
 /// Lists files below `src/console` with their names and bytes.
@@ -53,7 +51,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };
 
-/// Returns the paths of the page. They fit a router with any state.
+/// Returns the console's routes, for a router with any state.
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new()
         .route("/console", get(page))
@@ -63,20 +61,20 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
 
 /// `GET /console`.
 async fn page(headers: HeaderMap) -> ApiResult {
-    answer(INDEX, &headers)
+    serve_file(INDEX, &headers)
 }
 
 /// `GET /console/{file}`.
 async fn file(Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
-    answer(&name, &headers)
+    serve_file(&name, &headers)
 }
 
-fn answer(name: &str, asked: &HeaderMap) -> ApiResult {
+fn serve_file(name: &str, request_headers: &HeaderMap) -> ApiResult {
     let found = FILES.iter().find(|(known, _)| *known == name);
     let &(name, bytes) =
         found.ok_or_else(|| Error::of_read(ErrorKind::NotFound, "the console has no such file"))?;
     let tag = ascii(format!("\"{:016x}\"", fingerprint(bytes)));
-    let known = asked.get_all(header::IF_NONE_MATCH).iter().any(|tags| lists(tags, &tag));
+    let known = request_headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &tag));
     let mut response = if known {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -90,7 +88,7 @@ fn answer(name: &str, asked: &HeaderMap) -> ApiResult {
 }
 
 fn media_type(name: &str) -> &'static str {
-    match name.rsplit_once('.').map(|(_, ending)| ending) {
+    match name.rsplit_once('.').map(|(_, extension)| extension) {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
@@ -99,15 +97,14 @@ fn media_type(name: &str) -> &'static str {
 }
 
 /// Returns whether `If-None-Match` lists the tag, weak or not (RFC 9110 section 13.1.2).
-fn lists(tags: &HeaderValue, tag: &HeaderValue) -> bool {
+fn matches_etag(tags: &HeaderValue, tag: &HeaderValue) -> bool {
     tags.as_bytes()
         .split(|byte| *byte == b',')
         .map(<[u8]>::trim_ascii)
         .any(|listed| listed == b"*" || listed.strip_prefix(b"W/").unwrap_or(listed) == tag.as_bytes())
 }
 
-/// Returns the 64-bit FNV-1a hash of a file. It tells versions of a file apart, but does not resist an
-/// attacker.
+/// Returns the 64-bit FNV-1a hash of a file, for use as its ETag. Not collision-resistant.
 fn fingerprint(bytes: &[u8]) -> u64 {
     bytes
         .iter()

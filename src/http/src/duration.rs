@@ -1,16 +1,16 @@
-//! Parses the durations of query strings: a whole number and a unit, as in `1500ms`, `30s`, `5m`, `2h` or
-//! `1d`. A bare number is refused.
+//! Parsing of durations in query strings: an integer and a unit, as in `1500ms`, `30s`, `5m`, `2h` or `1d`.
+//! The unit is required.
 
 use std::time::Duration;
 
-/// The reason why a text is not a duration.
+/// An error parsing a duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DurationError {
-    /// It is not a number followed by a unit.
-    #[error("a duration is a number and one of the units ms, s, m, h, d, as in 30s")]
+    /// The text is not a number followed by a unit.
+    #[error("expected an integer and a unit (ms, s, m, h or d), such as 30s")]
     Malformed,
     /// The number is negative, fractional or too large.
-    #[error("the number of a duration is whole, not negative and not beyond all measure")]
+    #[error("the duration is negative, fractional or too large")]
     OutOfRange,
 }
 
@@ -29,15 +29,15 @@ pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     if !is_number(number) {
         return Err(DurationError::Malformed);
     }
-    let whole: u64 = number.parse().map_err(|_| DurationError::OutOfRange)?;
-    whole.checked_mul(unit_ms).map(Duration::from_millis).ok_or(DurationError::OutOfRange)
+    let count: u64 = number.parse().map_err(|_| DurationError::OutOfRange)?;
+    count.checked_mul(unit_ms).map(Duration::from_millis).ok_or(DurationError::OutOfRange)
 }
 
 /// Returns whether the text is a decimal number: an optional minus sign, digits, and at most one point.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-    [whole, fraction].iter().all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
+    let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
+    [integer, fraction].iter().all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_no_duration_are_out_of_range() {
+    fn negative_fractional_and_huge_numbers_are_out_of_range() {
         for text in ["-5s", "1.5s", "99999999999999999999s", "18446744073709551615d"] {
             assert_eq!(parse(text), Err(DurationError::OutOfRange), "{text}");
         }
@@ -77,7 +77,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_text_panics(text in "\\PC{0,12}") {
+        fn parse_never_panics(text in "\\PC{0,12}") {
             let _ = parse(&text);
         }
     }

@@ -1,11 +1,11 @@
-//! Versions as strong entity tags, and the conditions that use them (RFC 9110 sections 8.8.3 and 13).
+//! Key versions as strong ETags, and conditional requests (RFC 9110 sections 8.8.3 and 13).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use quorate_state::command::Condition;
 
 use quorate_common::error::{Error, ErrorKind, Result};
 
-/// A version that no key ever has, because a group counts its changes from 1.
+/// A version that never matches, because versions start at 1.
 const NO_VERSION: u64 = 0;
 
 /// The tags that a conditional header lists.
@@ -14,22 +14,22 @@ pub(crate) enum EntityTags {
     /// `*`: any version.
     Any,
     /// These tags.
-    Listed(Vec<Tag>),
+    Listed(Vec<EntityTag>),
 }
 
-/// One entity tag. Proxies weaken and rename the tags they pass on (`W/"2"`, `"2-gzip"`). So any well-formed
-/// tag is accepted, even if this server did not make it.
+/// An entity tag. Proxies may weaken or rewrite tags (`W/"2"`, `"2-gzip"`), so any well-formed tag is
+/// accepted, even one that this server did not generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tag {
+pub(crate) struct EntityTag {
     weak: bool,
-    /// The version that the tag stands for, if this server made the tag.
+    /// The key version, if this server generated the tag.
     version: Option<u64>,
 }
 
 impl EntityTags {
     /// Returns whether a key with this version is listed. Reads use the weak comparison (RFC 9110 section
     /// 13.1.2).
-    pub(crate) fn contain(&self, version: u64) -> bool {
+    pub(crate) fn contains(&self, version: u64) -> bool {
         match self {
             Self::Any => true,
             Self::Listed(tags) => tags.iter().any(|tag| tag.version == Some(version)),
@@ -37,41 +37,40 @@ impl EntityTags {
     }
 }
 
-/// Returns the tag of a version.
-pub(crate) fn of(version: u64) -> HeaderValue {
+/// Returns the ETag for a version.
+pub(crate) fn from_version(version: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits and quotes are valid in a header")
 }
 
 /// Returns the condition of a `PUT`: `If-None-Match: *`, `If-Match: *` or `If-Match: "<version>"`.
 pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
     match if_none_match(headers)? {
-        None => change_condition(headers),
+        None => if_match_condition(headers),
         Some(EntityTags::Any) if !headers.contains_key(header::IF_MATCH) => Ok(Condition::Absent),
-        Some(EntityTags::Any) => Err(refused("If-Match and If-None-Match exclude each other")),
-        Some(EntityTags::Listed(_)) => Err(refused("a write takes If-None-Match: * only")),
+        Some(EntityTags::Any) => Err(bad_request("If-Match and If-None-Match are mutually exclusive")),
+        Some(EntityTags::Listed(_)) => Err(bad_request("If-None-Match must be * for a write")),
     }
 }
 
 /// Returns the condition of a change to an existing entry. Only `If-Match` is allowed.
 pub(crate) fn match_condition(headers: &HeaderMap) -> Result<Condition> {
     if headers.contains_key(header::IF_NONE_MATCH) {
-        return Err(refused("If-None-Match goes with PUT and GET only"));
+        return Err(bad_request("If-None-Match is only allowed with PUT and GET"));
     }
-    change_condition(headers)
+    if_match_condition(headers)
 }
 
-/// Returns the versions that the client of a `GET` already has. `If-Match` makes no sense for a `GET` and is
-/// refused.
-pub(crate) fn known_to_reader(headers: &HeaderMap) -> Result<Option<EntityTags>> {
+/// Returns the versions that the client of a `GET` has cached (`If-None-Match`). Rejects `If-Match`.
+pub(crate) fn cached_versions(headers: &HeaderMap) -> Result<Option<EntityTags>> {
     if headers.contains_key(header::IF_MATCH) {
-        return Err(refused("If-Match goes with writes only"));
+        return Err(bad_request("If-Match is only allowed with writes"));
     }
     if_none_match(headers)
 }
 
-/// Returns the condition in `If-Match`. It compares strongly (RFC 9110 section 13.1.1): weak tags, and tags
-/// that this server did not make, never match.
-fn change_condition(headers: &HeaderMap) -> Result<Condition> {
+/// Returns the condition in `If-Match`, using strong comparison (RFC 9110 section 13.1.1): weak tags and tags
+/// that this server did not generate never match.
+fn if_match_condition(headers: &HeaderMap) -> Result<Condition> {
     let tags = match parse(headers, &header::IF_MATCH)? {
         None => return Ok(Condition::None),
         Some(EntityTags::Any) => return Ok(Condition::Present),
@@ -81,7 +80,7 @@ fn change_condition(headers: &HeaderMap) -> Result<Condition> {
     match strong[..] {
         [] => Ok(Condition::Version(NO_VERSION)),
         [version] => Ok(Condition::Version(version)),
-        _ => Err(refused("If-Match takes one version")),
+        _ => Err(bad_request("If-Match must specify a single version")),
     }
 }
 
@@ -96,7 +95,7 @@ fn parse(headers: &HeaderMap, name: &HeaderName) -> Result<Option<EntityTags>> {
         if value.as_bytes().trim_ascii() == b"*" {
             any = true;
         } else {
-            list(value.as_bytes(), &mut tags).ok_or_else(|| malformed(name))?;
+            parse_list(value.as_bytes(), &mut tags).ok_or_else(|| malformed(name))?;
         }
     }
     match (any, tags.is_empty()) {
@@ -108,9 +107,9 @@ fn parse(headers: &HeaderMap, name: &HeaderName) -> Result<Option<EntityTags>> {
 }
 
 /// Adds the tags of a comma-separated list. Returns `None` if the text is not such a list.
-fn list(mut text: &[u8], tags: &mut Vec<Tag>) -> Option<()> {
+fn parse_list(mut text: &[u8], tags: &mut Vec<EntityTag>) -> Option<()> {
     loop {
-        let (tag, rest) = first(text.trim_ascii_start())?;
+        let (tag, rest) = parse_first(text.trim_ascii_start())?;
         tags.push(tag);
         match rest.trim_ascii_start().split_first() {
             None => return Some(()),
@@ -121,7 +120,7 @@ fn list(mut text: &[u8], tags: &mut Vec<Tag>) -> Option<()> {
 }
 
 /// Returns the first tag of `text` and the text after it. A tag may contain commas.
-fn first(text: &[u8]) -> Option<(Tag, &[u8])> {
+fn parse_first(text: &[u8]) -> Option<(EntityTag, &[u8])> {
     let (weak, quoted) = match text.strip_prefix(b"W/") {
         Some(quoted) => (true, quoted),
         None => (false, text),
@@ -129,21 +128,21 @@ fn first(text: &[u8]) -> Option<(Tag, &[u8])> {
     let opaque = quoted.strip_prefix(b"\"")?;
     let end = opaque.iter().position(|byte| *byte == b'"')?;
     let (opaque, rest) = (&opaque[..end], &opaque[end + 1..]);
-    let sound = opaque.iter().all(|byte| matches!(byte, 0x21..=0x7e | 0x80..));
-    sound.then(|| (Tag { weak, version: version(opaque) }, rest))
+    let is_valid = opaque.iter().all(|byte| matches!(byte, 0x21..=0x7e | 0x80..));
+    is_valid.then(|| (EntityTag { weak, version: version(opaque) }, rest))
 }
 
-/// Returns the version between the quotes of a tag, if the tag has the form that [`of`] writes.
+/// Returns the version between the quotes of a tag, if the tag has the form that [`from_version`] writes.
 fn version(opaque: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(opaque).ok()?;
     text.parse().ok().filter(|version: &u64| version.to_string() == text)
 }
 
 fn malformed(name: &HeaderName) -> Error {
-    refused(format!("{name} is * or entity tags in double quotes"))
+    bad_request(format!("{name} must be * or a list of double-quoted entity tags"))
 }
 
-fn refused(detail: impl Into<String>) -> Error {
+fn bad_request(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_under_a_weak_or_foreign_tag_matches_no_version() {
+    fn weak_or_unknown_if_match_tag_never_matches() {
         let foreign =
             ["W/\"1\"", "\"\"", "\"x\"", "\"-1\"", "\"+1\"", "\"01\"", "\"1,2\"", "\"99999999999999999999\""];
         for tag in foreign {
@@ -202,28 +201,28 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_compares_weakly_and_foreign_tags_do_not_match() {
-        let known = |text| known_to_reader(&headers(&[(header::IF_NONE_MATCH, text)])).unwrap().unwrap();
-        assert!(known("W/\"2\"").contain(2) && !known("W/\"2\"").contain(3));
-        assert!(known("\"a,b\", W/\"2\"").contain(2));
+    fn if_none_match_uses_weak_comparison() {
+        let known = |text| cached_versions(&headers(&[(header::IF_NONE_MATCH, text)])).unwrap().unwrap();
+        assert!(known("W/\"2\"").contains(2) && !known("W/\"2\"").contains(3));
+        assert!(known("\"a,b\", W/\"2\"").contains(2));
         for foreign in ["\"2-gzip\"", "W/\"2-gzip\"", "\"02\"", "\"2,3\"", "\"\""] {
-            assert!(!known(foreign).contain(2), "{foreign}");
+            assert!(!known(foreign).contains(2), "{foreign}");
         }
     }
 
     #[test]
-    fn a_reader_may_list_versions() {
-        let tags = known_to_reader(&headers(&[(header::IF_NONE_MATCH, "\"1\", \"7\"")])).unwrap().unwrap();
-        assert!(tags.contain(7) && !tags.contain(2));
-        assert!(EntityTags::Any.contain(2));
-        assert!(known_to_reader(&headers(&[(header::IF_MATCH, "\"1\"")])).is_err());
+    fn if_none_match_accepts_a_list() {
+        let tags = cached_versions(&headers(&[(header::IF_NONE_MATCH, "\"1\", \"7\"")])).unwrap().unwrap();
+        assert!(tags.contains(7) && !tags.contains(2));
+        assert!(EntityTags::Any.contains(2));
+        assert!(cached_versions(&headers(&[(header::IF_MATCH, "\"1\"")])).is_err());
         assert!(match_condition(&headers(&[(header::IF_NONE_MATCH, "*")])).is_err());
     }
 
     #[test]
-    fn a_tag_reads_back() {
-        let tag = of(u64::MAX);
-        let expected = Tag { weak: false, version: Some(u64::MAX) };
-        assert_eq!(first(tag.as_bytes()), Some((expected, &b""[..])));
+    fn etag_round_trips() {
+        let tag = from_version(u64::MAX);
+        let expected = EntityTag { weak: false, version: Some(u64::MAX) };
+        assert_eq!(parse_first(tag.as_bytes()), Some((expected, &b""[..])));
     }
 }

@@ -1,7 +1,7 @@
-//! Parses the JSON of a change: the body of `PUT` and `PATCH`, and each operation of a batch.
+//! Parsing of JSON write requests: the body of `PUT` and `PATCH`, and each operation of a batch.
 //!
-//! All of them share one set of fields. Each operation names the fields it takes and refuses all others, so
-//! that no typo and no misunderstanding goes unnoticed.
+//! All share one set of fields. Each operation lists the fields it accepts and rejects all others, so that
+//! typos are reported.
 
 use quorate_state::command::{Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch};
 use quorate_base::key::Key;
@@ -12,59 +12,58 @@ use crate::value::HttpValue;
 use crate::{body, ttl};
 use quorate_common::error::{Error, ErrorKind, Result};
 
-/// Every field that a change may have. Fields that accept `null` or any JSON are kept as they were written.
-/// The others refuse `null`, because it could mean anything: the default, "none", or a variable that was
-/// never set.
+/// All fields of a write request. Fields that accept `null` or arbitrary JSON are kept raw. The others reject
+/// `null`, which is ambiguous: it could mean the default, "none", or an unset variable in the client.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Fields<'a> {
-    #[serde(deserialize_with = "given")]
+pub(crate) struct OperationFields<'a> {
+    #[serde(deserialize_with = "non_null")]
     pub(crate) op: Option<String>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     pub(crate) ns: Option<String>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     pub(crate) key: Option<String>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     pub(crate) key_b64: Option<String>,
-    #[serde(borrow, deserialize_with = "as_written")]
+    #[serde(borrow, deserialize_with = "raw_json")]
     value: Option<&'a RawValue>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     value_b64: Option<String>,
-    #[serde(borrow, deserialize_with = "as_written")]
+    #[serde(borrow, deserialize_with = "raw_json")]
     ttl_ms: Option<&'a RawValue>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     tags: Option<Vec<String>>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     absent: Option<bool>,
-    #[serde(borrow, deserialize_with = "as_written")]
+    #[serde(borrow, deserialize_with = "raw_json")]
     by: Option<&'a RawValue>,
-    #[serde(borrow, deserialize_with = "as_written")]
+    #[serde(borrow, deserialize_with = "raw_json")]
     init: Option<&'a RawValue>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     pub(crate) if_version: Option<u64>,
-    #[serde(deserialize_with = "given")]
+    #[serde(deserialize_with = "non_null")]
     pub(crate) if_absent: Option<bool>,
 }
 
-/// Keeps a field as it was written. Unlike serde's own code for `Option`, this tells `null` from a missing
-/// field.
-fn as_written<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
+/// Deserialises a field as raw JSON. Unlike the default for `Option`, this distinguishes `null` from a
+/// missing field.
+fn raw_json<'de, D: Deserializer<'de>>(field: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(field).map(Some)
 }
 
-/// Parses a field that must have a value if it is present, so `null` is refused.
-pub(crate) fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
+/// Deserialises an optional field that must not be `null`.
+pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
     T::deserialize(field).map(Some)
 }
 
-/// A change to a key.
+/// A write operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FieldEdit {
+pub(crate) enum WriteOperation {
     /// Set the value and the expiry.
     Set(HttpValue, Expiry),
     /// Delete the key.
     Delete,
-    /// Add the first number to the value. If the key is absent, the second number is its old value.
+    /// Increment the value by the first number. The second is the initial value if the key is absent.
     Incr(i64, Option<i64>),
     /// Append to the value. The result may have at most this many bytes.
     Append(HttpValue, usize),
@@ -74,68 +73,69 @@ pub(crate) enum FieldEdit {
     Persist,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> OperationFields<'a> {
     /// Parses one JSON object.
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self> {
         body::object(text)
     }
 
-    /// Returns the change in the body of a `PUT`: a value, with an optional time to live and tags.
-    pub(crate) fn set(&self, value_bytes_max: usize) -> Result<FieldEdit> {
-        let HttpValue { bytes, content } = self.value()?.within(value_bytes_max)?;
+    /// Parses the body of a `PUT`: a value with an optional TTL and tags.
+    pub(crate) fn set(&self, value_bytes_max: usize) -> Result<WriteOperation> {
+        let HttpValue { bytes, content } = self.value()?.check_size(value_bytes_max)?;
         let tags = Tags::of(self.tags.iter().flatten())
             .map_err(|error| Error::not_applied(ErrorKind::InvalidValue, error.to_string()))?;
-        Ok(FieldEdit::Set(HttpValue { bytes, content: content.tagged(tags) }, ttl::from_json(self.ttl_ms)?))
+        Ok(WriteOperation::Set(HttpValue { bytes, content: content.tagged(tags) }, ttl::from_json(self.ttl_ms)?))
     }
 
-    /// Returns for how long (ms) the body of a `PUT` says that the key is absent where it comes from, or `None` if it has a value.
+    /// Returns the negative-caching TTL in milliseconds if the body of a `PUT` marks the key as absent at the
+    /// origin, or `None` otherwise.
     pub(crate) fn absent(&self) -> Result<Option<u64>> {
         match self.absent {
             None => Ok(None),
             Some(true) => {
-                self.permit(&["absent", "ttl_ms"])?;
+                self.allow_only(&["absent", "ttl_ms"])?;
                 ttl::required(self.ttl_ms).map(Some)
             }
-            Some(false) => Err(bad_request("absent is true, or left out")),
+            Some(false) => Err(bad_request("absent must be true or omitted")),
         }
     }
 
-    /// Refuses fields that are not in `known`.
-    pub(crate) fn permit(&self, known: &[&str]) -> Result<()> {
-        match self.given().find(|name| !known.contains(name)) {
-            Some(name) => Err(bad_request(format!("field {name:?} does not belong here"))),
+    /// Rejects fields that are not in `known`.
+    pub(crate) fn allow_only(&self, known: &[&str]) -> Result<()> {
+        match self.present_fields().find(|name| !known.contains(name)) {
+            Some(name) => Err(bad_request(format!("field {name:?} is not allowed in this operation"))),
             None => Ok(()),
         }
     }
 
-    /// Returns the change in the body of a `PATCH`. The entry stays, so `set` and `delete` are refused.
-    pub(crate) fn patch(&self, value_bytes_max: usize) -> Result<FieldEdit> {
+    /// Parses the body of a `PATCH`. Rejects `set` and `delete`, which have their own methods.
+    pub(crate) fn patch(&self, value_bytes_max: usize) -> Result<WriteOperation> {
         match self.op.as_deref() {
-            Some("set" | "delete") => Err(bad_request("PATCH takes incr, append, touch and persist")),
-            _ => self.edit(&[], value_bytes_max),
+            Some("set" | "delete") => Err(bad_request("op must be incr, append, touch or persist for PATCH")),
+            _ => self.write_operation(&[], value_bytes_max),
         }
     }
 
-    /// Returns the change that `op` asks for, in a `PATCH` or in a write of a batch. `others` lists the
-    /// fields that are allowed in addition to those of the `op`.
-    pub(crate) fn edit(&self, others: &[&str], value_bytes_max: usize) -> Result<FieldEdit> {
-        let op = self.op.as_deref().ok_or_else(|| bad_request("an operation needs its op"))?;
+    /// Parses the write selected by `op`, for a `PATCH` or a batch. `others` lists the fields allowed in
+    /// addition to those of the operation.
+    pub(crate) fn write_operation(&self, others: &[&str], value_bytes_max: usize) -> Result<WriteOperation> {
+        let op = self.op.as_deref().ok_or_else(|| bad_request("op is required"))?;
         let own: &[&str] = match op {
             "set" => &["value", "value_b64", "ttl_ms", "tags", "if_absent"],
             "incr" => &["by", "init"],
             "append" => &["value", "value_b64"],
             "touch" => &["ttl_ms"],
             "delete" | "persist" => &[],
-            other => return Err(bad_request(format!("no such op: {other:?}"))),
+            other => return Err(bad_request(format!("unknown op: {other:?}"))),
         };
-        self.permit(&[&["op"], own, others].concat())?;
+        self.allow_only(&[&["op"], own, others].concat())?;
         match op {
             "set" => self.set(value_bytes_max),
-            "incr" => Ok(FieldEdit::Incr(integer("by", self.by)?.unwrap_or(1), integer("init", self.init)?)),
-            "append" => Ok(FieldEdit::Append(self.suffix()?.within(value_bytes_max)?, value_bytes_max)),
-            "touch" => ttl::required(self.ttl_ms).map(FieldEdit::Touch),
-            "persist" => Ok(FieldEdit::Persist),
-            _ => Ok(FieldEdit::Delete),
+            "incr" => Ok(WriteOperation::Incr(integer("by", self.by)?.unwrap_or(1), integer("init", self.init)?)),
+            "append" => Ok(WriteOperation::Append(self.suffix()?.check_size(value_bytes_max)?, value_bytes_max)),
+            "touch" => ttl::required(self.ttl_ms).map(WriteOperation::Touch),
+            "persist" => Ok(WriteOperation::Persist),
+            _ => Ok(WriteOperation::Delete),
         }
     }
 
@@ -143,8 +143,8 @@ impl<'a> Fields<'a> {
         match (self.value, &self.value_b64) {
             (Some(json), None) => HttpValue::from_json(json),
             (None, Some(base64)) => HttpValue::from_base64(base64),
-            (None, None) => Err(bad_request("value or value_b64 is needed")),
-            (Some(_), Some(_)) => Err(bad_request("value and value_b64 exclude each other")),
+            (None, None) => Err(bad_request("value or value_b64 is required")),
+            (Some(_), Some(_)) => Err(bad_request("value and value_b64 are mutually exclusive")),
         }
     }
 
@@ -152,11 +152,11 @@ impl<'a> Fields<'a> {
         let value = self.value()?;
         match value.content {
             Content::Text | Content::Octets => Ok(value),
-            _ => Err(Error::not_applied(ErrorKind::InvalidValue, "append takes a string or value_b64")),
+            _ => Err(Error::not_applied(ErrorKind::InvalidValue, "append requires a string value or value_b64")),
         }
     }
 
-    fn given(&self) -> impl Iterator<Item = &'static str> {
+    fn present_fields(&self) -> impl Iterator<Item = &'static str> {
         let all = [
             ("op", self.op.is_some()),
             ("ns", self.ns.is_some()),
@@ -172,12 +172,12 @@ impl<'a> Fields<'a> {
             ("if_version", self.if_version.is_some()),
             ("if_absent", self.if_absent.is_some()),
         ];
-        all.into_iter().filter_map(|(name, given)| given.then_some(name))
+        all.into_iter().filter_map(|(name, is_present)| is_present.then_some(name))
     }
 }
 
-impl FieldEdit {
-    /// Returns the command that makes this change.
+impl WriteOperation {
+    /// Converts the operation to a store command.
     pub(crate) fn command(self, key: Key, condition: Condition) -> Command {
         match self {
             Self::Set(HttpValue { bytes: value, content }, expiry) => {
@@ -195,14 +195,14 @@ impl FieldEdit {
     }
 }
 
-/// Parses a 64-bit integer. `null` means that there is none.
+/// Parses an optional 64-bit integer. `null` counts as absent.
 fn integer(name: &str, field: Option<&RawValue>) -> Result<Option<i64>> {
     match field.map(RawValue::get) {
         None | Some("null") => Ok(None),
         Some(number) => number.parse().map(Some).map_err(|_| {
             Error::not_applied(
                 ErrorKind::InvalidValue,
-                format!("{name} is a 64-bit integer, not {number:.40}"),
+                format!("{name} must be a 64-bit integer, got {number:.40}"),
             )
         }),
     }
@@ -220,14 +220,14 @@ mod tests {
 
     const MAX: usize = 8;
 
-    fn put(text: &str) -> Result<FieldEdit> {
-        let fields = Fields::parse(text.as_bytes())?;
-        fields.permit(&["value", "value_b64", "ttl_ms"])?;
+    fn put(text: &str) -> Result<WriteOperation> {
+        let fields = OperationFields::parse(text.as_bytes())?;
+        fields.allow_only(&["value", "value_b64", "ttl_ms"])?;
         fields.set(MAX)
     }
 
-    fn patch(text: &str) -> Result<FieldEdit> {
-        Fields::parse(text.as_bytes())?.patch(MAX)
+    fn patch(text: &str) -> Result<WriteOperation> {
+        OperationFields::parse(text.as_bytes())?.patch(MAX)
     }
 
     fn text(text: &'static str) -> HttpValue {
@@ -235,11 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn a_put_has_one_value_and_perhaps_a_ttl() {
-        assert_eq!(put(r#"{"value":"x"}"#), Ok(FieldEdit::Set(text("x"), Expiry::Default)));
-        assert_eq!(put(r#"{"value":"x","ttl_ms":5}"#), Ok(FieldEdit::Set(text("x"), Expiry::AboutMs(5))));
+    fn put_has_a_value_and_an_optional_ttl() {
+        assert_eq!(put(r#"{"value":"x"}"#), Ok(WriteOperation::Set(text("x"), Expiry::Default)));
+        assert_eq!(put(r#"{"value":"x","ttl_ms":5}"#), Ok(WriteOperation::Set(text("x"), Expiry::JitteredMs(5))));
         let null = HttpValue { bytes: Bytes::from_static(b"null"), content: Content::Json };
-        assert_eq!(put(r#"{"value":null,"ttl_ms":null}"#), Ok(FieldEdit::Set(null, Expiry::Never)));
+        assert_eq!(put(r#"{"value":null,"ttl_ms":null}"#), Ok(WriteOperation::Set(null, Expiry::Never)));
     }
 
     #[test]
@@ -262,11 +262,11 @@ mod tests {
 
     #[test]
     fn patches() {
-        assert_eq!(patch(r#"{"op":"incr"}"#), Ok(FieldEdit::Incr(1, None)));
-        assert_eq!(patch(r#"{"op":"incr","by":-5,"init":0}"#), Ok(FieldEdit::Incr(-5, Some(0))));
-        assert_eq!(patch(r#"{"op":"append","value":"x"}"#), Ok(FieldEdit::Append(text("x"), MAX)));
-        assert_eq!(patch(r#"{"op":"touch","ttl_ms":7}"#), Ok(FieldEdit::Touch(7)));
-        assert_eq!(patch(r#"{"op":"persist"}"#), Ok(FieldEdit::Persist));
+        assert_eq!(patch(r#"{"op":"incr"}"#), Ok(WriteOperation::Incr(1, None)));
+        assert_eq!(patch(r#"{"op":"incr","by":-5,"init":0}"#), Ok(WriteOperation::Incr(-5, Some(0))));
+        assert_eq!(patch(r#"{"op":"append","value":"x"}"#), Ok(WriteOperation::Append(text("x"), MAX)));
+        assert_eq!(patch(r#"{"op":"touch","ttl_ms":7}"#), Ok(WriteOperation::Touch(7)));
+        assert_eq!(patch(r#"{"op":"persist"}"#), Ok(WriteOperation::Persist));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A call about one key: the steps that every data handler takes before and after it calls the node.
+//! Single-key requests: the parsing, authorisation and execution steps shared by all key handlers.
 
 use crate::problem::ApiResult;
 use axum::http::request::Parts;
@@ -10,165 +10,165 @@ use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
 use crate::response;
-use crate::response::{Located, Meta};
-use crate::fields::FieldEdit;
+use crate::response::{NamespacedKey, ResponseMeta};
+use crate::fields::WriteOperation;
 use crate::query::Query;
-use crate::{App, etag, idempotency, path};
+use crate::{AppState, etag, idempotency, path};
 use crate::handlers::{read_through, locks};
 use crate::middleware::auth;
 use quorate_net::auth::{Caller, Verb};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::config::consistency::Consistency;
-use quorate_node::{Fence, FillToken, FillTurn, LoadedKey, Node, Read, ReadOk, RequestName};
+use quorate_node::{Fence, FillToken, FillLease, LoadedKey, Node, Read, ReadOk, IdempotencyKey};
 
-/// The header that asks for a redirect to the leader instead of forwarding.
+/// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
 
-/// A call whose path and query have been parsed.
+/// A parsed and authorised single-key request.
 #[derive(Debug)]
-pub(crate) struct HttpCall {
+pub(crate) struct KeyRequest {
     /// The key.
-    pub(crate) at: Located,
+    pub(crate) target: NamespacedKey,
     /// The query.
     pub(crate) query: Query,
-    /// When the call must be answered.
+    /// The request deadline.
     pub(crate) deadline: Instant,
-    /// The caller. It has the right to read or write the key, depending on the method.
+    /// The caller, already authorised to read or write the key, depending on the method.
     caller: Caller,
-    /// The lock under which a write is made.
+    /// The lock and fencing token that guard the write.
     fence: Option<Fence>,
-    /// The turn in which the value was fetched that a write sets.
+    /// The fill token, if the write completes a fill lease.
     fill: Option<FillToken>,
-    /// The name of a write that may come again.
-    name: Option<RequestName>,
+    /// The idempotency key of the write.
+    idempotency_key: Option<IdempotencyKey>,
 }
 
 /// The result of a read.
 #[derive(Debug)]
-pub(crate) enum FoundKey {
-    /// The entry, which the handler still has to put into an answer.
-    Entry(Located, ReadOk, FillTurn),
-    /// A finished answer: a redirect, a miss or "not modified".
-    Answered(Response),
+pub(crate) enum ReadOutcome {
+    /// An entry that the handler must encode in its response.
+    Entry(NamespacedKey, ReadOk, FillLease),
+    /// A complete response: a redirect, a miss or 304 Not Modified.
+    Response(Response),
 }
 
-impl HttpCall {
-    /// Parses the path and the query, and checks the caller's right to the key. `known` lists the query
-    /// parameters that are allowed in addition to `timeout`.
+impl KeyRequest {
+    /// Parses the path and query, and authorises the caller for the key. `known` lists the query parameters
+    /// allowed in addition to `timeout`.
     pub(crate) fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
         let deadline = query.deadline()?;
         let data_path = path::parse(parts.uri.path())?;
-        let at = locate(node, data_path.namespace, &data_path.key)?;
+        let target = resolve_key(node, data_path.namespace, &data_path.key)?;
         let caller = auth::caller(node, &parts.extensions)?;
-        caller.key(auth::verb(&parts.method), &at.key)?;
-        let fence = locks::fence(&parts.headers, at.key.namespace())?;
-        fence.iter().try_for_each(|fence| caller.key(Verb::Read, &fence.lock))?;
-        let (fill, name) = (read_through::token(&parts.headers)?, idempotency::name(&parts.headers, &caller)?);
-        Ok(Self { at, query, deadline, caller, fence, fill, name })
+        caller.check_key(auth::verb(&parts.method), &target.key)?;
+        let fence = locks::fence(&parts.headers, target.key.namespace())?;
+        fence.iter().try_for_each(|fence| caller.check_key(Verb::Read, &fence.lock))?;
+        let (fill, idempotency_key) = (read_through::token(&parts.headers)?, idempotency::parse_key(&parts.headers, &caller)?);
+        Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
     }
 
-    /// Returns a redirect to the leader, if the client wants one and another node leads.
+    /// Returns a redirect to the leader, if the client requested one and another node is the leader.
     pub(crate) fn redirect(&self, node: &Node, parts: &Parts) -> Result<Option<Response>> {
         match parts.headers.get(ROUTE).map(HeaderValue::as_bytes) {
             None | Some(b"forward") => return Ok(None),
             Some(b"redirect") => {}
-            Some(_) => return Err(bad_request("X-Quorate-Route is forward or redirect")),
+            Some(_) => return Err(bad_request("X-Quorate-Route must be forward or redirect")),
         }
-        let Some((_, leader)) = node.leader_of(&self.at.key).filter(|(id, _)| *id != node.id()) else {
+        let Some((_, leader)) = node.leader_of(&self.target.key).filter(|(id, _)| *id != node.id()) else {
             return Ok(None);
         };
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let location =
             HeaderValue::from_str(&format!("{}://{leader}{path}", node.http_scheme())).map_err(|_| {
-                Error::not_applied(ErrorKind::Internal, "the leader's address does not fit a header")
+                Error::not_applied(ErrorKind::Internal, "the leader's address is not a valid header value")
             })?;
         Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))
     }
 
-    /// Carries out a change and answers it.
-    pub(crate) async fn change(self, app: &App, edit: FieldEdit, condition: Condition) -> ApiResult {
-        let command = edit.command(self.at.key.clone(), condition);
-        self.caller.command(&command)?;
-        let done = match (&self.fence, self.fill, &self.name, &command) {
+    /// Executes a write and builds the response.
+    pub(crate) async fn write(self, app: &AppState, edit: WriteOperation, condition: Condition) -> ApiResult {
+        let command = edit.command(self.target.key.clone(), condition);
+        self.caller.check_command(&command)?;
+        let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
             (None, None, None, _) => app.node.write(command.clone(), self.deadline).await?,
-            (None, None, Some(name), _) => app.node.write_once(command.clone(), name, self.deadline).await?,
+            (None, None, Some(name), _) => app.node.write_idempotent(command.clone(), name, self.deadline).await?,
             (Some(fence), None, None, _) => {
-                app.node.write_under(vec![command.clone()], fence, self.deadline).await?
+                app.node.write_fenced(vec![command.clone()], fence, self.deadline).await?
             }
             (None, Some(token), None, Command::Set(set)) if condition == Condition::None => {
                 app.node.write_filled(set.clone(), token, self.deadline).await?
             }
             (_, Some(_), ..) => {
-                return Err(bad_request("X-Quorate-Fill goes with a PUT that has no other condition").into());
+                return Err(bad_request("X-Quorate-Fill is only allowed on a PUT without other conditions").into());
             }
-            _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key exclude each other").into()),
+            _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
         };
-        let meta = Meta::of_write(&done);
-        match response::of_write(&self.at, &command, &done) {
-            Ok(answer) => answer.into_response(&meta),
+        let meta = ResponseMeta::from_write(&result);
+        match response::from_write(&self.target, &command, &result) {
+            Ok(response) => response.into_response(&meta),
             Err(rejected) => Ok((meta.headers(), crate::problem::ApiError(rejected)).into_response()),
         }
     }
 
-    /// Deletes the key, and notes for some time that there is nothing to fetch.
-    pub(crate) async fn absent(self, app: &App, ttl_ms: u64, condition: Condition) -> ApiResult {
-        if self.fence.is_some() || self.name.is_some() || condition != Condition::None {
-            return Err(bad_request("an absent key is noted under no condition but X-Quorate-Fill").into());
+    /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
+    pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, condition: Condition) -> ApiResult {
+        if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
+            return Err(bad_request("marking a key as absent allows no condition other than X-Quorate-Fill").into());
         }
-        let command = Command::Delete(Delete { key: self.at.key.clone(), condition });
-        self.caller.command(&command)?;
-        let done = app.node.write_absent(&self.at.key, ttl_ms, self.fill, self.deadline).await?;
-        Ok((StatusCode::NO_CONTENT, Meta::of_write(&done).headers()).into_response())
+        let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
+        self.caller.check_command(&command)?;
+        let result = app.node.write_absent(&self.target.key, ttl_ms, self.fill, self.deadline).await?;
+        Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 }
 
-/// Reads the key that a `GET` or `HEAD` names.
-pub(crate) async fn find(app: &App, parts: &Parts) -> Result<FoundKey> {
-    let call =
-        HttpCall::parse(&app.node, parts, &["consistency", "max_staleness", "fill", "wait", "refresh"])?;
-    let (consistency, max_staleness) = call.query.freshness()?;
-    let known = etag::known_to_reader(&parts.headers)?;
-    if let Some(redirect) = call.redirect(&app.node, parts)? {
-        return Ok(FoundKey::Answered(redirect));
+/// Reads the key of a `GET` or `HEAD` request.
+pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcome> {
+    let request =
+        KeyRequest::parse(&app.node, parts, &["consistency", "max_staleness", "fill", "wait", "refresh"])?;
+    let (consistency, max_staleness) = request.query.freshness()?;
+    let known = etag::cached_versions(&parts.headers)?;
+    if let Some(redirect) = request.redirect(&app.node, parts)? {
+        return Ok(ReadOutcome::Response(redirect));
     }
-    let mut read = Read { key: call.at.key.clone(), consistency, max_staleness, part: ValuePart::Whole };
-    let wanted = read_through::wanted(&call.query)?;
+    let mut read = Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
+    let fill_request = read_through::parse_options(&request.query)?;
     let mut loaded = LoadedKey::Unchanged;
-    if wanted.is_none() && app.node.has_loader(call.at.key.namespace()) {
-        let mut results = app.node.load(std::slice::from_ref(&call.at.key), call.deadline).await;
+    if fill_request.is_none() && app.node.has_loader(request.target.key.namespace()) {
+        let mut results = app.node.load(std::slice::from_ref(&request.target.key), request.deadline).await;
         loaded = results.pop().unwrap_or(Ok(loaded))?;
         if loaded != LoadedKey::Unchanged {
-            // Another replica may not have it yet.
+            // A local replica may not have applied the loaded value yet.
             (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
         }
     }
-    let (mut found, turn) = match wanted {
-        None => (app.node.read(read, call.deadline).await?, FillTurn::Other),
+    let (mut found, lease) = match fill_request {
+        None => (app.node.read(read, request.deadline).await?, FillLease::Busy),
         Some((fill, wait)) => {
-            // Who gets the turn keeps others waiting.
-            call.caller.key(Verb::Write, &call.at.key)?;
-            app.node.read_or_fill(read, fill, call.deadline + wait).await?
+            // A fill lease blocks other readers, so it requires write permission.
+            request.caller.check_key(Verb::Write, &request.target.key)?;
+            app.node.read_or_fill(read, fill, request.deadline + wait).await?
         }
     };
     // All uncached values have the same version, so it cannot validate the client's copy.
     let known = known.filter(|_| found.entry.is_some());
     loaded.complete(&mut found);
     match &found.entry {
-        None => Ok(FoundKey::Answered(response::miss_response(&found, turn))),
-        Some(entry) if known.is_some_and(|tags| tags.contain(entry.version)) => {
-            Ok(FoundKey::Answered(response::not_modified(&found, entry, turn)))
+        None => Ok(ReadOutcome::Response(response::miss_response(&found, lease))),
+        Some(entry) if known.is_some_and(|tags| tags.contains(entry.version)) => {
+            Ok(ReadOutcome::Response(response::not_modified(&found, entry, lease)))
         }
-        Some(_) => Ok(FoundKey::Entry(call.at, found, turn)),
+        Some(_) => Ok(ReadOutcome::Entry(request.target, found, lease)),
     }
 }
 
-/// Looks the namespace up and checks the key.
-pub(crate) fn locate(node: &Node, namespace: String, user_key: &[u8]) -> Result<Located> {
+/// Resolves the namespace and validates the key.
+pub(crate) fn resolve_key(node: &Node, namespace: String, user_key: &[u8]) -> Result<NamespacedKey> {
     let number = node.namespace(&namespace)?;
     let key = Key::new(number, user_key)
         .map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
-    Ok(Located { namespace, key })
+    Ok(NamespacedKey { namespace, key })
 }
 
 fn bad_request(detail: &str) -> Error {

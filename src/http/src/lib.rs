@@ -1,19 +1,9 @@
-//! The HTTP JSON API. It parses requests, calls the node and writes the answers. It holds no logic and never
-//! names openraft.
+//! The HTTP JSON API. Handlers parse requests, call [`crate::node::Node`] and encode responses. They contain
+//! no cache logic and never refer to openraft.
 //!
-//! [`quorate_node::Node`] makes all decisions. Guarantees: every request gets an answer of the documented form
-//! (errors are RFC 9457 problems), nothing panics, and no body, head or connection takes more than its named
-//! limit. A request that is refused here never reached the node, so its outcome is `not_applied`.
-//!
-//! | Part | Files |
-//! |---|---|
-//! | Connections | `listen`, `linger`, `memory` |
-//! | Every request | `track` (request id, problems, metrics), `browsers`, `guard` (tokens), `request_id`, `problem`, `metrics` |
-//! | Parsing | `path`, `query`, `duration`, `ttl`, `etag`, `body`, `fields`, `value` |
-//! | Data | `call`, `answer`, `backup`, `kv`, `raw`, `fill`, `once`, `scan`, `batch`, `txn`, `invalidate`, `locks`, `redis` |
-//! | Cluster | `cluster`, `groups`, `operations`, `tokens`, `health`, `log`, `slow` |
-//! | Description | `routes`, `openapi` |
-//! | For people | `console` |
+//! Every request gets a response in the documented format (errors are RFC 9457 problem details), nothing
+//! panics, and bodies, headers and connections have named limits. A request that is rejected here never
+//! reached the node, so its outcome is `not_applied`.
 
 mod handlers;
 mod response;
@@ -46,7 +36,7 @@ use axum::routing::{delete, get, post, put};
 
 pub use response::{entry_json, write_exported};
 pub use middleware::auth::{ENDPOINTS, Endpoint, RouteAccess};
-pub use listener::{serve, serve_within};
+pub use listener::{serve, serve_with_grace_period};
 pub use openapi::openapi;
 pub use value::json_value;
 
@@ -56,43 +46,43 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_node::{Node, Starting};
 use routes::Routes;
 
-/// The state of the handlers while the node is still starting.
+/// Handler state while the node is starting.
 #[derive(Debug, Clone)]
-struct Before {
+struct StartupState {
     starting: Starting,
 }
 
-/// The state of the handlers once the node has started.
+/// Handler state once the node has started.
 #[derive(Debug, Clone)]
-struct App {
+struct AppState {
     node: Node,
     metrics: Arc<handlers::metrics::HttpMetrics>,
 }
 
-impl App {
-    /// Returns the length of the longest accepted value, in bytes.
+impl AppState {
+    /// Returns the maximum value size, in bytes.
     fn value_bytes_max(&self) -> usize {
         self.node.config().value_max
     }
 
-    /// Returns the length of the longest accepted body, in bytes.
+    /// Returns the maximum request body size, in bytes.
     fn body_bytes_max(&self) -> usize {
         quorate_common::limits::body_bytes_max(self.value_bytes_max())
     }
 }
 
-/// Returns the router for all paths of the API. Keys are taken from the undecoded path. An empty key also has
-/// a path, and its handler refuses it.
-fn router(app: App) -> Router {
+/// Builds the API router. Keys are extracted from the undecoded path. An empty key is routed too, so that its
+/// handler can reject it.
+fn router(app: AppState) -> Router {
     let routes = routes();
-    let guarded = match app.node.gate().is_on() {
-        true => routes.layer(from_fn_with_state(app.clone(), middleware::auth::guard)),
+    let guarded = match app.node.authenticator().is_enabled() {
+        true => routes.layer(from_fn_with_state(app.clone(), middleware::auth::middleware)),
         false => routes,
     };
     guarded.with_state(app)
 }
 
-fn routes() -> Router<App> {
+fn routes() -> Router<AppState> {
     let entry = || get(handlers::kv::get).put(handlers::kv::put).patch(handlers::kv::patch).delete(handlers::kv::delete);
     let bytes = || get(handlers::raw::get).put(handlers::raw::put).delete(handlers::kv::delete);
     Routes::default()
@@ -111,7 +101,7 @@ fn routes() -> Router<App> {
         .route("/v1/invalidate", post(handlers::invalidate::post))
         .route("/v1/batch", post(handlers::batch::batch))
         .route("/v1/txn", post(handlers::txn::txn))
-        .route("/v1/redis", post(handlers::redis::one))
+        .route("/v1/redis", post(handlers::redis::single))
         .route("/v1/redis/pipeline", post(handlers::redis::pipeline))
         .route("/v1/redis/multi-exec", post(handlers::redis::transaction))
         .route("/v1/namespaces", get(handlers::namespaces::list))
@@ -147,25 +137,25 @@ fn routes() -> Router<App> {
         .method_not_allowed_fallback(unknown_method)
 }
 
-/// Returns the router for a node that is still starting. It serves the health checks, the API description and
-/// the console, and refuses everything else.
-fn router_before(before: Before) -> Router {
+/// Builds the router used during startup. It serves the health checks, the OpenAPI document and the console,
+/// and rejects everything else.
+fn startup_router(state: StartupState) -> Router {
     Router::new()
         .route("/livez", get(handlers::health::livez))
-        .route("/readyz", get(handlers::health::readyz_before))
+        .route("/readyz", get(handlers::health::readyz_starting))
         .route("/v1/openapi.json", get(openapi::show))
         .merge(console::routes())
         .fallback(handlers::health::starting)
-        .with_state(before)
+        .with_state(state)
 }
 
 async fn unknown_path() -> ApiError {
-    Error::not_applied(ErrorKind::NotFound, "nothing is served at this path").into()
+    Error::not_applied(ErrorKind::NotFound, "unknown path").into()
 }
 
 async fn unknown_method() -> ApiError {
     Error::not_applied(
         ErrorKind::MethodNotAllowed,
-        "this path does not take this method; see the Allow header",
+        "method not allowed for this path; see the Allow header",
     ).into()
 }

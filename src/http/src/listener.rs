@@ -1,8 +1,7 @@
-//! The HTTP listener. It accepts connections up to a limit and ends them gracefully.
+//! The HTTP/1.1 listener (built on hyper), with connection limits and graceful shutdown.
 //!
-//! It relies on hyper for HTTP/1.1. Guarantees: at most `HTTP_CONNECTIONS_MAX` connections are open. A client
-//! that does not send its request head in time is disconnected. After `stop`, every connection ends within
-//! its time limit.
+//! At most `HTTP_CONNECTIONS_MAX` connections are open. A client that does not send its request headers in
+//! time is disconnected. After `stop`, every connection closes within the shutdown timeout.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -23,51 +22,51 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::middleware::csrf::Names;
-use crate::middleware::auth::Remote;
+use crate::middleware::csrf::AllowedHosts;
+use crate::middleware::auth::RemoteAddr;
 use crate::middleware::linger::Linger;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::handlers::metrics::HttpMetrics;
-use crate::middleware::Tracked;
-use crate::{App, Before, router, router_before};
+use crate::middleware::InstrumentedRouter;
+use crate::{AppState, StartupState, router, startup_router};
 use quorate_net::listener::{accept, close, finish};
 use quorate_common::client_memory::ClientAccount;
 use quorate_common::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_STOP_TIMEOUT};
 use quorate_node::Starting;
-use quorate_net::tls::{ClientListener, Door, HTTP_SAYS, Port, Stream};
+use quorate_net::tls::{ClientListener, ClientAcceptor, HTTP_PLAINTEXT_ERROR, Port, Stream};
 
 /// The name of this protocol in the log.
 const PROTOCOL: &str = "http";
 
-/// The paths served: a few while the node starts, and all of them afterwards.
+/// The routers for use during and after startup.
 #[derive(Debug)]
 struct ServedRoutes {
     starting: Starting,
-    before: Tracked,
-    started: OnceLock<Tracked>,
+    during_startup: InstrumentedRouter,
+    started: OnceLock<InstrumentedRouter>,
     metrics: Arc<HttpMetrics>,
 }
 
 impl ServedRoutes {
     fn new(starting: Starting) -> Self {
         let metrics = Arc::<HttpMetrics>::default();
-        let router = router_before(Before { starting: starting.clone() });
-        let before = Tracked { router, metrics: metrics.clone(), node: None, names: None };
-        Self { starting, before, started: OnceLock::new(), metrics }
+        let router = startup_router(StartupState { starting: starting.clone() });
+        let during_startup = InstrumentedRouter { router, metrics: metrics.clone(), node: None, allowed_hosts: None };
+        Self { starting, during_startup, started: OnceLock::new(), metrics }
     }
 
-    /// Returns whether requests need a token. Only then does the client's address matter.
-    fn asks_for_tokens(&self) -> bool {
-        self.starting.node().is_some_and(|node| node.gate().is_on())
+    /// Returns whether authentication is enabled. Only then is the client's address needed.
+    fn is_auth_enabled(&self) -> bool {
+        self.starting.node().is_some_and(|node| node.authenticator().is_enabled())
     }
 
-    fn current(&self) -> &Tracked {
-        let Some(node) = self.starting.node() else { return &self.before };
+    fn current(&self) -> &InstrumentedRouter {
+        let Some(node) = self.starting.node() else { return &self.during_startup };
         self.started.get_or_init(|| {
             let (node, metrics) = (node.clone(), self.metrics.clone());
-            let router = router(App { node: node.clone(), metrics: metrics.clone() });
-            let names = Names::of(node.config());
-            Tracked { router, metrics, node: Some(node), names }
+            let router = router(AppState { node: node.clone(), metrics: metrics.clone() });
+            let allowed_hosts = AllowedHosts::from_config(node.config());
+            InstrumentedRouter { router, metrics, node: Some(node), allowed_hosts }
         })
     }
 }
@@ -82,43 +81,43 @@ pub async fn serve(
     node: impl Into<Starting>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    serve_within(listener, node, stop, HTTP_STOP_TIMEOUT).await
+    serve_with_grace_period(listener, node, stop, HTTP_STOP_TIMEOUT).await
 }
 
-/// Serves the API like [`serve`], but running requests may take `patience` to finish after `stop`.
-pub async fn serve_within(
+/// Like [`serve`], but in-flight requests get `grace_period` to finish after `stop`.
+pub async fn serve_with_grace_period(
     listener: impl Into<ClientListener>,
     node: impl Into<Starting>,
     stop: impl Future<Output = ()> + Send + 'static,
-    patience: Duration,
+    grace_period: Duration,
 ) -> io::Result<()> {
     let ClientListener { tcp: listener, tls } = listener.into();
-    let door = Door { tls, port: Port::Http, says: HTTP_SAYS };
+    let acceptor = ClientAcceptor { tls, port: Port::Http, plaintext_error: HTTP_PLAINTEXT_ERROR };
     let routes = Arc::new(ServedRoutes::new(node.into()));
     let (stopping, watcher) = watch::channel(false);
     let mut connections = JoinSet::new();
     let admit = |stream, connections: &mut JoinSet<()>| {
-        connections.spawn(enter(stream, door.clone(), routes.clone(), watcher.clone()));
+        connections.spawn(handle_connection(stream, acceptor.clone(), routes.clone(), watcher.clone()));
     };
     tokio::pin!(stop);
     loop {
-        let room = connections.len() < HTTP_CONNECTIONS_MAX;
+        let has_capacity = connections.len() < HTTP_CONNECTIONS_MAX;
         tokio::select! {
             () = &mut stop => break,
             Some(_) = connections.join_next() => {}
-            stream = accept(&listener, PROTOCOL), if room => admit(stream, &mut connections),
+            stream = accept(&listener, PROTOCOL), if has_capacity => admit(stream, &mut connections),
         }
     }
-    let room = HTTP_CONNECTIONS_MAX.saturating_sub(connections.len());
-    close(listener).into_iter().take(room).for_each(|stream| admit(stream, &mut connections));
+    let capacity = HTTP_CONNECTIONS_MAX.saturating_sub(connections.len());
+    close(listener).into_iter().take(capacity).for_each(|stream| admit(stream, &mut connections));
     stopping.send_replace(true);
-    finish(connections, patience, PROTOCOL).await;
+    finish(connections, grace_period, PROTOCOL).await;
     Ok(())
 }
 
-async fn enter(
+async fn handle_connection(
     stream: TcpStream,
-    door: Door,
+    acceptor: ClientAcceptor,
     routes: Arc<ServedRoutes>,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -126,24 +125,24 @@ async fn enter(
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     let addr = stream.peer_addr().ok();
-    let remote = addr.filter(|_| routes.asks_for_tokens());
-    let passed = tokio::select! {
+    let remote = addr.filter(|_| routes.is_auth_enabled());
+    let accepted = tokio::select! {
         biased;
-        passed = door.pass(stream) => passed,
+        accepted = acceptor.accept(stream) => accepted,
         () = stopped(&mut stopping) => None,
     };
-    let Some(stream) = passed else { return };
+    let Some(stream) = accepted else { return };
     let account = routes.starting.client_memory().open_account();
     tokio::select! {
         biased;
         () = account.evicted() => {
             tracing::warn!(?addr, "disconnected an HTTP client: client buffers exceed --client-memory-max");
         }
-        () = account.scope(connection(stream, remote, routes, account.clone(), stopping)) => {}
+        () = account.scope(serve_connection(stream, remote, routes, account.clone(), stopping)) => {}
     }
 }
 
-async fn connection(
+async fn serve_connection(
     stream: Stream,
     remote: Option<SocketAddr>,
     routes: Arc<ServedRoutes>,
@@ -152,8 +151,8 @@ async fn connection(
 ) {
     let stream = ChargedStream::new(stream, &account);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        remote.map(|remote| request.extensions_mut().insert(Remote(remote.ip())));
-        answer(routes.clone(), account.clone(), request)
+        remote.map(|remote| request.extensions_mut().insert(RemoteAddr(remote.ip())));
+        handle_request(routes.clone(), account.clone(), request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -163,10 +162,10 @@ async fn connection(
     tokio::pin!(connection);
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        // hyper closes a connection from which it has read nothing yet. Even this shortest wait makes the
-        // runtime check whether a request has arrived.
+        // On shutdown, hyper closes a connection from which it has not read anything yet. A zero timeout
+        // makes the runtime first poll for a request that has already arrived.
         () = stopped(&mut stopping) => match timeout(Duration::ZERO, connection.as_mut()).await {
-            Ok(ended) => ended,
+            Ok(outcome) => outcome,
             Err(_) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
@@ -183,7 +182,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-async fn answer(
+async fn handle_request(
     routes: Arc<ServedRoutes>,
     account: Arc<ClientAccount>,
     request: Request<Incoming>,
@@ -196,19 +195,19 @@ async fn answer(
             charge_request(Body::new(Linger::new(Body::new(body), &parts.headers)), &account);
         (body, Some(charge))
     };
-    let response = routes.current().answer(Request::from_parts(parts, body)).await;
+    let response = routes.current().handle(Request::from_parts(parts, body)).await;
     Ok(response.map(|body| charge_response(body, account)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_net::listener::testing::answers_at_the_end;
+    use quorate_net::listener::testing::responses_at_shutdown;
 
     #[tokio::test]
-    async fn who_had_connected_and_asked_when_the_listener_stopped_is_answered() {
+    async fn requests_received_before_shutdown_get_a_response() {
         let serve = |listener| serve(listener, Starting::new(), std::future::ready(()));
-        let answers = answers_at_the_end("GET /livez HTTP/1.1\r\nHost: x\r\n\r\n", serve).await;
-        assert!(answers.iter().all(|answer| answer.starts_with("HTTP/1.1 200")), "{answers:?}");
+        let responses = responses_at_shutdown("GET /livez HTTP/1.1\r\nHost: x\r\n\r\n", serve).await;
+        assert!(responses.iter().all(|response| response.starts_with("HTTP/1.1 200")), "{responses:?}");
     }
 }

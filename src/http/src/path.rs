@@ -1,7 +1,7 @@
-//! Finds the namespace and the key in the raw path of a request.
+//! Extraction of the namespace and key from a request's raw path.
 //!
-//! The key is everything after `/v1/kv/{ns}/` in the undecoded path, percent-decoded once and strictly. It is
-//! never normalised: `a//b`, `a/../b` and bytes that are not UTF-8 are keys like any other.
+//! The key is everything after `/v1/kv/{ns}/`, strictly percent-decoded once. It is never normalised: `a//b`,
+//! `a/../b` and non-UTF-8 bytes are ordinary keys.
 
 use quorate_common::error::{Error, ErrorKind, Result};
 
@@ -14,15 +14,15 @@ pub(crate) struct DataPath {
     pub(crate) key: Vec<u8>,
 }
 
-/// The path prefixes of the two views of an entry.
-const VIEWS: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
+/// The path prefixes of the JSON and raw endpoints.
+const PREFIXES: [&str; 2] = ["/v1/kv/", "/v1/raw/"];
 
 /// Splits a data path into namespace and key. The key may be empty here. The error is `bad-key` for a badly
 /// encoded key, and `not-found` for a path without a key part.
 pub(crate) fn parse(path: &str) -> Result<DataPath> {
-    let rest = VIEWS.iter().find_map(|view| path.strip_prefix(view));
+    let rest = PREFIXES.iter().find_map(|view| path.strip_prefix(view));
     let Some((namespace, key)) = rest.and_then(|rest| rest.split_once('/')) else {
-        return Err(Error::not_applied(ErrorKind::NotFound, "a key's path is /v1/kv/{namespace}/{key}"));
+        return Err(Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}/{key}"));
     };
     let namespace = namespace_of(namespace)?;
     let key = decode(key).ok_or_else(|| {
@@ -31,12 +31,12 @@ pub(crate) fn parse(path: &str) -> Result<DataPath> {
     Ok(DataPath { namespace, key })
 }
 
-/// Returns the namespace from the path of a whole namespace.
-pub(crate) fn collection(path: &str) -> Result<String> {
-    let name = path.strip_prefix(VIEWS[0]).filter(|name| !name.contains('/'));
+/// Returns the namespace of a `/v1/kv/{ns}` path.
+pub(crate) fn parse_namespace(path: &str) -> Result<String> {
+    let name = path.strip_prefix(PREFIXES[0]).filter(|name| !name.contains('/'));
     namespace_of(
         name.ok_or_else(|| {
-            Error::not_applied(ErrorKind::NotFound, "a namespace's path is /v1/kv/{namespace}")
+            Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}")
         })?,
     )
 }
@@ -114,23 +114,23 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_alone_is_a_collection() {
-        assert_eq!(collection("/v1/kv/de%66ault"), Ok("default".to_owned()));
-        assert_eq!(collection("/v1/kv/%ff").unwrap_err().kind, ErrorKind::UnknownNamespace);
+    fn namespace_path_has_no_key() {
+        assert_eq!(parse_namespace("/v1/kv/de%66ault"), Ok("default".to_owned()));
+        assert_eq!(parse_namespace("/v1/kv/%ff").unwrap_err().kind, ErrorKind::UnknownNamespace);
         for other in ["/v1/kv/default/", "/v1/kv/default/a", "/v1/raw/default", "/v1/kv"] {
-            assert_eq!(collection(other).unwrap_err().kind, ErrorKind::NotFound, "{other}");
+            assert_eq!(parse_namespace(other).unwrap_err().kind, ErrorKind::NotFound, "{other}");
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn whatever_is_encoded_comes_back(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..64)) {
+        fn percent_encoding_round_trips(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..64)) {
             let encoded = percent_encoding::percent_encode(&bytes, percent_encoding::NON_ALPHANUMERIC).to_string();
             proptest::prop_assert_eq!(decode(&encoded), Some(bytes));
         }
 
         #[test]
-        fn no_path_panics(path in "\\PC{0,40}") {
+        fn parse_never_panics(path in "\\PC{0,40}") {
             let _ = parse(&format!("/v1/kv/{path}"));
         }
     }

@@ -1,4 +1,5 @@
-//! Errors as `application/problem+json` (RFC 9457). One table has the status, name and title of each kind.
+//! Error responses as `application/problem+json` (RFC 9457), and the status, name and title of each error
+//! kind.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -11,47 +12,48 @@ use crate::middleware::request_id::RequestId;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
 
-/// The start of every problem's `type`; the name of the kind follows.
-const TYPES: &str = "https://quorate.dev/problems/";
+/// The prefix of every problem's `type` URI.
+const TYPE_PREFIX: &str = "https://quorate.dev/problems/";
 /// The value of `Retry-After` if the error has none, in seconds.
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 
-/// A problem (RFC 9457).
+/// An error response (RFC 9457 problem details).
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Problem<'a> {
-    /// What kind of problem it is.
+    /// A URI that identifies the kind of error.
     r#type: String,
-    /// The same in a few words.
+    /// A short summary of the kind of error.
     title: &'static str,
-    /// The status, also of an operation of a batch.
+    /// The HTTP status code. In a batch, the status of this operation.
     status: u16,
-    /// One sentence for a person.
+    /// A human-readable explanation.
     detail: &'a str,
-    /// What became of the write; absent for reads and look-ups.
+    /// Whether the write may have taken effect. Absent for reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<Outcome>,
     /// The group concerned.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<GroupId>,
-    /// Shown, be it as `null`, whenever the problem may lie with a group's leader.
+    /// The group's leader, or `null` if none is known. Present only if the error may be related to the
+    /// leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<NodeId>))]
     leader: Option<Option<NodeId>>,
-    /// When to try again, ms.
+    /// Milliseconds to wait before retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
-    /// The version the key has, when a condition on it did not hold.
+    /// The key's current version, if a version condition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     current_version: Option<u64>,
-    /// The request's id; absent in operations of a batch.
+    /// The request id. Absent in the results of a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
 }
 
 impl<'a> Problem<'a> {
     /// Returns the problem for an error. The operations of a batch have no request id of their own.
-    pub(crate) fn of(error: &'a Error, request_id: Option<&'a str>) -> Self {
+    pub(crate) fn from_error(error: &'a Error, request_id: Option<&'a str>) -> Self {
         let (status, _, title) = describe(error.kind);
         Self {
             r#type: type_of(error.kind),
@@ -70,10 +72,11 @@ impl<'a> Problem<'a> {
 
 /// Returns the `type` of the problems of this kind.
 pub(crate) fn type_of(kind: ErrorKind) -> String {
-    format!("{TYPES}{}", describe(kind).1)
+    format!("{TYPE_PREFIX}{}", describe(kind).1)
 }
 
-/// Returns whether the group's leader may be the cause. Then it helps to know which node leads.
+/// Returns whether this kind of error may be caused by the group's leader, so that reporting the leader is
+/// useful.
 const fn concerns_leader(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving)
 }
@@ -82,7 +85,7 @@ const fn concerns_leader(kind: ErrorKind) -> bool {
 pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'static str) {
     use StatusCode as S;
     match kind {
-        ErrorKind::BadRequest => (S::BAD_REQUEST, "bad-request", "The request makes no sense"),
+        ErrorKind::BadRequest => (S::BAD_REQUEST, "bad-request", "Invalid request"),
         ErrorKind::BadKey => (S::BAD_REQUEST, "bad-key", "The key is empty, too long or badly encoded"),
         ErrorKind::Miss => (S::NOT_FOUND, "miss", "No such key"),
         ErrorKind::UnknownNamespace => (S::NOT_FOUND, "unknown-namespace", "No such namespace"),
@@ -90,39 +93,39 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::UnknownGroup => (S::NOT_FOUND, "unknown-group", "No such group"),
         ErrorKind::UnknownOperation => (S::NOT_FOUND, "unknown-operation", "No such operation"),
         ErrorKind::UnknownToken => (S::NOT_FOUND, "unknown-token", "No such token"),
-        ErrorKind::Unauthenticated => (S::UNAUTHORIZED, "unauthenticated", "A token that holds is needed"),
-        ErrorKind::Forbidden => (S::FORBIDDEN, "forbidden", "This is not allowed"),
+        ErrorKind::Unauthenticated => (S::UNAUTHORIZED, "unauthenticated", "Authentication required"),
+        ErrorKind::Forbidden => (S::FORBIDDEN, "forbidden", "Permission denied"),
         ErrorKind::Misdirected => {
-            (S::MISDIRECTED_REQUEST, "misdirected", "This node does not go by that name")
+            (S::MISDIRECTED_REQUEST, "misdirected", "Hostname not allowed")
         }
         ErrorKind::RateLimited => (S::TOO_MANY_REQUESTS, "rate-limited", "Too many requests"),
-        ErrorKind::NotFound => (S::NOT_FOUND, "not-found", "Nothing is served here"),
+        ErrorKind::NotFound => (S::NOT_FOUND, "not-found", "Unknown path"),
         ErrorKind::MethodNotAllowed => (S::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
         ErrorKind::WouldLoseQuorum => {
-            (S::CONFLICT, "would-lose-quorum", "Too few healthy voters would be left")
+            (S::CONFLICT, "would-lose-quorum", "Too few healthy voters would remain")
         }
-        ErrorKind::OperationRunning => (S::CONFLICT, "operation-running", "Another change is under way"),
-        ErrorKind::Conflict => (S::CONFLICT, "conflict", "This contradicts the cluster's state"),
-        ErrorKind::Locked => (S::LOCKED, "locked", "Somebody else holds the lock"),
+        ErrorKind::OperationRunning => (S::CONFLICT, "operation-running", "Another operation is in progress"),
+        ErrorKind::Conflict => (S::CONFLICT, "conflict", "Conflict with the cluster's current state"),
+        ErrorKind::Locked => (S::LOCKED, "locked", "The lock is held by another owner"),
         ErrorKind::VersionMismatch => {
-            (S::PRECONDITION_FAILED, "version-mismatch", "The condition did not hold")
+            (S::PRECONDITION_FAILED, "version-mismatch", "Precondition failed")
         }
         ErrorKind::TooLarge => (S::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
-        ErrorKind::MediaType => (S::UNSUPPORTED_MEDIA_TYPE, "media-type", "The media type is not understood"),
-        ErrorKind::InvalidValue => (S::UNPROCESSABLE_ENTITY, "invalid-value", "The value does not fit"),
+        ErrorKind::MediaType => (S::UNSUPPORTED_MEDIA_TYPE, "media-type", "Unsupported media type"),
+        ErrorKind::InvalidValue => (S::UNPROCESSABLE_ENTITY, "invalid-value", "Invalid value"),
         ErrorKind::NotANumber => (S::UNPROCESSABLE_ENTITY, "not-a-number", "The value is not an integer"),
-        ErrorKind::QueueFull => (S::TOO_MANY_REQUESTS, "queue-full", "Too much is waiting already"),
-        ErrorKind::Internal => (S::INTERNAL_SERVER_ERROR, "internal", "The server failed"),
+        ErrorKind::QueueFull => (S::TOO_MANY_REQUESTS, "queue-full", "Too many pending requests"),
+        ErrorKind::Internal => (S::INTERNAL_SERVER_ERROR, "internal", "Internal server error"),
         ErrorKind::NoLeader => (S::SERVICE_UNAVAILABLE, "no-leader", "Group has no leader"),
-        ErrorKind::NotReady => (S::SERVICE_UNAVAILABLE, "not-ready", "The node does not serve now"),
-        ErrorKind::TooStale => (S::SERVICE_UNAVAILABLE, "too-stale", "The local copy is too old"),
-        ErrorKind::Moving => (S::SERVICE_UNAVAILABLE, "moving", "The slot is moving to another group"),
-        ErrorKind::Timeout => (S::GATEWAY_TIMEOUT, "timeout", "No answer in time"),
+        ErrorKind::NotReady => (S::SERVICE_UNAVAILABLE, "not-ready", "The node is not ready"),
+        ErrorKind::TooStale => (S::SERVICE_UNAVAILABLE, "too-stale", "The local replica is too stale"),
+        ErrorKind::Moving => (S::SERVICE_UNAVAILABLE, "moving", "The slot is migrating to another group"),
+        ErrorKind::Timeout => (S::GATEWAY_TIMEOUT, "timeout", "Request timed out"),
         ErrorKind::QuotaExceeded => {
-            (S::INSUFFICIENT_STORAGE, "quota-exceeded", "The memory bound is reached")
+            (S::INSUFFICIENT_STORAGE, "quota-exceeded", "Memory limit or quota exceeded")
         }
         ErrorKind::DiskFull => (S::INSUFFICIENT_STORAGE, "disk-full", "The disk is full"),
-        ErrorKind::OriginFailed => (S::BAD_GATEWAY, "origin-failed", "The key's origin did not answer"),
+        ErrorKind::OriginFailed => (S::BAD_GATEWAY, "origin-failed", "Failed to fetch the key from its origin"),
     }
 }
 
@@ -140,7 +143,7 @@ impl<E: Into<Error>> From<E> for ApiError {
 }
 
 impl IntoResponse for ApiError {
-    /// Sets the status and the headers. `track` writes the body, because it knows the request's id.
+    /// Sets the status and headers only. The body is rendered later, where the request id is known.
     fn into_response(self) -> Response {
         let mut response = describe(self.0.kind).0.into_response();
         add_headers(response.headers_mut(), &self.0);
@@ -151,7 +154,7 @@ impl IntoResponse for ApiError {
 
 fn add_headers(headers: &mut HeaderMap, error: &Error) {
     if let (ErrorKind::VersionMismatch, Some(version)) = (error.kind, error.current_version) {
-        headers.insert(header::ETAG, etag::of(version));
+        headers.insert(header::ETAG, etag::from_version(version));
     }
     if let Some(challenge) = challenge(error.kind) {
         headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
@@ -163,7 +166,7 @@ fn add_headers(headers: &mut HeaderMap, error: &Error) {
     }
 }
 
-/// Returns the header value that says how to authenticate (RFC 6750, section 3).
+/// Returns the `WWW-Authenticate` challenge (RFC 6750, section 3).
 const fn challenge(kind: ErrorKind) -> Option<&'static str> {
     match kind {
         ErrorKind::Unauthenticated => Some("Bearer realm=\"quorate\""),
@@ -172,9 +175,9 @@ const fn challenge(kind: ErrorKind) -> Option<&'static str> {
     }
 }
 
-/// Writes the problem into a response that was made from the error.
+/// Writes the problem body into the response that was created from `error`.
 pub(crate) fn render(response: &mut Response, error: &Error, id: &RequestId) {
-    let text = serde_json::to_vec(&Problem::of(error, Some(id.as_str()))).unwrap_or_default();
+    let text = serde_json::to_vec(&Problem::from_error(error, Some(id.as_str()))).unwrap_or_default();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     headers.remove(header::CONTENT_LENGTH);
@@ -222,7 +225,7 @@ mod tests {
     ];
 
     #[test]
-    fn names_and_statuses_are_those_of_the_documented_table() {
+    fn names_and_statuses_match_the_documentation() {
         for (kind, status) in KINDS {
             let (described, name, _) = describe(kind);
             assert_eq!((described.as_u16(), serde_json::to_value(kind).unwrap()), (status, name.into()));
@@ -230,11 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn a_group_problem_shows_its_leader_even_when_there_is_none() {
+    fn no_leader_problem_has_a_null_leader() {
         let error = Error::unknown(ErrorKind::NoLeader, "group 5 is electing").group(5).retry_after_ms(150);
-        let shown = serde_json::to_value(Problem::of(&error, Some("r1"))).unwrap();
+        let body = serde_json::to_value(Problem::from_error(&error, Some("r1"))).unwrap();
         assert_eq!(
-            shown,
+            body,
             serde_json::json!({
                 "type": "https://quorate.dev/problems/no-leader", "title": "Group has no leader", "status": 503,
                 "detail": "group 5 is electing", "outcome": "unknown", "group": 5, "leader": null,
@@ -244,24 +247,24 @@ mod tests {
     }
 
     #[test]
-    fn only_problems_a_leader_may_cause_show_it() {
+    fn only_leader_related_problems_include_the_leader() {
         for (kind, _) in KINDS {
             let error = Error::unknown(kind, "").group(5);
-            let shown = serde_json::to_value(Problem::of(&error, None)).unwrap();
+            let body = serde_json::to_value(Problem::from_error(&error, None)).unwrap();
             let expected = matches!(kind, ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving);
-            assert_eq!(shown.get("leader"), expected.then_some(&serde_json::Value::Null), "{kind:?}");
+            assert_eq!(body.get("leader"), expected.then_some(&serde_json::Value::Null), "{kind:?}");
         }
     }
 
     #[test]
-    fn a_plain_problem_shows_no_more_than_it_knows() {
+    fn unset_fields_are_omitted() {
         let error = Error::of_read(ErrorKind::Miss, "no such key");
-        let shown = serde_json::to_value(Problem::of(&error, None)).unwrap();
-        assert_eq!(shown.as_object().unwrap().keys().count(), 4, "{shown}");
+        let body = serde_json::to_value(Problem::from_error(&error, None)).unwrap();
+        assert_eq!(body.as_object().unwrap().keys().count(), 4, "{body}");
     }
 
     #[test]
-    fn headers_say_when_to_retry_and_what_the_version_is() {
+    fn retry_after_and_etag_headers_are_set() {
         let busy = ApiError(Error::not_applied(ErrorKind::QueueFull, "full").retry_after_ms(1_200)).into_response();
         assert_eq!(busy.headers()[header::RETRY_AFTER], "2");
         let quiet = ApiError(Error::of_read(ErrorKind::NotReady, "starting")).into_response();

@@ -14,18 +14,17 @@ use quorate_common::config::consistency::Consistency;
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Parses a query. A name that is not in `known` or that comes twice is an error, so that no typo goes
-    /// unnoticed.
+    /// Parses a query. Unknown and repeated parameters are errors, so that typos are reported.
     pub(crate) fn parse(raw: Option<&str>, known: &[&str]) -> Result<Self> {
         let mut query = Self::default();
         for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (name, value) = (decode(name)?, decode(value)?);
             if !known.contains(&name.as_str()) {
-                return Err(refused(format!("unknown query parameter {name:?}")));
+                return Err(bad_request(format!("unknown query parameter {name:?}")));
             }
             if query.get(&name).is_some() {
-                return Err(refused(format!("query parameter {name:?} is given twice")));
+                return Err(bad_request(format!("duplicate query parameter {name:?}")));
             }
             query.0.push((name, value));
         }
@@ -37,50 +36,48 @@ impl Query {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns whether a switch is on. `?x` and `?x=true` turn it on. It is off after `?x=false` and if it is
-    /// left out.
+    /// Returns a boolean parameter: true for `?x` or `?x=true`, and false for `?x=false` or if it is omitted.
     pub(crate) fn flag(&self, name: &str) -> Result<bool> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
-            Some(other) => Err(refused(format!("{name} is true or false, not {other:?}"))),
+            Some(other) => Err(bad_request(format!("{name} must be true or false, got {other:?}"))),
         }
     }
 
     /// Returns a duration, which must have a unit.
     pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>> {
-        let parse = |text| duration::parse(text).map_err(|error| refused(format!("{name}: {error}")));
+        let parse = |text| duration::parse(text).map_err(|error| bad_request(format!("{name}: {error}")));
         self.get(name).map(parse).transpose()
     }
 
-    /// Returns when the request must be answered: after `?timeout=`, or else `REQUEST_TIMEOUT_DEFAULT` from
-    /// now.
+    /// Returns the request deadline: now plus `?timeout=`, or plus `REQUEST_TIMEOUT_DEFAULT`.
     pub(crate) fn deadline(&self) -> Result<Instant> {
         Ok(Instant::now() + self.wait("timeout")?.unwrap_or(REQUEST_TIMEOUT_DEFAULT))
     }
 
-    /// Returns how long the client wants to wait: more than zero, and at most `REQUEST_TIMEOUT_MAX`.
+    /// Returns a wait duration, which must be positive and at most `REQUEST_TIMEOUT_MAX`.
     pub(crate) fn wait(&self, name: &str) -> Result<Option<Duration>> {
         let Some(wait) = self.duration(name)? else { return Ok(None) };
         if wait.is_zero() || wait > REQUEST_TIMEOUT_MAX {
-            return Err(refused(format!("{name} is from 1ms to {}s", REQUEST_TIMEOUT_MAX.as_secs())));
+            return Err(bad_request(format!("{name} must be between 1ms and {}s", REQUEST_TIMEOUT_MAX.as_secs())));
         }
         Ok(Some(wait))
     }
 
-    /// Returns how fresh a read must be, and how stale a local read may be.
+    /// Returns the read consistency level, and the maximum staleness of a local read.
     pub(crate) fn freshness(&self) -> Result<(Consistency, Option<Duration>)> {
         let consistency = match self.get("consistency") {
             None | Some("linearizable") => Consistency::Linearizable,
             Some("lease") => Consistency::Lease,
             Some("local") => Consistency::Local,
             Some(other) => {
-                return Err(refused(format!("consistency is linearizable, lease or local, not {other:?}")));
+                return Err(bad_request(format!("consistency must be linearizable, lease or local, got {other:?}")));
             }
         };
         let max_staleness = self.duration("max_staleness")?;
         if max_staleness.is_some() && consistency != Consistency::Local {
-            return Err(refused("max_staleness goes with consistency=local only"));
+            return Err(bad_request("max_staleness requires consistency=local"));
         }
         Ok((consistency, max_staleness))
     }
@@ -89,10 +86,10 @@ impl Query {
 /// Decodes a name or a value. A `+` is a space here, as HTML forms write it; in a path it stays a `+`.
 fn decode(text: &str) -> Result<String> {
     let decoded = path::decode(&text.replace('+', " ")).and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.ok_or_else(|| refused("the query is not valid percent-encoded UTF-8"))
+    decoded.ok_or_else(|| bad_request("the query is not valid percent-encoded UTF-8"))
 }
 
-fn refused(detail: impl Into<String>) -> Error {
+fn bad_request(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }
 

@@ -1,27 +1,27 @@
-//! A router that accepts only paths with a description.
+//! A router builder that requires every path to be in the OpenAPI document.
 
 use axum::Router;
 use axum::routing::MethodRouter;
 
-use crate::{App, openapi};
+use crate::{AppState, openapi};
 
-/// A router that accepts only described paths, so that no other is ever served. It checks this in builds with
-/// debug assertions, such as all tests: there a node with an undescribed path does not start.
+/// A router that accepts only documented paths. The check is a debug assertion, so in tests a node with an
+/// undocumented path fails to start.
 #[derive(Debug, Default)]
-pub(crate) struct Routes(Router<App>);
+pub(crate) struct Routes(Router<AppState>);
 
 impl Routes {
     /// Adds a path.
     ///
     /// # Panics
     /// Panics if the path is not described, in builds with debug assertions.
-    pub(crate) fn route(self, path: &'static str, on: MethodRouter<App>) -> Self {
+    pub(crate) fn route(self, path: &'static str, on: MethodRouter<AppState>) -> Self {
         debug_assert!(openapi::describes(path), "{path} is not described in http/openapi/paths");
         Self(self.0.route(path, on))
     }
 
     /// Returns the finished router.
-    pub(crate) fn router(self) -> Router<App> {
+    pub(crate) fn router(self) -> Router<AppState> {
         self.0
     }
 }

@@ -1,4 +1,4 @@
-//! Requests to a node in the same process, for simulations: without sockets.
+//! An in-process HTTP client for simulations, which calls the router without a socket.
 
 use std::fmt;
 use std::io;
@@ -12,12 +12,12 @@ use http_body_util::BodyExt;
 use hyper::{Request, Response};
 use tower::ServiceExt;
 
-use crate::{App, router};
+use crate::{AppState, router};
 use crate::handlers::metrics;
-use quorate_client::{AnswerBody, PeerClient, PeerError};
+use quorate_client::{ResponseBody, PeerClient, PeerError};
 use quorate_node::Node;
 
-/// Sends every request to this node.
+/// An HTTP client that sends every request to one node in the same process.
 pub struct NodeInProcess(Router);
 
 impl fmt::Debug for NodeInProcess {
@@ -27,18 +27,18 @@ impl fmt::Debug for NodeInProcess {
 }
 
 impl NodeInProcess {
-    /// Creates it for a node that has started.
+    /// Creates a client for a started node.
     pub fn new(node: Node) -> Self {
-        Self(router(App { node, metrics: Arc::new(metrics::HttpMetrics::default()) }))
+        Self(router(AppState { node, metrics: Arc::new(metrics::HttpMetrics::default()) }))
     }
 }
 
 impl PeerClient for NodeInProcess {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<AnswerBody>, PeerError>> {
-        let answer = self.0.clone().oneshot(request.map(Body::from));
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
+        let response = self.0.clone().oneshot(request.map(Body::from));
         Box::pin(async {
-            let answer = answer.await.unwrap_or_else(|never| match never {});
-            Ok(answer.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+            let response = response.await.unwrap_or_else(|never| match never {});
+            Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
         })
     }
 }

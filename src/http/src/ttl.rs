@@ -1,13 +1,13 @@
-//! The time to live of an entry, as requests give it.
+//! Parsing of TTLs in requests.
 //!
-//! | Given | Meaning |
+//! | `ttl_ms` | Meaning |
 //! |---|---|
-//! | nothing | the default of the namespace; mostly there is none, and the entry never expires |
-//! | `"ttl_ms": null` | never expires |
-//! | a whole number of ms from 1 to `TTL_MS_MAX` | expires that long after the write |
+//! | omitted | the namespace's default TTL; without one, the entry never expires |
+//! | `null` | never expires |
+//! | an integer from 1 to `TTL_MS_MAX` | expires that many milliseconds after the write |
 //! | 0, negative, fractional, larger, or not a number | 422 `invalid-value`; nothing changes |
 //!
-//! The same bounds hold for `?ttl=30s` and `Cache-Control: max-age=30`.
+//! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`.
 
 use axum::http::{HeaderMap, header};
 use quorate_state::command::Expiry;
@@ -18,43 +18,43 @@ use crate::duration;
 use crate::duration::DurationError;
 use quorate_common::error::{Error, ErrorKind, Result};
 
-/// Returns the expiry that `ttl_ms` in a body asks for. `None` means that the field was left out.
+/// Parses the `ttl_ms` field of a body. The argument is `None` if the field was omitted.
 pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {
     match ttl_ms.map(RawValue::get) {
         None => Ok(Expiry::Default),
         Some("null") => Ok(Expiry::Never),
-        Some(number) => checked(number.parse().ok()).map(Expiry::AboutMs),
+        Some(number) => checked(number.parse().ok()).map(Expiry::JitteredMs),
     }
 }
 
-/// Returns the `ttl_ms` of `touch`. It cannot be left out or be `null`, because `persist` does that.
+/// Parses the `ttl_ms` of `touch`, which must be present and not `null` (`persist` removes a TTL).
 pub(crate) fn required(ttl_ms: Option<&RawValue>) -> Result<u64> {
     match ttl_ms {
-        None => Err(Error::not_applied(ErrorKind::BadRequest, "touch needs ttl_ms")),
+        None => Err(Error::not_applied(ErrorKind::BadRequest, "ttl_ms is required")),
         Some(number) => checked(number.get().parse().ok()),
     }
 }
 
-/// Returns the expiry that `?ttl=` asks for.
+/// Parses the `?ttl=` parameter.
 pub(crate) fn from_query(text: &str) -> Result<Expiry> {
     let ms = match duration::parse(text) {
         Ok(duration) => u64::try_from(duration.as_millis()).ok(),
         Err(DurationError::OutOfRange) => None,
         Err(error) => return Err(Error::not_applied(ErrorKind::BadRequest, format!("ttl: {error}"))),
     };
-    checked(ms).map(Expiry::AboutMs)
+    checked(ms).map(Expiry::JitteredMs)
 }
 
-/// Returns the expiry that `Cache-Control: max-age=` asks for. Other directives are meant for caches and are
-/// ignored. An invalid `max-age` is refused, because ignoring it would keep the entry for ever.
+/// Parses `Cache-Control: max-age=`, ignoring other directives. An invalid `max-age` is rejected, because
+/// ignoring it would store the entry without an expiry.
 pub(crate) fn from_cache_control(headers: &HeaderMap) -> Result<Option<Expiry>> {
     for value in headers.get_all(header::CACHE_CONTROL) {
         for directive in String::from_utf8_lossy(value.as_bytes()).split(',') {
             let (name, age) = directive.trim().split_once('=').unwrap_or((directive, ""));
             if name.trim().eq_ignore_ascii_case("max-age") {
-                // A directive must have no blanks around its `=`.
+                // Whitespace around `=` is not allowed.
                 let ms = age_ms(age).filter(|_| name == name.trim());
-                return checked(ms).map(Expiry::AboutMs).map(Some);
+                return checked(ms).map(Expiry::JitteredMs).map(Some);
             }
         }
     }
@@ -71,7 +71,7 @@ fn age_ms(age: &str) -> Option<u64> {
 
 fn checked(ms: Option<u64>) -> Result<u64> {
     ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| {
-        let detail = format!("a time to live is a whole number of milliseconds from 1 to {TTL_MS_MAX}");
+        let detail = format!("the TTL must be an integer between 1 and {TTL_MS_MAX} milliseconds");
         Error::not_applied(ErrorKind::InvalidValue, detail)
     })
 }
@@ -93,17 +93,17 @@ mod tests {
     }
 
     #[test]
-    fn left_out_means_the_default_and_null_never() {
+    fn omitted_means_default_and_null_means_never() {
         assert_eq!(from_json(None), Ok(Expiry::Default));
         assert_eq!(json("null"), Ok(Expiry::Never));
     }
 
     #[test]
-    fn whole_positive_numbers_up_to_the_limit_are_taken() {
-        assert_eq!(json("1"), Ok(Expiry::AboutMs(1)));
-        assert_eq!(json(&TTL_MS_MAX.to_string()), Ok(Expiry::AboutMs(TTL_MS_MAX)));
-        assert_eq!(from_query("30s"), Ok(Expiry::AboutMs(30_000)));
-        assert_eq!(cache_control("no-cache, Max-Age=\"30\""), Ok(Some(Expiry::AboutMs(30_000))));
+    fn positive_integers_up_to_the_limit_are_accepted() {
+        assert_eq!(json("1"), Ok(Expiry::JitteredMs(1)));
+        assert_eq!(json(&TTL_MS_MAX.to_string()), Ok(Expiry::JitteredMs(TTL_MS_MAX)));
+        assert_eq!(from_query("30s"), Ok(Expiry::JitteredMs(30_000)));
+        assert_eq!(cache_control("no-cache, Max-Age=\"30\""), Ok(Some(Expiry::JitteredMs(30_000))));
         assert_eq!(cache_control("no-store, s-maxage=5"), Ok(None));
     }
 
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_max_age_that_makes_no_sense_is_an_invalid_value() {
+    fn malformed_max_age_is_an_invalid_value() {
         let bad = [
             "max-age=0",
             "max-age=-1",

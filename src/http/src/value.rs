@@ -1,4 +1,5 @@
-//! Converts values between their stored bytes and the two views of an entry.
+//! Conversion of values between their stored form and the JSON (`/v1/kv`) and raw (`/v1/raw`)
+//! representations.
 //!
 //! | Written as | Stored as | JSON view | Raw view |
 //! |---|---|---|---|
@@ -17,9 +18,9 @@ use quorate_state::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::collections::PartsView;
+use crate::collections::CollectionView;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::content_type::{WrongMedia, content_of};
+use quorate_common::content_type::{ContentTypeError, content_of};
 
 /// A value to store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,19 +51,19 @@ impl HttpValue {
     /// Converts a raw body with its `Content-Type`. The raw view returns it byte for byte.
     pub(crate) fn from_raw(content_type: Option<&HeaderValue>, bytes: Bytes) -> Result<Self> {
         let content = content_of(content_type.map(HeaderValue::as_bytes), &bytes);
-        let content = content.map_err(|wrong| match wrong {
-            WrongMedia::Type => Error::not_applied(ErrorKind::MediaType, wrong.to_string()),
-            WrongMedia::Json(_) => invalid(wrong.to_string()),
+        let content = content.map_err(|error| match error {
+            ContentTypeError::Type => Error::not_applied(ErrorKind::MediaType, error.to_string()),
+            ContentTypeError::Json(_) => invalid(error.to_string()),
         })?;
         Ok(Self { bytes, content })
     }
 
     /// Refuses a value of more than `bytes_max` bytes.
-    pub(crate) fn within(self, bytes_max: usize) -> Result<Self> {
+    pub(crate) fn check_size(self, bytes_max: usize) -> Result<Self> {
         if self.bytes.len() <= bytes_max {
             return Ok(self);
         }
-        let detail = format!("a value has at most {bytes_max} bytes, this one has {}", self.bytes.len());
+        let detail = format!("value too large: {} bytes, the limit is {bytes_max}", self.bytes.len());
         Err(Error::not_applied(ErrorKind::TooLarge, detail))
     }
 }
@@ -86,18 +87,18 @@ pub(crate) enum ValueView<'a> {
     Base64(String),
     /// A hash as an object, a sorted set as an array of members with scores, and other collections as arrays.
     #[serde(rename = "value")]
-    Parts(PartsView<'a>),
-    /// The same with each string in base64, since one of them is not UTF-8.
+    Collection(CollectionView<'a>),
+    /// A collection with all strings in base64, because at least one is not UTF-8.
     #[serde(rename = "value_b64")]
-    PartsBase64(PartsView<'a>),
+    CollectionBase64(CollectionView<'a>),
 }
 
 impl<'a> ValueView<'a> {
     /// Chooses the form for a stored value. Bytes that no longer match their stored type are returned in
     /// base64.
-    pub(crate) fn of(bytes: &'a [u8], content: &'a Content) -> Self {
-        let view = match content.of_plain() {
-            Content::Collection(collection) => Some(PartsView::of(collection).named()),
+    pub(crate) fn new(bytes: &'a [u8], content: &'a Content) -> Self {
+        let view = match content.base() {
+            Content::Collection(collection) => Some(CollectionView::new(collection).into_value_view()),
             Content::Text => std::str::from_utf8(bytes).ok().map(Self::Text),
             Content::Json => serde_json::from_slice(bytes).ok().map(Self::Json),
             _ => None,
@@ -108,7 +109,7 @@ impl<'a> ValueView<'a> {
 
 /// Returns the `Content-Type` of a stored value.
 pub(crate) fn content_type(content: &Content) -> HeaderValue {
-    match content.of_plain() {
+    match content.base() {
         Content::Json | Content::Collection(_) => HeaderValue::from_static("application/json"),
         Content::Text => HeaderValue::from_static("text/plain; charset=utf-8"),
         Content::Media(name) => HeaderValue::from_bytes(name)
@@ -127,7 +128,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
-/// Removes the blanks between the tokens of a JSON text.
+/// Removes insignificant whitespace from JSON text.
 fn compact(json: &str) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let keep = |c: &char| {
@@ -162,7 +163,7 @@ mod tests {
     }
 
     fn view(bytes: &[u8], content: &Content) -> String {
-        serde_json::to_string(&ValueView::of(bytes, content)).unwrap()
+        serde_json::to_string(&ValueView::new(bytes, content)).unwrap()
     }
 
     #[test]
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_view_shows_what_the_bytes_are() {
+    fn json_view_falls_back_to_base64() {
         assert_eq!(view(b"a\"b", &Content::Text), r#"{"value":"a\"b"}"#);
         assert_eq!(view(b"{\"n\":1.10}", &Content::Json), r#"{"value":{"n":1.10}}"#);
         assert_eq!(view(b"\x00\xff", &Content::Octets), r#"{"value_b64":"AP8="}"#);
@@ -224,8 +225,8 @@ mod tests {
     #[test]
     fn a_value_past_the_limit_is_too_large() {
         let value = json("\"abc\"").unwrap();
-        assert!(value.clone().within(3).is_ok());
-        assert_eq!(value.within(2).unwrap_err().kind, ErrorKind::TooLarge);
+        assert!(value.clone().check_size(3).is_ok());
+        assert_eq!(value.check_size(2).unwrap_err().kind, ErrorKind::TooLarge);
     }
 
     proptest::proptest! {

@@ -1,5 +1,5 @@
-//! The common part of all TCP listeners for clients: accepts connections despite the errors of single
-//! clients, and closes within a time limit.
+//! Helpers shared by all client TCP listeners: an accept loop that survives per-connection errors, and a
+//! time-limited close.
 
 use std::io;
 use std::time::Duration;
@@ -9,21 +9,22 @@ use tokio::task::JoinSet;
 
 /// The pause after an accept that failed for lack of resources, such as file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// The most clients that are still accepted while a listener closes. New clients cannot keep it open.
+/// The maximum number of pending connections that are accepted while a listener closes, so that new clients
+/// cannot keep it open.
 const LAST_CLIENTS_MAX: usize = 4096;
 
 /// Waits for the next connection. `protocol` is its name in the log.
 pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream {
     // The warning is logged once per call, because a call retries many times a second.
-    let mut said = false;
+    let mut warned = false;
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
-            Err(error) if of_one_connection(&error) => {
+            Err(error) if is_per_connection_error(&error) => {
                 tracing::debug!(%error, protocol, "client left early");
             }
             Err(error) => {
-                if !std::mem::replace(&mut said, true) {
+                if !std::mem::replace(&mut warned, true) {
                     tracing::warn!(%error, protocol, "cannot accept connections");
                 }
                 tokio::time::sleep(ACCEPT_RETRY).await;
@@ -32,26 +33,26 @@ pub async fn accept(listener: &TcpListener, protocol: &'static str) -> TcpStream
     }
 }
 
-/// Closes the listener and returns the clients that had connected by then, up to `LAST_CLIENTS_MAX`. They may
-/// have sent requests that need an answer, and the system would reset their connections.
+/// Closes the listener and returns the connections in its backlog, up to `LAST_CLIENTS_MAX`. These clients
+/// may already have sent requests, and the kernel would reset their connections.
 pub fn close(listener: TcpListener) -> Vec<TcpStream> {
     let Ok(listener) = listener.into_std() else { return Vec::new() };
     let waiting = listener.incoming().take(LAST_CLIENTS_MAX);
-    let waiting = waiting.take_while(|next| next.as_ref().err().is_none_or(of_one_connection)).flatten();
+    let waiting = waiting.take_while(|next| next.as_ref().err().is_none_or(is_per_connection_error)).flatten();
     let streams =
         waiting.map(|stream| stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)));
     streams.flatten().collect()
 }
 
 /// Returns whether an accept failed only because of the client that was connecting.
-fn of_one_connection(error: &io::Error) -> bool {
+fn is_per_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused
     )
 }
 
-/// Waits for the connections to end, at most `within`, and then cuts off the others.
+/// Waits up to `within` for the connections to finish, and then aborts the rest.
 pub async fn finish(mut connections: JoinSet<()>, within: Duration, protocol: &'static str) {
     let all = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(within, all).await.is_err() {
@@ -69,9 +70,9 @@ pub mod testing {
 
     use super::*;
 
-    /// Returns the answers to clients that connected and sent `request` before `serve` begins. `serve` must
-    /// stop at once.
-    pub async fn answers_at_the_end<S: Future<Output = io::Result<()>>>(
+    /// Returns the responses to clients that connect and send `request` before `serve` starts. `serve` must
+    /// stop immediately.
+    pub async fn responses_at_shutdown<S: Future<Output = io::Result<()>>>(
         request: &str,
         serve: impl FnOnce(TcpListener) -> S,
     ) -> Vec<String> {
@@ -84,13 +85,13 @@ pub mod testing {
             clients.push(client);
         }
         serve(listener).await.unwrap();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for mut client in clients {
-            let mut answer = String::new();
-            client.read_to_string(&mut answer).await.unwrap();
-            answers.push(answer);
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            responses.push(response);
         }
-        answers
+        responses
     }
 }
 
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_listener_that_cannot_accept_says_so_once() {
+    async fn accept_errors_are_logged_once() {
         let mut log = tempfile::tempfile().unwrap();
         let lines = tracing_subscriber::fmt().with_writer(log.try_clone().unwrap()).finish();
         let _guard = tracing::subscriber::set_default(lines);

@@ -1,9 +1,10 @@
-//! Writes that a client may send again until it gets an answer. They are carried out once.
+//! Idempotent writes: a client may retry a request with the same idempotency key, and it is executed only
+//! once.
 //!
-//! The answer is kept beside the key, in the same log entry as the change ([`quorate_state::command::Once`]). So it does not matter which
-//! node gets the request the second time, and whether the first one is still under way.
+//! The reply is stored next to the key, in the same log entry as the change ([`raft_store::command::Idempotent`]).
+//! So a retry may go to any node, even while the first attempt is still in flight.
 
-use quorate_state::command::{Branch, Command, Encode, Once, Rejection, Reply, Txn};
+use quorate_state::command::{Branch, Command, Encode, Idempotent, Rejection, Reply, Txn};
 use quorate_base::key::Key;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -11,29 +12,30 @@ use tokio::time::Instant;
 use crate::{Node, WriteOk};
 use quorate_common::error::{Error, ErrorKind, Result};
 
-/// The name of a request that may come again.
+/// Identifies a request across retries.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RequestName {
-    /// Who sends it.
+pub struct IdempotencyKey {
+    /// The caller's identity, which scopes the key.
     pub caller: String,
-    /// What the caller calls it.
+    /// The key chosen by the caller.
     pub name: Vec<u8>,
 }
 
 impl Node {
-    /// Carries out a write, unless that was done before under the same name. Then the answer is the first one.
+    /// Executes a write, or returns the stored reply if it was already executed with this idempotency key.
     ///
     /// # Errors
-    /// Also if another write had the same name, or if the keys are in several groups.
-    pub async fn write_once(
+    /// Besides ordinary write errors, fails if the idempotency key was used for a different write or the keys
+    /// span several groups.
+    pub async fn write_idempotent(
         &self,
         command: Command,
-        request: &RequestName,
+        request: &IdempotencyKey,
         deadline: Instant,
     ) -> Result<WriteOk> {
         let first = command.key().cloned().ok_or_else(|| refused("the request names no key"))?;
-        if self.are_apart(&command.keys().cloned().collect::<Vec<_>>()) {
-            return Err(refused("the keys of a request that may be repeated need a common {hash tag}"));
+        if self.spans_groups(&command.keys().cloned().collect::<Vec<_>>()) {
+            return Err(refused("the keys of an idempotent request must share a {hash tag}"));
         }
         let digest = digest_of(&command);
         let is_branch = matches!(command, Command::Branch(_));
@@ -45,16 +47,16 @@ impl Node {
             }
             single => Branch { compared: Vec::new(), then: vec![single], otherwise: Vec::new() },
         };
-        let once = Once { answer: answer_key(&first, request), request: digest, branch };
-        let done = self.write(Command::Once(once), deadline).await?;
-        let reply = match done.reply {
+        let once = Idempotent { reply_key: reply_key(&first, request), request_digest: digest, branch };
+        let result = self.write(Command::Idempotent(once), deadline).await?;
+        let reply = match result.reply {
             Reply::Rejected(Rejection::TooMany) => {
-                let detail = "too many answers to requests that may be repeated are kept; try again later";
-                return Err(Error::not_applied(ErrorKind::QueueFull, detail).group(done.group));
+                let detail = "too many idempotency keys are stored; try again later";
+                return Err(Error::not_applied(ErrorKind::QueueFull, detail).group(result.group));
             }
-            Reply::Rejected(Rejection::Reused) => {
-                let detail = "another request had this name";
-                return Err(Error::not_applied(ErrorKind::InvalidValue, detail).group(done.group));
+            Reply::Rejected(Rejection::IdempotencyKeyReused) => {
+                let detail = "this idempotency key was already used for a different request";
+                return Err(Error::not_applied(ErrorKind::InvalidValue, detail).group(result.group));
             }
             Reply::Branched { succeeded: false, .. } if is_txn => {
                 Reply::Rejected(Rejection::VersionMismatch { current: None })
@@ -65,13 +67,13 @@ impl Node {
             }
             reply => reply,
         };
-        Ok(WriteOk { reply, ..done })
+        Ok(WriteOk { reply, ..result })
     }
 }
 
-fn answer_key(first: &Key, RequestName { caller, name }: &RequestName) -> Key {
+fn reply_key(first: &Key, IdempotencyKey { caller, name }: &IdempotencyKey) -> Key {
     let name = Sha256::new().chain_update([caller.len() as u8]).chain_update(caller).chain_update(name);
-    first.answer(&name.finalize())
+    first.idempotency_record(&name.finalize())
 }
 
 fn digest_of(command: &Command) -> u128 {

@@ -1,16 +1,16 @@
-//! A node of the cluster, and the interface that the adapters (HTTP and the Redis protocol) call. It has
-//! three parts, each of which owns its state.
+//! A cluster node, and the API that the protocol adapters (HTTP and RESP) call. A node has three components,
+//! each with its own state.
 //!
-//! | Part | Owns | Uses |
+//! | Component | Owns | Uses |
 //! |---|---|---|
-//! | `storage` | This node's replicas, its disk and its snapshots | |
-//! | `requests` | The routing of reads and writes to the leader of their group | `storage` |
-//! | `cluster` | The cluster's document (members, groups, slots, tokens) and its changes | `storage`, `requests` |
+//! | `storage` | Local replicas, disk and snapshots | |
+//! | `requests` | Routing of reads and writes to the group leader | `storage` |
+//! | `cluster` | Cluster metadata (members, groups, slots, tokens) and changes to it | `storage`, `requests` |
 //!
-//! Relies on [`quorate_group`] for each group and on [`quorate_net::transport`] for other nodes. Guarantees:
-//! - A request ends by its deadline.
-//! - A write is sent to another node only while it is certain that it was not proposed.
-//! - Every error says whether the request was certainly not applied, or may have been.
+//! Guarantees:
+//! - Every request completes by its deadline.
+//! - A write is retried on another node only if it was certainly not proposed.
+//! - Every error states whether the request was certainly not applied or may have been.
 
 mod metadata;
 mod membership;
@@ -55,14 +55,14 @@ use routing::Requests;
 use storage::Storage;
 
 pub use quorate_net::transport::PeerState;
-pub use api::Served;
+pub use api::CompletedRequest;
 pub use backup::BackupStream;
-pub use cluster::{ServedSlots, Sign, TokenRequest, Topology};
-pub use read_through::lease::{FillToken, FillTurn, WantedFill};
+pub use cluster::{ServedSlots, PeerHealth, TokenRequest, Topology};
+pub use read_through::lease::{FillToken, FillLease, FillOptions};
 pub use read_through::LoadedKey;
-pub use locks::{Fence, HeldLock, LockAnswer, WantedLock, lock_key};
+pub use locks::{Fence, LockInfo, LockResult, LockAcquisition, lock_key};
 pub use mirror::{CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, MirroredState, StateRank, decode_states, encode_states};
-pub use idempotency::RequestName;
+pub use idempotency::IdempotencyKey;
 pub use redis::{ChannelMessage, JsonCommands, KeyEventMessage, RedisCommands};
 pub use routing::{DeliveredChange, GroupChanges, ImportCounts, KeyCount, Scan, ScanPage, Scope, WatchCursor, WatchEvent, WatchSpec, Watcher};
 pub use start_progress::Starting;
@@ -71,32 +71,32 @@ pub use stop::StopError;
 pub use quorate_common::config::consistency::Consistency;
 pub use types::{Few, GroupChange, Read, ReadOk, WriteOk};
 
-/// A node of the cluster. Clones are cheap and share it.
+/// A handle to a cluster node. Clones are cheap and refer to the same node.
 #[derive(Clone)]
 pub struct Node {
-    parts: Arc<NodeParts>,
+    inner: Arc<NodeInner>,
 }
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({})", self.parts.storage.id)
+        write!(f, "Node({})", self.inner.storage.id)
     }
 }
 
-/// The parts of a node, its slow log, and the metrics of the adapters.
-struct NodeParts {
+/// The state shared by all handles to a node.
+struct NodeInner {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     cluster: Arc<Cluster>,
-    /// Fetches missing keys.
+    /// Read-through loaders, which fetch missing keys from the origin.
     loaders: Loaders,
-    /// The memory of the clients of both protocols.
+    /// Tracks the buffer memory of HTTP and RESP clients.
     client_memory: Arc<ClientMemory>,
     /// The log of slow requests.
-    slow: SlowLog,
-    /// The functions that return the metrics of the adapters.
-    exposed: Mutex<Vec<MetricsText>>,
-    /// What carries out commands of the Redis protocol that came another way.
+    slow_log: SlowLog,
+    /// Callbacks that render the metrics of the protocol adapters.
+    metrics_sources: Mutex<Vec<MetricsText>>,
+    /// Executes Redis commands that did not arrive over RESP.
     redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
 }
 

@@ -1,9 +1,9 @@
-//! Locks that one owner holds for a time, and writes that count only while it does.
+//! Distributed locks with TTLs and fencing tokens.
 //!
-//! A lock is an ordinary key with a deadline, so it survives failovers and moves with its slot. Each owner gets a fence, a number
-//! above those of all owners before. Who is paused for longer than it holds the lock does not know that it has lost it. But its
-//! writes name the fence, and the lock is compared in one transaction with the write, so a late one changes nothing. (M. Kleppmann,
-//! "How to do distributed locking", 2016.)
+//! A lock is an ordinary key with a TTL, so it survives failovers and migrates with its slot. Each owner gets
+//! a fencing token greater than all earlier ones. An owner that pauses for longer than the TTL may not know
+//! that it has lost the lock, but its writes carry the token and are checked against the lock in the same
+//! transaction, so late writes are rejected. (M. Kleppmann, "How to do distributed locking", 2016.)
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_common::limits::WATCH_PROGRESS_DEFAULT;
 
-/// What the keys of locks begin with.
+/// The prefix of lock keys.
 const LOCKS: &[u8] = b"lock:";
 
 /// The value of a lock's key.
@@ -30,47 +30,48 @@ struct LockValue {
     fence: u64,
 }
 
-/// A lock that somebody holds.
+/// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldLock {
-    /// Who holds it.
+pub struct LockInfo {
+    /// The current owner.
     pub owner: String,
-    /// Grows with each owner.
+    /// The fencing token, which increases with each new owner.
     pub fence: u64,
-    /// How long it is still held, ms.
+    /// The remaining TTL in ms.
     pub expires_in_ms: u64,
-    /// The version of its key.
+    /// The version of the lock's key.
     version: u64,
 }
 
-/// Who has a lock after somebody wanted it.
+/// The result of trying to acquire a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LockAnswer {
-    /// The one who wanted it.
-    Yours(HeldLock),
-    /// Somebody else.
-    Others(HeldLock),
+pub enum LockResult {
+    /// The caller now owns the lock.
+    Acquired(LockInfo),
+    /// Another owner has the lock.
+    Busy(LockInfo),
 }
 
-/// What somebody wants of a lock.
+/// A request to acquire or extend a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WantedLock {
+pub struct LockAcquisition {
     /// The key of the lock.
     pub key: Key,
-    /// Who wants it. Its present owner prolongs it and keeps the fence.
+    /// The requesting owner. If it already has the lock, the TTL is extended and the fencing token stays the
+    /// same.
     pub owner: String,
-    /// For how long, ms.
+    /// The TTL in ms.
     pub ttl_ms: u64,
-    /// How long to wait while somebody else has it.
+    /// How long to wait while another owner has the lock.
     pub wait_until: Instant,
 }
 
-/// The lock under which a write is made.
+/// The lock and fencing token that guard a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
     /// The key of the lock.
     pub lock: Key,
-    /// The number that the owner got with it.
+    /// The fencing token issued with the lock.
     pub number: u64,
 }
 
@@ -87,29 +88,30 @@ pub fn lock_key(namespace: NamespaceId, name: &[u8]) -> Result<Key> {
 }
 
 impl Node {
-    /// Takes a lock, or prolongs it for its owner.
-    pub async fn take_lock(&self, wanted: &WantedLock, deadline: Instant) -> Result<LockAnswer> {
+    /// Acquires a lock, or extends it for its current owner.
+    pub async fn acquire_lock(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
         let mut watcher = None;
         loop {
-            let (found, held) = self.look_at_lock(&wanted.key, deadline).await?;
-            let (command, fence) = match held {
+            let (found, current) = self.read_lock(&request.key, deadline).await?;
+            let (command, fence) = match current {
                 None => {
-                    // Nobody had the lock since then, as the transaction makes sure. So no owner had this number.
+                    // The transaction succeeds only if the lock has stayed free since this version, so no
+                    // earlier owner had this token.
                     let fence = found.version + 1;
-                    (wanted.taken(vec![(wanted.key.clone(), found.unchanged())], fence)?, fence)
+                    (request.acquire_command(vec![(request.key.clone(), found.unchanged())], fence)?, fence)
                 }
-                Some(held) if held.owner == wanted.owner => (wanted.prolonged(&held), held.fence),
-                Some(held) if Instant::now() >= wanted.wait_until => return Ok(LockAnswer::Others(held)),
-                Some(held) => {
-                    self.await_lock(&mut watcher, &wanted.key, held.free_by(wanted.wait_until)).await;
+                Some(current) if current.owner == request.owner => (request.extend_command(&current), current.fence),
+                Some(current) if Instant::now() >= request.wait_until => return Ok(LockResult::Busy(current)),
+                Some(current) => {
+                    self.await_lock(&mut watcher, &request.key, current.free_by(request.wait_until)).await;
                     continue;
                 }
             };
-            let done = self.write(command, deadline).await?;
-            if let Some(Reply::Written(written)) = single(done.reply, done.group)? {
-                let expires_in_ms = written.deadline.map_or(u64::MAX, |at| at.saturating_sub(done.time_ms));
-                let owner = wanted.owner.clone();
-                return Ok(LockAnswer::Yours(HeldLock {
+            let result = self.write(command, deadline).await?;
+            if let Some(Reply::Written(written)) = single(result.reply, result.group)? {
+                let expires_in_ms = written.deadline.map_or(u64::MAX, |at| at.saturating_sub(result.time_ms));
+                let owner = request.owner.clone();
+                return Ok(LockResult::Acquired(LockInfo {
                     owner,
                     fence,
                     expires_in_ms,
@@ -119,92 +121,93 @@ impl Node {
         }
     }
 
-    /// Gives a lock back. Returns whether this owner had it.
+    /// Releases a lock. Returns whether `owner` had it.
     pub async fn release_lock(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
         loop {
-            let (_, held) = self.look_at_lock(key, deadline).await?;
-            let Some(held) = held.filter(|held| held.owner == owner) else { return Ok(false) };
-            let condition = Condition::Version(held.version);
-            let done = self.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
-            if single(done.reply, done.group)?.is_some() {
+            let (_, current) = self.read_lock(key, deadline).await?;
+            let Some(current) = current.filter(|current| current.owner == owner) else { return Ok(false) };
+            let condition = Condition::Version(current.version);
+            let result = self.write(Command::Delete(Delete { key: key.clone(), condition }), deadline).await?;
+            if single(result.reply, result.group)?.is_some() {
                 return Ok(true);
             }
         }
     }
 
-    /// Returns who holds a lock.
-    pub async fn lock(&self, key: &Key, deadline: Instant) -> Result<Option<HeldLock>> {
-        Ok(self.look_at_lock(key, deadline).await.map_err(Error::without_outcome)?.1)
+    /// Returns a lock's state, or `None` if it is free.
+    pub async fn lock(&self, key: &Key, deadline: Instant) -> Result<Option<LockInfo>> {
+        Ok(self.read_lock(key, deadline).await.map_err(Error::without_outcome)?.1)
     }
 
-    /// Carries out writes of keys together, if the lock is still held with this fence. Returns the reply to the first one.
-    pub async fn write_under(
+    /// Executes the commands atomically if the fencing token is still current. Returns the first command's
+    /// reply.
+    pub async fn write_fenced(
         &self,
         commands: Vec<Command>,
         fence: &Fence,
         deadline: Instant,
     ) -> Result<WriteOk> {
         loop {
-            let (found, held) = self.look_at_lock(&fence.lock, deadline).await?;
-            let is_own = |held: &HeldLock| held.fence == fence.number || mutant!(TrustFences);
-            let Some(held) = held.filter(is_own) else {
-                let detail = format!("the lock is not held with the fence {} any more", fence.number);
+            let (found, current) = self.read_lock(&fence.lock, deadline).await?;
+            let is_own = |current: &LockInfo| current.fence == fence.number || mutant!(TrustFences);
+            let Some(current) = current.filter(is_own) else {
+                let detail = format!("fencing token {} is stale: the lock has expired or has a new owner", fence.number);
                 return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(found.group));
             };
-            let watched = held.unchanged(&fence.lock);
-            match self.write_together(watched, commands.clone(), deadline).await {
-                // The lock was prolonged, or is lost.
+            let watched = current.unchanged(&fence.lock);
+            match self.write_atomically(watched, commands.clone(), deadline).await {
+                // The lock was extended or lost; check again.
                 Err(error) if error.kind == ErrorKind::VersionMismatch => {}
-                done => return done,
+                result => return result,
             }
         }
     }
 
-    /// Carries out writes together, if these conditions hold. Returns the reply to the first one.
+    /// Executes the commands atomically if all conditions are met. Returns the first command's reply.
     ///
     /// # Errors
-    /// With `version-mismatch` if a condition does not hold.
-    pub(crate) async fn write_together(
+    /// `version-mismatch` if a condition is not met.
+    pub(crate) async fn write_atomically(
         &self,
         watched: Vec<(Key, Condition)>,
         commands: Vec<Command>,
         deadline: Instant,
     ) -> Result<WriteOk> {
-        let done = self.write(Command::Txn(Txn { watched, commands }), deadline).await?;
-        match done.reply {
+        let result = self.write(Command::Txn(Txn { watched, commands }), deadline).await?;
+        match result.reply {
             Reply::Rejected(Rejection::VersionMismatch { current }) => {
-                let error = Error::not_applied(ErrorKind::VersionMismatch, "something has changed");
-                Err(Error { current_version: current, ..error.group(done.group) })
+                let error = Error::not_applied(ErrorKind::VersionMismatch, "a watched key has changed");
+                Err(Error { current_version: current, ..error.group(result.group) })
             }
             Reply::Many(replies) => {
                 let reply = replies.into_iter().next().unwrap_or(Reply::Done);
-                Ok(WriteOk { reply, ..done })
+                Ok(WriteOk { reply, ..result })
             }
-            _ => Ok(done),
+            _ => Ok(result),
         }
     }
 
-    /// Returns who holds a lock, and the read that shows it.
-    pub(crate) async fn look_at_lock(
+    /// Reads a lock's key linearizably, and returns both the read and the lock's state.
+    pub(crate) async fn read_lock(
         &self,
         key: &Key,
         deadline: Instant,
-    ) -> Result<(ReadOk, Option<HeldLock>)> {
-        let (consistency, part) = (Consistency::Linearizable, ValuePart::Whole);
+    ) -> Result<(ReadOk, Option<LockInfo>)> {
+        let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
         let read = Read { key: key.clone(), consistency, max_staleness: None, part };
         let unwritten = |error| Error { outcome: Some(Outcome::NotApplied), ..error };
-        // No client has asked for this key, so it counts neither as a hit nor as a miss.
-        let found = self.parts.requests.read_many(&[read], deadline).await.into_iter().next();
-        let none = || Err(Error::of_read(ErrorKind::Internal, "no answer"));
+        // This is an internal read, so it bypasses the hit and miss counters.
+        let found = self.inner.requests.read_many(&[read], deadline).await.into_iter().next();
+        let none = || Err(Error::of_read(ErrorKind::Internal, "no result"));
         let found = found.unwrap_or_else(none).map_err(unwritten)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
         let Ok(LockValue { owner, fence }) = serde_json::from_slice(&entry.value) else {
-            let detail = "the key of this lock holds something else";
+            let detail = "the lock's key contains a value that is not a lock";
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail).group(found.group));
         };
         let expires_in_ms = entry.deadline.map_or(u64::MAX, |at| at.saturating_sub(found.time_ms));
-        let held = HeldLock { owner, fence, expires_in_ms, version: entry.version };
-        Ok((found, Some(held)))
+        let current = LockInfo { owner, fence, expires_in_ms, version: entry.version };
+        Ok((found, Some(current)))
     }
 
     /// Waits until a lock may be free, but no longer than `until`.
@@ -213,7 +216,8 @@ impl Node {
             let (progress_every, namespace) = (WATCH_PROGRESS_DEFAULT, Some(key.namespace()));
             let (key, prefix) = (Some(key.clone()), Vec::new());
             let watch = WatchSpec { namespace, prefix, key, values: false, progress_every };
-            // The caller looks again, because the lock may have been given back before.
+            // Return without waiting: the lock may have been released before the watch began, so the caller
+            // must read it again.
             let _ = timeout_at(until, watcher.insert(self.watch(watch, None)).begin()).await;
             return;
         };
@@ -221,22 +225,23 @@ impl Node {
     }
 }
 
-impl HeldLock {
-    /// Returns when the lock is free at the latest, but no later than `until`.
+impl LockInfo {
+    /// Returns the earlier of the lock's expiry and `until`.
     pub(crate) fn free_by(&self, until: Instant) -> Instant {
         let expires = Instant::now().checked_add(Duration::from_millis(self.expires_in_ms.saturating_add(1)));
         expires.map_or(until, |expires| expires.min(until))
     }
 
-    /// Returns the condition that holds while the lock is as it was seen.
+    /// Returns the condition that the lock has not changed since it was read.
     pub(crate) fn unchanged(&self, lock: &Key) -> Vec<(Key, Condition)> {
         vec![(lock.clone(), Condition::Version(self.version))]
     }
 }
 
-impl WantedLock {
-    /// Returns the command that takes the lock if these keys are as they were seen. The lock, which was free, is one of them.
-    pub(crate) fn taken(&self, watched: Vec<(Key, Condition)>, fence: u64) -> Result<Command> {
+impl LockAcquisition {
+    /// Returns the command that acquires the lock if the watched keys, which include the lock's own, are
+    /// unchanged.
+    pub(crate) fn acquire_command(&self, watched: Vec<(Key, Condition)>, fence: u64) -> Result<Command> {
         Ok(Command::Txn(Txn { watched, commands: vec![Command::Set(self.set(fence)?)] }))
     }
 
@@ -244,19 +249,19 @@ impl WantedLock {
     pub(crate) fn set(&self, fence: u64) -> Result<Set> {
         let value = serde_json::to_vec(&LockValue { owner: self.owner.clone(), fence })
             .map_err(|error| Error::not_applied(ErrorKind::Internal, error.to_string()))?;
-        // The condition tells the store that this is a lock. So it is evicted last.
+        // The condition marks the key as a lock, which makes the store evict it last.
         let (condition, expiry) = (Condition::Absent, Expiry::AfterMs(self.ttl_ms));
         let (key, content) = (self.key.clone(), Content::Json);
         Ok(Set { key, value: value.into(), content, expiry, condition })
     }
 
-    fn prolonged(&self, held: &HeldLock) -> Command {
-        let condition = Condition::Version(held.version);
+    fn extend_command(&self, current: &LockInfo) -> Command {
+        let condition = Condition::Version(current.version);
         Command::Touch(Touch { key: self.key.clone(), ttl_ms: self.ttl_ms, condition })
     }
 }
 
-/// Returns the reply to a change of a lock, or `None` if the lock is not as it was seen.
+/// Returns the reply to a lock update, or `None` if the lock has changed since it was read.
 fn single(reply: Reply, group: quorate_base::GroupId) -> Result<Option<Reply>> {
     let reply = match reply {
         Reply::Many(replies) => replies.into_iter().next().unwrap_or(Reply::Done),

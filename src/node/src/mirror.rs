@@ -1,19 +1,20 @@
-//! Entries that are kept in another cluster too: `quorate mirror` carries the state of keys from one to the other.
+//! Conflict resolution for `quorate mirror`, which copies the state of keys between two clusters.
 //!
-//! The last write wins, whichever cluster it was made in. Each state of a key has a [`StateRank`], and a cluster takes a state
-//! only if its rank is above that of its own one. So states may come twice, late and in any order, and two clusters that mirror
-//! each other end up equal.
+//! The last write wins, whichever cluster it was made in. Every state of a key has a [`StateRank`], and a
+//! cluster accepts a state only if it outranks the local one. States may therefore arrive late, twice or out
+//! of order, and two clusters that mirror each other converge.
 //!
 //! ```text
 //! entry   stamp                    state of the key
-//! yes     none, or older           written here, when the entry says
-//! yes     newer than the entry     brought by a mirror, with the rank in the stamp
-//! no      of a deletion            deleted in another cluster, with the rank in the stamp
-//! no      of an entry              brought by a mirror, and gone since
+//! yes     none, or older           written locally, at the entry's time
+//! yes     newer than the entry     mirrored, with the rank in the stamp
+//! no      of a deletion            deleted remotely, with the rank in the stamp
+//! no      of an entry              mirrored, and removed since
 //! no      none                     unknown
 //! ```
 //!
-//! A stamp is written in one step with the entry it is about, under the same key, in a namespace of its own. So both are in one group.
+//! A stamp is written atomically with its entry, under the same key in a separate namespace, so both are in
+//! the same group.
 
 use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
@@ -25,113 +26,113 @@ use tokio::time::Instant;
 use quorate_common::config::consistency::Consistency;
 use crate::{Node, Read, ReadOk};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{MIRROR_TRACE, MIRROR_TRIES_MAX};
+use quorate_common::limits::{MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX};
 
-/// What the name of the namespace with the stamps ends in.
+/// The name suffix of the namespace that stores the stamps.
 const STAMPS: &str = ".mirror";
-/// The namespace in which mirrors keep how far they are.
+/// The namespace in which mirrors store their cursors.
 pub const CURSORS: &str = "mirrors";
 
-/// Which of two states of a key is the later one.
+/// Orders the states of a key for last-write-wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StateRank {
-    /// When it was written, in ms of the group that did it. It is at least one above that of the state it replaced, if that came
-    /// from another cluster.
+    /// The group time of the write, in ms. If it replaced a state from another cluster, it is at least one
+    /// greater than that state's.
     pub time_ms: u64,
-    /// The id of the cluster in which it was written. It decides if the times are equal.
+    /// The id of the originating cluster, which breaks ties.
     pub cluster: Bytes,
-    /// The version that it had there.
+    /// The version in the originating cluster.
     pub version: u64,
 }
 
-/// What a key has, or that it has nothing.
+/// The state of a key, as sent to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirroredState {
-    /// It has this entry, as of this group time.
+    /// The key has this entry, as of this group time.
     Entry(StateRank, Entry, u64),
-    /// It was deleted. What it had there up to this version is gone.
+    /// The key was deleted. The source's values up to this version are gone.
     Deleted(StateRank, u64),
-    /// It is not there, and nobody knows since when. So what came from this cluster has to go, up to this version, and what is
-    /// older than this.
+    /// The key is absent since an unknown time. The receiver deletes its entry if it came from the source at
+    /// or before this version, or has a lower rank.
     Absent(Option<StateRank>, u64),
 }
 
-/// A deletion that somebody was told of.
+/// A deletion reported by the change feed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownDeletion {
-    /// When it happened, in ms of the group.
+    /// The group time of the deletion, in ms.
     pub time_ms: u64,
-    /// The group's version then.
+    /// The group's version at the deletion.
     pub version: u64,
 }
 
-/// What became of states that came from another cluster.
+/// The result of merging states from another cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MergeCounts {
-    /// States that were taken.
+    /// States that were applied.
     pub taken: usize,
-    /// States that were older than what was here.
+    /// States that were ignored because the local state is newer.
     pub older: usize,
 }
 
-/// What is remembered of a state that came from another cluster.
+/// Records the rank of a state that came from another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MirrorStamp {
     rank: StateRank,
-    what: StampedChange,
+    change: StampedChange,
 }
 
-/// What was done when a stamp was written.
+/// The change that was made along with a stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StampedChange {
-    /// The key got an entry.
+    /// The key was set.
     Put = 0,
-    /// The key was deleted. The version of that is the one before the stamp's.
+    /// The key was deleted, at the version just before the stamp's.
     Deleted = 1,
-    /// The key was not there, and the deletion was only noted.
-    Noted = 2,
+    /// The key was already absent, so the deletion was only recorded.
+    Recorded = 2,
 }
 
 impl MirrorStamp {
     fn to_bytes(&self) -> Bytes {
-        let mut out = vec![self.what as u8];
+        let mut out = vec![self.change as u8];
         put_rank(&mut out, &self.rank);
         out.into()
     }
 
     fn read(value: &Bytes) -> Option<Self> {
         let mut input = Decoder::new(value.clone());
-        let what = match input.u8().ok()? {
+        let change = match input.u8().ok()? {
             0 => StampedChange::Put,
             1 => StampedChange::Deleted,
-            2 => StampedChange::Noted,
+            2 => StampedChange::Recorded,
             _ => return None,
         };
-        Some(Self { what, rank: rank(&mut input).ok()? })
+        Some(Self { change, rank: rank(&mut input).ok()? })
     }
 
-    /// Returns the rank of a change that was made here after this state had come.
+    /// Returns the rank of a local change made after this state arrived.
     fn next(&self, time_ms: u64, cluster: &Bytes, version: u64) -> StateRank {
         StateRank { time_ms: time_ms.max(self.rank.time_ms + 1), cluster: cluster.clone(), version }
     }
 }
 
-/// A key as two reads found it: its entry, and its stamp.
-struct FoundPair<'a> {
+/// The results of reading a key's entry and its stamp.
+struct EntryAndStamp<'a> {
     entry: &'a ReadOk,
     stamp: &'a ReadOk,
 }
 
-impl FoundPair<'_> {
-    /// Returns whether both are of one moment.
-    fn is_whole(&self) -> bool {
+impl EntryAndStamp<'_> {
+    /// Returns whether both reads saw the same version of the group.
+    fn is_consistent(&self) -> bool {
         (self.entry.group, self.entry.version) == (self.stamp.group, self.stamp.version)
     }
 
     /// Returns the key's state, for another cluster.
     fn state(&self, cluster: &Bytes, deleted: Option<KnownDeletion>, only_gone: bool) -> MirroredState {
         let (here, deletion) = (self.rank(cluster), self.deletion(cluster, deleted));
-        let was_deleted = self.stamp().is_some_and(|stamp| stamp.what != StampedChange::Put);
+        let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
         let gone = match &self.entry.entry {
             Some(_) => deleted.map_or(0, |deleted| deleted.version),
             None => self.entry.version,
@@ -140,7 +141,7 @@ impl FoundPair<'_> {
             (Some(entry), Some(rank)) if Some(&rank) != deletion.as_ref() => {
                 MirroredState::Entry(rank, entry.clone(), self.entry.time_ms)
             }
-            // An entry came after the deletion, from a cluster that did not know of it, and is older.
+            // The entry arrived after the deletion, from a cluster unaware of it, but ranks lower.
             (Some(_), Some(rank)) => MirroredState::Deleted(rank, gone),
             (None, Some(rank)) if !only_gone && (was_deleted || deletion.is_some()) => {
                 MirroredState::Deleted(rank, gone)
@@ -160,7 +161,7 @@ impl FoundPair<'_> {
         stamp > entry
     }
 
-    /// Returns the rank of a change that was made here. It counts as later than the state before it.
+    /// Returns the rank of a local change, which always outranks the state it replaced.
     fn own(&self, cluster: &Bytes, time_ms: u64, version: u64) -> StateRank {
         match (self.stamp(), &self.stamp.entry) {
             (Some(stamp), Some(entry)) if entry.version < version => stamp.next(time_ms, cluster, version),
@@ -171,28 +172,29 @@ impl FoundPair<'_> {
     /// Returns the rank of a deletion, if it was made here.
     fn deletion(&self, cluster: &Bytes, deleted: Option<KnownDeletion>) -> Option<StateRank> {
         let KnownDeletion { time_ms, version } = deleted?;
-        let was_brought = self.stamp().is_some_and(|stamp| stamp.what == StampedChange::Deleted)
+        let was_brought = self.stamp().is_some_and(|stamp| stamp.change == StampedChange::Deleted)
             && self.stamp.entry.as_ref().is_some_and(|stamp| stamp.version == version + 1);
         (!was_brought).then(|| self.own(cluster, time_ms, version))
     }
 
-    /// Returns the rank of what the key has, or of its absence. Returns `None` if nobody knows.
+    /// Returns the rank of the key's entry or absence, or `None` if it is unknown.
     fn rank(&self, cluster: &Bytes) -> Option<StateRank> {
         let stamp = self.stamp();
         match &self.entry.entry {
             Some(_) if self.is_stamped() => Some(stamp?.rank),
             Some(entry) => Some(self.own(cluster, entry.modified_ms, entry.version)),
-            None => stamp.map(|stamp| match stamp.what {
+            None => stamp.map(|stamp| match stamp.change {
                 StampedChange::Put => stamp.next(0, cluster, 0),
-                StampedChange::Deleted | StampedChange::Noted => stamp.rank,
+                StampedChange::Deleted | StampedChange::Recorded => stamp.rank,
             }),
         }
     }
 }
 
 impl Node {
-    /// Returns the state of keys, in order, each with what somebody was told of its deletion. With `only_gone`, a key that is not
-    /// there is [`MirroredState::Absent`], whatever is known of it. The states end early if there is no room for more in one answer.
+    /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
+    /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
+    /// result is truncated at the response size limit.
     pub async fn mirrored_states(
         &self,
         namespace: &str,
@@ -200,17 +202,17 @@ impl Node {
         only_gone: bool,
         deadline: Instant,
     ) -> Result<Vec<(Bytes, MirroredState)>> {
-        let (own, stamps) = (self.namespace(namespace)?, self.made(&format!("{namespace}{STAMPS}")).await?);
+        let (own, stamps) = (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
         let cluster = self.own_cluster()?;
         let mut states = Vec::with_capacity(keys.len());
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
             let found =
-                self.look(left.iter().map(|(key, _)| key), (own, stamps), ValuePart::Whole, deadline).await?;
+                self.read_with_stamps(left.iter().map(|(key, _)| key), (own, stamps), ValuePart::Full, deadline).await?;
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
                 let found = match pair {
-                    [Ok(entry), Ok(stamp)] => FoundPair { entry, stamp },
+                    [Ok(entry), Ok(stamp)] => EntryAndStamp { entry, stamp },
                     [Err(error), _] | [_, Err(error)]
                         if states.is_empty() || error.kind != ErrorKind::TooLarge =>
                     {
@@ -218,7 +220,7 @@ impl Node {
                     }
                     _ => return Ok(states),
                 };
-                if !found.is_whole() {
+                if !found.is_consistent() {
                     break;
                 }
                 states.push((key.clone(), found.state(&cluster, *deleted, only_gone)));
@@ -230,7 +232,7 @@ impl Node {
         Ok(states)
     }
 
-    /// Takes states that come from another cluster, if they are newer than what is here.
+    /// Applies the states from another cluster that outrank the local ones.
     pub async fn merge(
         &self,
         namespace: &str,
@@ -238,19 +240,19 @@ impl Node {
         mut states: Vec<(Bytes, MirroredState)>,
         deadline: Instant,
     ) -> Result<MergeCounts> {
-        let (own, stamps) = (self.namespace(namespace)?, self.made(&format!("{namespace}{STAMPS}")).await?);
-        self.made(CURSORS).await?;
+        let (own, stamps) = (self.namespace(namespace)?, self.ensure_namespace(&format!("{namespace}{STAMPS}")).await?);
+        self.ensure_namespace(CURSORS).await?;
         let (cluster, mut counts) = (self.own_cluster()?, MergeCounts::default());
         for _ in 0..MIRROR_TRIES_MAX {
             let found = self
-                .look(states.iter().map(|(key, _)| key), (own, stamps), ValuePart::Head, deadline)
+                .read_with_stamps(states.iter().map(|(key, _)| key), (own, stamps), ValuePart::Metadata, deadline)
                 .await?;
             let (mut tried, mut commands) = (Vec::new(), Vec::new());
             for (pair, (key, state)) in found.chunks(2).zip(states) {
                 let [Ok(entry), Ok(stamp)] = pair else {
-                    return Err(pair.iter().find_map(|found| found.clone().err()).unwrap_or_else(no_answer));
+                    return Err(pair.iter().find_map(|found| found.clone().err()).unwrap_or_else(no_result));
                 };
-                let found = FoundPair { entry, stamp };
+                let found = EntryAndStamp { entry, stamp };
                 let (change, stamp) = match decide(&found, &state, (&cluster, from)) {
                     MergeStep::Take(stamp) => (Some(&state), stamp),
                     MergeStep::Stamp(stamp) => (None, stamp),
@@ -264,9 +266,9 @@ impl Node {
                 tried.push((is_taken, (key, state)));
             }
             states = Vec::new();
-            for (done, (is_taken, tried)) in self.write_many(&commands, deadline).await.into_iter().zip(tried)
+            for (result, (is_taken, tried)) in self.write_many(&commands, deadline).await.into_iter().zip(tried)
             {
-                match done?.reply {
+                match result?.reply {
                     Reply::Many(replies) => {
                         if let Some(Reply::Rejected(rejection)) = replies.first() {
                             return Err(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()));
@@ -274,7 +276,7 @@ impl Node {
                         counts.taken += usize::from(is_taken);
                         counts.older += usize::from(!is_taken);
                     }
-                    // Somebody else has changed the key.
+                    // The key changed concurrently; retry.
                     _ => states.push(tried),
                 }
             }
@@ -282,11 +284,11 @@ impl Node {
                 return Ok(counts);
             }
         }
-        Err(Error::unknown(ErrorKind::Timeout, "some keys change all the time; try again"))
+        Err(Error::unknown(ErrorKind::Timeout, "some keys kept changing during the merge; try again"))
     }
 
-    /// Returns a namespace, which is made if need be.
-    async fn made(&self, name: &str) -> Result<NamespaceId> {
+    /// Returns a namespace's id, creating the namespace if necessary.
+    async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId> {
         if let Ok(id) = self.namespace(name) {
             return Ok(id);
         }
@@ -301,7 +303,7 @@ impl Node {
     }
 
     /// Reads the entry and the stamp of each key.
-    async fn look<'a>(
+    async fn read_with_stamps<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
         (own, stamps): (NamespaceId, NamespaceId),
@@ -310,7 +312,7 @@ impl Node {
     ) -> Result<Vec<Result<ReadOk>>> {
         let mut reads = Vec::new();
         for key in keys {
-            for (namespace, part) in [(own, part.clone()), (stamps, ValuePart::Whole)] {
+            for (namespace, part) in [(own, part.clone()), (stamps, ValuePart::Full)] {
                 let key = in_namespace(namespace, key)?;
                 reads.push(Read { key, consistency: Consistency::Linearizable, max_staleness: None, part });
             }
@@ -319,52 +321,53 @@ impl Node {
     }
 }
 
-/// What is done with a state that came.
+/// How to handle an incoming state.
 #[derive(Debug, PartialEq, Eq)]
 enum MergeStep {
-    /// It is newer than what is here, and gets this stamp.
+    /// The incoming state is newer: apply it with this stamp.
     Take(MirrorStamp),
-    /// What is here stays, and gets a stamp: so it is known later that whoever deletes this has known that state.
+    /// Keep the local entry but stamp it, so that its later deletion is known to outrank the incoming state.
     Stamp(MirrorStamp),
-    /// Nothing.
+    /// Change nothing.
     Ignore,
 }
 
-/// Decides what is done with a state that came from another cluster.
-fn decide(found: &FoundPair<'_>, state: &MirroredState, (cluster, from): (&Bytes, &Bytes)) -> MergeStep {
+/// Decides how to handle a state from another cluster.
+fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, (cluster, from): (&Bytes, &Bytes)) -> MergeStep {
     let (here, is_here) = (found.rank(cluster), found.entry.entry.is_some());
-    let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Noted };
-    // What came from there, and is there no more, was deleted later.
+    let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
+    // If the local entry came from the source and is now gone there, the deletion is newer.
     let after = |gone: u64| {
         let here = here.clone().filter(|here| is_here && here.cluster == *from && here.version <= gone)?;
         Some(StateRank { version: here.version + 1, ..here })
     };
-    let (rank, what) = match state {
+    let (rank, change) = match state {
         MirroredState::Entry(rank, ..) => (rank.clone(), StampedChange::Put),
         MirroredState::Deleted(rank, gone) => (after(*gone).unwrap_or_default().max(rank.clone()), deletion),
         MirroredState::Absent(rank, gone) => {
             let rank = rank.clone().max(after(*gone)).filter(|rank| is_here && here.as_ref() < Some(rank));
             return rank
-                .map_or(MergeStep::Ignore, |rank| MergeStep::Take(MirrorStamp { rank, what: deletion }));
+                .map_or(MergeStep::Ignore, |rank| MergeStep::Take(MirrorStamp { rank, change: deletion }));
         }
     };
     match here {
-        // What was written here and is not here any more was deleted since.
-        _ if what == StampedChange::Put && rank.cluster == *cluster && !is_here => MergeStep::Ignore,
-        Some(here) if here < rank => MergeStep::Take(MirrorStamp { rank, what }),
+        // An entry that originated here and is no longer here has since been deleted.
+        _ if change == StampedChange::Put && rank.cluster == *cluster && !is_here => MergeStep::Ignore,
+        Some(here) if here < rank => MergeStep::Take(MirrorStamp { rank, change }),
         Some(here) if here > rank && here.cluster == *cluster && is_here && !found.is_stamped() => {
-            MergeStep::Stamp(MirrorStamp { rank: here, what: StampedChange::Put })
+            MergeStep::Stamp(MirrorStamp { rank: here, change: StampedChange::Put })
         }
         Some(_) => MergeStep::Ignore,
-        None => MergeStep::Take(MirrorStamp { rank, what }),
+        None => MergeStep::Take(MirrorStamp { rank, change }),
     }
 }
 
-/// Returns the command that takes a state, or that only writes a stamp, unless somebody changes the key meanwhile.
+/// Returns the transaction that applies a state, or only writes a stamp, provided that the key has not
+/// changed.
 fn command(
     (own, stamps): (NamespaceId, NamespaceId),
     key: &Bytes,
-    found: &FoundPair<'_>,
+    found: &EntryAndStamp<'_>,
     (state, stamp): (Option<&MirroredState>, MirrorStamp),
 ) -> Result<Command> {
     let (key, stamp_key, condition) = (in_namespace(own, key)?, in_namespace(stamps, key)?, Condition::None);
@@ -377,7 +380,7 @@ fn command(
     // The stamp stays for a while after the key has gone.
     let expiry = match left_ms {
         Some(None) => Expiry::Never,
-        left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TRACE.as_millis() as u64),
+        left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TOMBSTONE_TTL.as_millis() as u64),
     };
     let change = state.map(|_| match entry {
         Some((entry, _)) => {
@@ -397,8 +400,8 @@ fn in_namespace(namespace: NamespaceId, key: &Bytes) -> Result<Key> {
     Key::new(namespace, key).map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))
 }
 
-fn no_answer() -> Error {
-    Error::of_read(ErrorKind::Internal, "no answer")
+fn no_result() -> Error {
+    Error::of_read(ErrorKind::Internal, "no result")
 }
 
 fn put_rank(out: &mut Vec<u8>, rank: &StateRank) {
@@ -411,12 +414,12 @@ fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
     Ok(StateRank { time_ms: input.u64()?, cluster: input.bytes()?, version: input.varint()? })
 }
 
-/// The first byte of encoded states. It names the form of the others.
-const FORM: u8 = 1;
+/// The format version, which is the first byte of encoded states.
+const FORMAT_VERSION: u8 = 1;
 
 /// Encodes states for another cluster.
 pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
-    let mut out = vec![FORM];
+    let mut out = vec![FORMAT_VERSION];
     for (key, state) in states {
         put_bytes(&mut out, key);
         let (rank, entry, gone) = match state {
@@ -435,20 +438,20 @@ pub fn encode_states(states: &[(Bytes, MirroredState)]) -> Vec<u8> {
     out
 }
 
-/// Decodes states of another cluster.
+/// Decodes states from another cluster.
 ///
 /// # Errors
-/// If they are something else, or in a form of another version.
+/// If the data is malformed or has another format version.
 pub fn decode_states(bytes: Bytes) -> Result<Vec<(Bytes, MirroredState)>> {
     read_states(Decoder::new(bytes)).map_err(|error| {
-        let detail = format!("these are no states of a cluster of this version: {error}");
+        let detail = format!("invalid mirror states, or states from another version: {error}");
         Error::not_applied(ErrorKind::BadRequest, detail)
     })
 }
 
 fn read_states(mut input: Decoder) -> Result<Vec<(Bytes, MirroredState)>, DecodeError> {
     let mut states = Vec::new();
-    if input.remaining() > 0 && input.u8()? != FORM {
+    if input.remaining() > 0 && input.u8()? != FORMAT_VERSION {
         return Err(DecodeError::Invalid("form"));
     }
     while input.remaining() > 0 {

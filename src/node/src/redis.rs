@@ -1,5 +1,5 @@
-//! What a node asks of its Redis protocol: to carry out commands that came another way than over a connection of that
-//! protocol.
+//! The node's interface to its RESP server, for Redis commands and messages that do not arrive over a RESP
+//! connection.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub struct JsonCommands {
     pub commands: Vec<Vec<Bytes>>,
     /// Whether they are one transaction.
     pub is_transaction: bool,
-    /// Whether strings in the answers are encoded as base64.
+    /// Whether strings in the replies are base64-encoded.
     pub base64: bool,
 }
 
@@ -34,17 +34,17 @@ pub type ChannelMessage = (Bytes, Bytes);
 /// A keyspace notification. Only subscribers that may read the key receive the message.
 pub type KeyEventMessage = (Key, ChannelMessage);
 
-/// The Redis protocol, as the node sees it.
+/// The operations that the RESP server provides to the node.
 pub trait RedisCommands: Send + Sync {
-    /// Carries out commands. Returns for each `{"result": …}` or `{"error": …}`, or one error for a transaction that
-    /// was not carried out.
+    /// Executes commands. Returns `{"result": …}` or `{"error": …}` for each, or a single error for an
+    /// aborted transaction.
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<serde_json::Value>>;
 
-    /// Runs a script that another node sent on.
+    /// Runs a script forwarded by another node.
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes>;
 
-    /// Hears what another node tells all others, and answers at once.
-    fn hear(&self, message: Bytes) -> Bytes;
+    /// Handles a broadcast from another node and responds without blocking.
+    fn handle_broadcast(&self, message: Bytes) -> Bytes;
 
     /// Sends messages to the subscribers of channels on all nodes.
     fn publish(&self, messages: Vec<ChannelMessage>) -> BoxFuture<'static, ()>;
@@ -54,24 +54,24 @@ pub trait RedisCommands: Send + Sync {
 }
 
 impl Node {
-    /// Lets this protocol carry out commands that came another way.
+    /// Registers the RESP server with the node.
     pub fn serve_redis(&self, commands: Arc<dyn RedisCommands>) {
-        *self.parts.redis.lock() = Some(commands);
+        *self.inner.redis.lock() = Some(commands);
     }
 
-    /// Returns the Redis protocol, until the node stops.
+    /// Returns the RESP server, or `None` once the node has stopped.
     pub fn redis(&self) -> Option<Arc<dyn RedisCommands>> {
-        self.parts.redis.lock().clone()
+        self.inner.redis.lock().clone()
     }
 
     /// Returns the number of clients that were disconnected because client buffers exceeded their limit.
     pub fn evicted_clients(&self) -> u64 {
-        self.parts.client_memory.evicted_clients()
+        self.inner.client_memory.evicted_clients()
     }
 
     /// Returns the data groups that this node knows.
     pub fn data_groups(&self) -> Vec<GroupId> {
-        self.parts.requests.doc().map(|doc| doc.groups.keys().copied().collect()).unwrap_or_default()
+        self.inner.requests.metadata().map(|metadata| metadata.groups.keys().copied().collect()).unwrap_or_default()
     }
 
     /// Reads the changes of a group after `cursor` from its leader. The last page includes every write that was
@@ -82,15 +82,16 @@ impl Node {
         cursor: &WatchCursor,
         deadline: Instant,
     ) -> Option<GroupChanges> {
-        self.parts.requests.changes_after(group, cursor, deadline).await
+        self.inner.requests.changes_after(group, cursor, deadline).await
     }
 
-    /// Tells the Redis protocol of all other nodes something. Returns the answers of those that can be reached.
-    pub async fn tell_all(&self, message: Bytes) -> Vec<Bytes> {
-        let Some(doc) = self.parts.requests.doc() else { return Vec::new() };
-        let others = doc.nodes.keys().copied().filter(|node| *node != self.parts.cluster.id);
-        let calls = others.filter(|node| !self.parts.requests.is_quiet(*node)).map(|node| {
-            let call = self.parts.cluster.transport.call(
+    /// Sends a message to the RESP server of every other node. Returns the responses of those that are
+    /// reachable.
+    pub async fn broadcast(&self, message: Bytes) -> Vec<Bytes> {
+        let Some(metadata) = self.inner.requests.metadata() else { return Vec::new() };
+        let others = metadata.nodes.keys().copied().filter(|node| *node != self.inner.cluster.id);
+        let calls = others.filter(|node| !self.inner.requests.is_unresponsive(*node)).map(|node| {
+            let call = self.inner.cluster.transport.call(
                 node,
                 Lane::Control,
                 rpc::BROADCAST,
@@ -102,15 +103,15 @@ impl Node {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Sends a script on to another node, and returns the answer of [`RedisCommands::run_script`].
+    /// Forwards a script to another node and returns the result of [`RedisCommands::run_script`].
     ///
     /// # Errors
-    /// The outcome says whether the script may have run.
+    /// The error's outcome says whether the script may have run.
     pub async fn send_script(&self, node: NodeId, message: Bytes, deadline: Instant) -> Result<Bytes> {
         let within = deadline.saturating_duration_since(Instant::now());
-        let answer =
-            self.parts.cluster.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
-        answer.map_err(|error| {
+        let response =
+            self.inner.cluster.transport.call(node, Lane::Control, rpc::SCRIPT, message, within).await;
+        response.map_err(|error| {
             let detail = format!("node {node}: {error}");
             match error {
                 CallError::Lost(_) => Error::unknown(ErrorKind::Timeout, detail),

@@ -1,16 +1,15 @@
-//! The ring decides which group owns which slot.
+//! The slot ring: computes which group should own which slots. Pure.
 //!
-//! The slot of a key is its hash (`quorate_base::slot`). The slots form a ring that is cut into arcs, and each
-//! arc belongs to one group. The slot table in the meta group records the present owners. This module
-//! computes which owners a cluster should have. Pure.
+//! A key's slot is its hash. The slots form a ring that is divided into arcs, each owned by one group. The
+//! slot table in the cluster metadata records the current owners.
 //!
-//! The arcs are computed directly, and not drawn by hashes as with virtual nodes. Virtual nodes would give
-//! some groups up to 1.7 times their share, in hundreds of pieces. Guarantees, all tested:
-//! - The numbers of slots of two groups differ by at most one.
+//! Arcs are computed directly instead of by hashing virtual nodes, which would give some groups up to 1.7
+//! times their share, in hundreds of pieces. Guarantees, all tested:
+//! - The slot counts of any two groups differ by at most one.
 //! - In a new cluster each group has one arc.
-//! - When groups come or go, a slot moves only if its group goes or has more than its share. So no other
-//!   table would move fewer slots.
-//! - The moved slots form few pieces.
+//! - When groups are added or removed, a slot moves only if its group is removed or exceeds its share, so the
+//!   number of moved slots is minimal.
+//! - The moved slots form few ranges.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_common::api_types::SlotRange;
 
-/// Slots move by themselves once two groups differ by more than one in this many of their fair share.
+/// Slots are rebalanced automatically once two groups differ by more than the fair share divided by this.
 const UNEVEN_SHARE: usize = 4;
 
 /// The owner of each slot. Either all slots have an owner or, by default, none has.
@@ -73,16 +72,16 @@ impl Arcs {
         [before, self.0.get(arc.end)].map(|neighbour| neighbour == Some(&owner))
     }
 
-    /// Moves `count` slots from one owner to another in few pieces. Arcs next to those of the new owner go
-    /// first, then the others, smallest first. Of the last arc only a part may move.
-    fn hand(&mut self, from: Option<GroupId>, to: Option<GroupId>, mut count: usize) {
+    /// Moves `count` slots between owners with little fragmentation: first the arcs adjacent to the new
+    /// owner's, then the smallest. The last arc may be split.
+    fn transfer(&mut self, from: Option<GroupId>, to: Option<GroupId>, mut count: usize) {
         while count > 0 {
             let joins = |arc: &Range<usize>| self.neighbours(arc, to).contains(&true);
             let Some(arc) = self.of(from).into_iter().min_by_key(|arc| (!joins(arc), arc.len())) else {
                 break;
             };
             let part = count.min(arc.len());
-            // If one arc gives up its end, and then the next arc its start, the two parts form one piece.
+            // Taking the end of one arc and the start of the next yields one contiguous range.
             let from_start = match self.neighbours(&arc, to) {
                 [true, _] => true,
                 [false, true] => false,
@@ -96,16 +95,16 @@ impl Arcs {
 }
 
 impl SlotTable {
-    /// Returns the table for exactly these groups that moves the fewest slots of this one.
-    pub fn shared_among(&self, groups: &BTreeSet<GroupId>) -> Self {
+    /// Returns the balanced table for exactly these groups that moves the fewest slots.
+    pub fn balanced_among(&self, groups: &BTreeSet<GroupId>) -> Self {
         let mut arcs = Arcs((0..SLOTS).map(|slot| self.group_of(slot)).collect());
         arcs.0.iter_mut().for_each(|owner| *owner = owner.filter(|owner| groups.contains(owner)));
         let shares = self.shares(groups);
         for &(group, own, share) in &shares {
-            arcs.hand(Some(group), None, own.saturating_sub(share));
+            arcs.transfer(Some(group), None, own.saturating_sub(share));
         }
         for &(group, own, share) in &shares {
-            arcs.hand(None, Some(group), share.saturating_sub(own));
+            arcs.transfer(None, Some(group), share.saturating_sub(own));
         }
         Self::from_owners(&arcs.0.into_iter().flatten().collect::<Vec<_>>())
     }
@@ -116,27 +115,27 @@ impl SlotTable {
         let mut own: Vec<_> = groups.iter().map(|&group| (group, self.slots_of(group).len())).collect();
         own.sort_by_key(|&(group, own)| (Reverse(own), group));
         let (all, count) = (usize::from(SLOTS), own.len());
-        let share = |place| all / count + usize::from(place < all % count);
-        own.into_iter().enumerate().map(|(place, (group, own))| (group, own, share(place))).collect()
+        let share = |rank| all / count + usize::from(rank < all % count);
+        own.into_iter().enumerate().map(|(rank, (group, own))| (group, own, share(rank))).collect()
     }
 
-    /// Returns the table in which `group` owns these slots, and all others have the owners that they have now.
+    /// Returns a copy of the table in which `group` owns these slots.
     pub fn with(&self, slots: &SlotSet, group: GroupId) -> Self {
         let owner = |slot| if slots.contains(slot) { Some(group) } else { self.group_of(slot) };
         Self::from_owners(&(0..SLOTS).filter_map(owner).collect::<Vec<_>>())
     }
 
-    /// Returns slots that have another owner in `wanted`, with both owners. They all go from the same group to the same
-    /// group. Returns `None` if the tables are equal.
-    pub fn next_move(&self, wanted: &Self) -> Option<(GroupId, GroupId, SlotSet)> {
-        let owners = |slot| self.group_of(slot).zip(wanted.group_of(slot));
+    /// Returns the next migration towards `target` as (source, destination, slots), or `None` if the tables
+    /// are equal.
+    pub fn next_move(&self, target: &Self) -> Option<(GroupId, GroupId, SlotSet)> {
+        let owners = |slot| self.group_of(slot).zip(target.group_of(slot));
         let (from, to) = (0..SLOTS).filter_map(owners).find(|(from, to)| from != to)?;
         Some((from, to, (0..SLOTS).filter(|&slot| owners(slot) == Some((from, to))).collect()))
     }
 
-    /// Returns the number of slots that have another owner in `wanted`.
-    pub fn distance(&self, wanted: &Self) -> usize {
-        (0..SLOTS).filter(|&slot| self.group_of(slot) != wanted.group_of(slot)).count()
+    /// Returns the number of slots whose owner differs in `target`.
+    pub fn distance(&self, target: &Self) -> usize {
+        (0..SLOTS).filter(|&slot| self.group_of(slot) != target.group_of(slot)).count()
     }
 
     /// Returns whether some groups have far more slots than others.

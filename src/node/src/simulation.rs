@@ -4,7 +4,7 @@
 //! node runs only while its world is entered ([`quorate_base::simulation::enter`]). Every call from outside
 //! must enter the node's world and its runtime too, because tokio's clock is the real one elsewhere. This is
 //! true even of calls that wait for nothing, such as [`Node::ready`]. Dropping the runtime kills the node.
-//! Only the small identity file in the data folder is real.
+//! Only the small identity file in the data directory is real.
 
 use std::fmt;
 use std::io;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use quorate_base::GroupId;
 use quorate_base::key::Key;
 use quorate_state::map::Lookup;
-use raft_store::Loads;
+use raft_store::SnapshotPreloads;
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{SharedLog, WalOptions};
 
 use crate::Node;
 use crate::start::{Opened, log_options};
 use crate::start_progress::StartProgress;
-use crate::storage::{DiskWatch, IdentityFile};
+use crate::storage::{DiskMonitor, IdentityFile};
 use quorate_common::config::Config;
 pub use quorate_group::{GroupProbe, MembersProbe, Role, VoteProbe};
 use quorate_net::tls::Security;
@@ -36,7 +36,7 @@ pub struct Parts {
     pub log: SharedLog,
     /// The snapshots of the node.
     pub snapshots: SnapshotStore,
-    /// Returns the free bytes on the disk with the data folder.
+    /// Returns the free bytes on the data directory's disk.
     pub free_bytes: Arc<dyn Fn() -> io::Result<u64> + Send + Sync>,
 }
 
@@ -52,20 +52,19 @@ pub fn wal_options(config: &Config, boot_id: u64) -> WalOptions {
 }
 
 impl Node {
-    /// Starts a node on `parts`, as [`Node::start`] does. Nothing listens at `http`; the node only announces
-    /// this address to the others.
+    /// Starts a node on `parts`, like [`Node::start`]. Nothing listens on `http`; the address is only
+    /// advertised.
     ///
     /// # Errors
-    /// If the data folder belongs to another node, if the stores are damaged, or if the peer address is
-    /// taken.
+    /// If the data directory belongs to another node, the stores are corrupt, or the peer address is in use.
     pub async fn start_simulated(config: Config, http: SocketAddr, parts: Parts) -> anyhow::Result<Self> {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let Parts { net, log, snapshots, free_bytes } = parts;
         let (node, listen, net) = (config.id, config.peer, Net::Simulated(net));
-        let pulse = quorate_common::limits::pulse(config.heartbeat);
-        let transport = Transport::bind(TransportConfig { node, listen, net, pulse }).await?;
-        let disk = DiskWatch::new(&config, Arc::new(move |_| free_bytes()));
-        let (security, loads) = (Security::default(), Loads::begin(&snapshots));
+        let heartbeat_interval = quorate_common::limits::peer_heartbeat_interval(config.heartbeat);
+        let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
+        let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
+        let (security, loads) = (Security::default(), SnapshotPreloads::begin(&snapshots));
         let client_memory = Arc::default();
         let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
         Self::start_with(config, http, opened, &StartProgress::new()).await
@@ -73,25 +72,24 @@ impl Node {
 
     /// Returns the groups with an open replica on this node, in order.
     pub fn open_groups(&self) -> Vec<GroupId> {
-        self.parts.storage.replicas.all().iter().map(|group| group.id()).collect()
+        self.inner.storage.replicas.all().iter().map(|group| group.id()).collect()
     }
 
     /// Returns the state of this node's replica of a group, or `None` if no replica is open. With `digest`,
     /// this includes a checksum of the replica's content, which costs a pass over it.
     pub fn probe(&self, group: GroupId, digest: bool) -> Option<GroupProbe> {
-        Some(self.parts.storage.replicas.get(group)?.probe(digest))
+        Some(self.inner.storage.replicas.get(group)?.probe(digest))
     }
 
-    /// Returns those of `keys` that this node's replica of a group looks up. For the others, it answers that
-    /// it does not own their slots.
-    pub fn looks_up(&self, group: GroupId, keys: &[Key]) -> Vec<Key> {
-        let Some(replica) = self.parts.storage.replicas.get(group) else { return Vec::new() };
+    /// Returns the keys whose slots the local replica of a group serves.
+    pub fn served_keys(&self, group: GroupId, keys: &[Key]) -> Vec<Key> {
+        let Some(replica) = self.inner.storage.replicas.get(group) else { return Vec::new() };
         let map = replica.map().read();
         keys.iter().filter(|key| map.get(key) != Lookup::NotOwner).cloned().collect()
     }
 
     /// Returns why a group stays closed until a peer has sent a snapshot, or `None` if it does not.
     pub fn repair_of(&self, group: GroupId) -> Option<String> {
-        self.parts.storage.replicas.repair_of(group)
+        self.inner.storage.replicas.repair_of(group)
     }
 }

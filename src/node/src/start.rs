@@ -1,4 +1,4 @@
-//! Starts a node: opens its stores, makes its parts, and begins its tasks.
+//! Node startup: opens the stores, builds the components and spawns the background tasks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,24 +8,24 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::blocking;
-use raft_store::Loads;
+use raft_store::SnapshotPreloads;
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{SharedLog, WalOptions};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::cluster::{Cluster, ClusterDeps, gate};
+use crate::cluster::{Cluster, ClusterDeps, authenticator};
 use crate::read_through::Loaders;
 use crate::routing::Requests;
 use crate::rpc::server::PeerHandler;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::recovery::lost_wal::open_log;
-use crate::storage::{DiskWatch, IdentityFile, Storage, free_bytes};
-use crate::{Node, NodeParts};
+use crate::storage::{DiskMonitor, IdentityFile, Storage, free_bytes};
+use crate::{Node, NodeInner};
 use quorate_common::client_memory::ClientMemory;
 use quorate_util::clock::boot_ns;
 use quorate_common::config::Config;
-use quorate_group::{GroupDeps, Pace, send_keepalives, settings};
-use quorate_common::limits::{client_memory_default, log_memory_max, pulse};
+use quorate_group::{GroupDeps, SnapshotThrottle, send_keepalives, settings};
+use quorate_common::limits::{client_memory_default, log_memory_max, peer_heartbeat_interval};
 use quorate_util::random;
 use quorate_common::tasks::count_panics;
 use quorate_net::tls::Security;
@@ -40,8 +40,8 @@ pub(crate) struct Opened {
     pub(crate) security: Security,
     pub(crate) log: SharedLog,
     pub(crate) snapshots: SnapshotStore,
-    pub(crate) loads: Loads,
-    pub(crate) disk: DiskWatch,
+    pub(crate) loads: SnapshotPreloads,
+    pub(crate) disk: DiskMonitor,
     pub(crate) client_memory: Arc<ClientMemory>,
 }
 
@@ -58,12 +58,12 @@ impl Node {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         let member = identity.identity.cluster.is_some();
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
-        let (node, listen, pulse) = (config.id, config.peer, pulse(config.heartbeat));
-        let transport = Transport::bind(TransportConfig { node, listen, net, pulse })
+        let (node, listen, heartbeat_interval) = (config.id, config.peer, peer_heartbeat_interval(config.heartbeat));
+        let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;
         let (log, snapshots, loads) = open_stores(&config, member, progress.clone()).await?;
-        let disk = DiskWatch::new(&config, Arc::new(free_bytes));
+        let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
         let opened = Opened { identity, transport, security, log, snapshots, loads, disk, client_memory };
         Self::start_with(config, http, opened, &progress).await
     }
@@ -87,12 +87,12 @@ impl Node {
             log,
             snapshots,
             loads: Arc::new(loads),
-            takeover: Arc::new(Semaphore::new(1)),
+            install_permit: Arc::new(Semaphore::new(1)),
             raft: Arc::new(raft.validate().context("Raft settings")?),
-            pace: Arc::new(Pace::new(config.snapshot_rate)),
+            snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
             appends: Arc::default(),
-            rest_after: Duration::from_millis(config.rest_after),
-            waves: Arc::default(),
+            quiesce_after: Duration::from_millis(config.quiesce_after),
+            group_commit: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),
@@ -105,32 +105,32 @@ impl Node {
             resp: advertised(&config.advertise_resp, config.resp),
             resp_cluster: advertised(&config.advertise_resp_cluster, config.resp_cluster),
         };
-        let (gate, doc) = (Arc::new(gate(&config)?), watch::Sender::new(None));
-        let (belongs, slow) = (identity.identity.clone(), SlowLog::new(config.slow_log));
+        let (authenticator, metadata) = (Arc::new(authenticator(&config)?), watch::Sender::new(None));
+        let (stored_identity, slow_log) = (identity.identity.clone(), SlowLog::new(config.slow_log));
         let config = Arc::new(config);
         let storage = Arc::new(Storage::new(config.clone(), deps, identity, disk));
-        let requests = Arc::new(Requests::new(config.clone(), storage.clone(), doc.subscribe()));
-        let deps = ClusterDeps { me, gate, security, doc };
+        let requests = Arc::new(Requests::new(config.clone(), storage.clone(), metadata.subscribe()));
+        let deps = ClusterDeps { me, authenticator, security, metadata };
         let cluster = Arc::new(Cluster::new(config, storage.clone(), requests.clone(), deps));
-        let parts = Arc::new(NodeParts {
+        let inner = Arc::new(NodeInner {
             loaders: Loaders::default(),
             storage,
             requests,
             cluster,
             client_memory,
-            slow,
-            exposed: Mutex::default(),
+            slow_log,
+            metrics_sources: Mutex::default(),
             redis: Arc::default(),
         });
-        parts.cluster.clone().recover(belongs, progress).await?;
-        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&parts))));
-        parts.run();
-        Ok(Self { parts })
+        inner.cluster.clone().recover(stored_identity, progress).await?;
+        transport.serve(Arc::new(PeerHandler(Arc::downgrade(&inner))));
+        inner.run();
+        Ok(Self { inner })
     }
 }
 
-impl NodeParts {
-    /// Begins the background tasks of a node. They run until it stops.
+impl NodeInner {
+    /// Spawns the node's background tasks, which run until it stops.
     fn run(&self) {
         let (storage, cluster) = (&self.storage, &self.cluster);
         let mut tasks = cluster.tasks.lock();
@@ -148,25 +148,25 @@ impl NodeParts {
         );
         run("snapshots", Box::pin(storage.clone().take_snapshots()));
         run("replica repair", Box::pin(storage.clone().repair_groups()));
-        run("transaction recovery", Box::pin(self.requests.clone().end_txns()));
-        run("watch notifications", Box::pin(self.requests.clone().tell_watchers()));
-        run("cluster metadata", Box::pin(cluster.clone().follow_doc()));
+        run("transaction recovery", Box::pin(self.requests.clone().resolve_txns()));
+        run("watch notifications", Box::pin(self.requests.clone().dispatch_changes()));
+        run("cluster metadata", Box::pin(cluster.clone().watch_metadata()));
         run("replica reconciliation", Box::pin(cluster.clone().reconcile()));
         run("rebalancing", Box::pin(cluster.clone().rebalance()));
-        run("scheduled backups", Box::pin(cluster.clone().take_backups()));
-        run("peer discovery", Box::pin(cluster.clone().find_moved()));
-        run("leader discovery", Box::pin(cluster.clone().learn_leaders()));
+        run("scheduled backups", Box::pin(cluster.clone().run_backup_schedule()));
+        run("peer discovery", Box::pin(cluster.clone().discover_addresses()));
+        run("leader discovery", Box::pin(cluster.clone().discover_leaders()));
         let (groups, lease_ms) = (storage.clone(), cluster.config.election_max);
         let transport = cluster.transport.clone();
         run("keepalives", Box::pin(send_keepalives(transport, lease_ms, move || groups.replicas.all())));
         run("peer disk monitor", Box::pin(cluster.clone().watch_peer_disks()));
-        run("node monitor", Box::pin(cluster.clone().watch_itself()));
+        run("node monitor", Box::pin(cluster.clone().monitor_local()));
         run("metrics history", Box::pin(cluster.clone().record_history()));
-        run("memory limits", Box::pin(cluster.clone().keep_bounds()));
+        run("memory limits", Box::pin(cluster.clone().enforce_quotas()));
         run("tag invalidation", Box::pin(cluster.clone().remove_invalidated()));
-        run("keyspace events", Box::pin(cluster.clone().tell_key_events(self.redis.clone())));
-        run("cluster join", Box::pin(cluster.clone().come_in()));
-        if cluster.gate.is_on() {
+        run("keyspace events", Box::pin(cluster.clone().publish_keyspace_events(self.redis.clone())));
+        run("cluster join", Box::pin(cluster.clone().bootstrap_or_join()));
+        if cluster.authenticator.is_enabled() {
             run("token refresh", Box::pin(cluster.clone().confirm_tokens()));
         }
     }
@@ -177,7 +177,7 @@ fn advertised(advertised: &Option<String>, bound: Option<SocketAddr>) -> Option<
     bound.map(|bound| advertised.clone().unwrap_or_else(|| bound.to_string()))
 }
 
-/// Returns a number that is new after each boot. If the kernel does not tell, each start counts as one.
+/// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
 fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)
@@ -207,16 +207,16 @@ async fn open_stores(
     config: &Config,
     member: bool,
     progress: Arc<StartProgress>,
-) -> anyhow::Result<(SharedLog, SnapshotStore, Loads)> {
+) -> anyhow::Result<(SharedLog, SnapshotStore, SnapshotPreloads)> {
     let options = log_options(config, boot_id());
     let (data_dir, snapshot_dir) = (config.data_dir.clone(), config.data_dir.join("snapshots"));
-    let (tell, found) = oneshot::channel();
+    let (found_tx, found) = oneshot::channel();
     let log = blocking::run(move || {
         progress.at(StartPhase::Log(0, 0));
-        let read = |done, all| progress.at(StartPhase::Log(done, all));
+        let read = |result, all| progress.at(StartPhase::Log(result, all));
         let log = open_log(&data_dir, member, |dir| {
             // The receiver lives until the log is open, so sending cannot fail.
-            let _ = tell.send(());
+            let _ = found_tx.send(());
             SharedLog::open_with(dir, options, &read)
         });
         progress.at(StartPhase::Snapshots);
@@ -225,7 +225,7 @@ async fn open_stores(
     let snapshots = async {
         found.await.context("there is no log")?;
         let snapshots = blocking::run(move || SnapshotStore::open(snapshot_dir)).await??;
-        let loads = Loads::begin(&snapshots);
+        let loads = SnapshotPreloads::begin(&snapshots);
         anyhow::Ok((snapshots, loads))
     };
     let (log, snapshots) = tokio::join!(log, snapshots);

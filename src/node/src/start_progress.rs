@@ -1,8 +1,8 @@
-//! The progress of a node that is starting. People and load balancers can ask for it before there is a node.
+//! Startup progress, which operators and load balancers can query before the node is running.
 //!
-//! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`]. Once the node has
-//! started, [`Starting::node`] returns it. The progress is logged too: at the end of every phase, with its
-//! duration, and every [`START_REPORT_INTERVAL`] in between.
+//! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`], and later the node
+//! from [`Starting::node`]. Progress is also logged at the end of each phase and every
+//! [`START_REPORT_INTERVAL`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use quorate_common::api_types::{ReadyCheck, ReadyView};
 /// The phase of a starting node, and the progress in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartPhase {
-    /// Nothing has begun yet.
+    /// Startup has not begun.
     Begin,
     /// The node reads its log: the bytes read so far, and all bytes.
     Log(u64, u64),
@@ -36,9 +36,9 @@ impl fmt::Display for StartPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begin => write!(f, "beginning"),
-            Self::Log(done, all) => write!(f, "log: {} of {} MiB", done >> 20, all.div_ceil(1 << 20)),
+            Self::Log(result, all) => write!(f, "log: {} of {} MiB", result >> 20, all.div_ceil(1 << 20)),
             Self::Snapshots => write!(f, "snapshots: opening the store"),
-            Self::Groups(done, all) => write!(f, "groups: {done} of {all} loaded"),
+            Self::Groups(result, all) => write!(f, "groups: {result} of {all} loaded"),
         }
     }
 }
@@ -50,12 +50,12 @@ pub(crate) struct StartProgress {
 }
 
 impl StartProgress {
-    /// Returns the progress of a node on which nothing has begun yet.
+    /// Returns the progress before startup has begun.
     pub(crate) fn new() -> Self {
         Self { state: Mutex::new((StartPhase::Begin, Instant::now())) }
     }
 
-    /// Notes the current phase and its progress. The first call with a new phase ends the previous one.
+    /// Records the current phase and its progress. A new phase ends the previous one.
     pub(crate) fn at(&self, phase: StartPhase) {
         let mut state = self.state.lock();
         if std::mem::discriminant(&state.0) != std::mem::discriminant(&phase) {
@@ -88,7 +88,7 @@ fn report_end(phase: StartPhase, took: Duration) {
     }
 }
 
-/// A node, from the moment its process begins. Clones share it.
+/// A handle to a node that may still be starting. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Starting {
     progress: Arc<StartProgress>,
@@ -105,13 +105,13 @@ impl Default for Starting {
 
 impl From<Node> for Starting {
     fn from(node: Node) -> Self {
-        let client_memory = node.parts.client_memory.clone();
+        let client_memory = node.inner.client_memory.clone();
         Self { node: Arc::new(OnceLock::from(node)), client_memory, ..Self::new() }
     }
 }
 
 impl Starting {
-    /// Returns a node on which nothing has begun yet.
+    /// Returns a handle to a node that has not started yet.
     pub fn new() -> Self {
         Self {
             progress: Arc::new(StartProgress::new()),
@@ -121,8 +121,8 @@ impl Starting {
         }
     }
 
-    /// Returns a node on which nothing has begun yet, but whose listeners already use these certificates.
-    /// Without them, the node reads the certificates that its configuration names when it starts.
+    /// Like [`Self::new`], but with the certificates that the listeners already use. Otherwise the node loads
+    /// the configured ones at startup.
     pub fn secured(security: Security) -> Self {
         Self { security: Some(security), ..Self::new() }
     }
@@ -167,11 +167,11 @@ impl Starting {
 }
 
 impl Node {
-    /// Opens the data folder, binds the peer listener and recovers every group. Then forms, joins or rejoins
-    /// the cluster in the background. `http` is the address to which the HTTP listener is bound.
+    /// Opens the data directory, binds the peer listener and recovers every group. Then bootstraps, joins or
+    /// rejoins the cluster in the background. `http` is the HTTP listener's bound address.
     ///
     /// # Errors
-    /// If the folder belongs to another node, is in use or is damaged, or if the peer address cannot be
+    /// If the directory belongs to another node, is in use or is corrupt, or if the peer address cannot be
     /// bound.
     pub async fn start(config: Config, http: SocketAddr) -> anyhow::Result<Self> {
         Starting::new().start(config, http).await
@@ -183,13 +183,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_reads_as_a_person_would_say_it() {
+    fn progress_is_human_readable() {
         assert_eq!(StartPhase::Log(120 << 20, 512 << 20).to_string(), "log: 120 of 512 MiB");
         assert_eq!(StartPhase::Groups(3, 8).to_string(), "groups: 3 of 8 loaded");
     }
 
     #[tokio::test]
-    async fn a_starting_node_is_not_ready_and_says_how_far_it_is() {
+    async fn starting_node_is_not_ready_and_reports_progress() {
         let starting = Starting::new();
         starting.progress.at(StartPhase::Groups(3, 8));
         let view = starting.ready();

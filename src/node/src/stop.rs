@@ -1,5 +1,5 @@
-//! Stops a node within a given time: hands over its leaderships, ends its groups and connections, and closes
-//! the log.
+//! Graceful shutdown with a deadline: transfers leaderships, stops the groups and connections, and closes the
+//! log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,11 @@ use futures_util::future::join_all;
 use quorate_base::blocking;
 use tokio::time::{Instant, timeout_at};
 
-use crate::NodeParts;
+use crate::NodeInner;
 use crate::cluster::Cluster;
-use quorate_common::limits::{HAND_OVER_TIMEOUT, REQUEST_TIMEOUT_MAX};
+use quorate_common::limits::{LEADERSHIP_TRANSFER_TIMEOUT, REQUEST_TIMEOUT_MAX};
 
-/// What a node had not finished when the time to stop was over. All acknowledged writes are on disk
-/// nevertheless.
+/// Why a shutdown did not complete cleanly. All acknowledged writes are on disk regardless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StopError {
     /// The groups took too long to stop, so the log was not closed.
@@ -31,7 +30,7 @@ pub enum StopError {
 }
 
 impl Cluster {
-    /// Hands over every leadership that another node can take, and stops every replica.
+    /// Transfers every leadership that another node can accept, and stops every replica.
     pub(crate) async fn leave_groups(self: &Arc<Self>) {
         if let Err(error) = self.leave_groups_by(Instant::now() + REQUEST_TIMEOUT_MAX).await {
             tracing::warn!(%error, "some groups did not stop in time");
@@ -42,24 +41,24 @@ impl Cluster {
         let replicas = &self.storage.replicas;
         let groups = replicas.all();
         let leads = groups.iter().any(|group| group.leads());
-        let heirs = if leads { self.nodes_with_room().await } else { BTreeSet::new() };
-        let handing = groups.iter().map(|group| group.hand_over(HAND_OVER_TIMEOUT, &heirs));
-        // All groups hand over in parallel. The time limit keeps them from delaying the node for ever.
-        let handed_by = deadline.min(Instant::now() + 2 * HAND_OVER_TIMEOUT);
-        let _ = timeout_at(handed_by, join_all(handing)).await;
+        let transferees = if leads { self.nodes_with_free_space().await } else { BTreeSet::new() };
+        let transfers = groups.iter().map(|group| group.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &transferees));
+        // Transfer all groups in parallel, with a timeout so that they cannot stall the shutdown.
+        let transfer_deadline = deadline.min(Instant::now() + 2 * LEADERSHIP_TRANSFER_TIMEOUT);
+        let _ = timeout_at(transfer_deadline, join_all(transfers)).await;
         let closed = timeout_at(deadline, replicas.close_all()).await;
         closed.map_err(|_| StopError::Groups(groups.len()))
     }
 }
 
-impl NodeParts {
-    /// Stops the node in good order, or gives up at `deadline`.
+impl NodeInner {
+    /// Shuts the node down gracefully, waiting at most until `deadline`.
     pub(crate) async fn stop_by(&self, deadline: Instant) -> Result<(), StopError> {
         let cluster = &self.cluster;
         cluster.drain();
         cluster.tasks.lock().drain(..).for_each(|task| task.abort());
-        // These hold the adapters, and the adapters hold the node. If they stayed, neither would ever be dropped.
-        self.exposed.lock().clear();
+        // Break the reference cycle between the node and its adapters.
+        self.metrics_sources.lock().clear();
         *self.redis.lock() = None;
         cluster.leave_groups_by(deadline).await?;
         timeout_at(deadline, cluster.transport.shutdown()).await.map_err(|_| StopError::Connections)?;

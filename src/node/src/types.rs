@@ -1,4 +1,4 @@
-//! The requests that the adapters send to a node, and its answers.
+//! The request and result types of the node API.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ pub use quorate_common::Few;
 pub struct Read {
     /// The key.
     pub key: Key,
-    /// How fresh the answer must be.
+    /// How fresh the result must be.
     pub consistency: Consistency,
-    /// For `Local`: the longest time by which the replica may lag. If it may lag by more, the read fails with
+    /// For `Local`: the maximum staleness allowed. If the replica may be staler, the read fails with
     /// `too-stale`.
     pub max_staleness: Option<Duration>,
     /// The part of the value to return.
@@ -29,27 +29,26 @@ pub struct Read {
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadOk {
-    /// The group that answered.
+    /// The group that served the read.
     pub group: GroupId,
     /// The entry, or `None` if it is absent or expired.
     pub entry: Option<Entry>,
-    /// The group's version at the time of the answer. If the key was absent, `Condition::AbsentSince` takes
-    /// this version.
+    /// The group's version at the time of the read. For an absent key, this is the argument to
+    /// `Condition::AbsentSince`.
     pub version: u64,
-    /// The version at which a transaction over several groups last took effect in the group.
-    pub parted: u64,
-    /// The group time of the answer, in ms. The entry expires `deadline - time_ms` later.
+    /// The version at which a cross-group transaction last committed in the group.
+    pub last_cross_group_commit: u64,
+    /// The group time of the read, in ms. The entry expires `deadline - time_ms` later.
     pub time_ms: u64,
-    /// The consistency of the answer.
+    /// The consistency level of the read.
     pub consistency: Consistency,
-    /// For `Local`: an upper bound on the age of the answer, in ms. The answer reflects every write that was
-    /// acknowledged at least this long before the read was requested. `None` if nothing has confirmed the
-    /// replica yet.
+    /// For `Local`: the maximum staleness in ms. The result reflects every write acknowledged at least this
+    /// long before the read. `None` if the replica's freshness has not been confirmed yet.
     pub staleness_ms: Option<u64>,
 }
 
 impl ReadOk {
-    /// Returns a condition that holds as long as nobody changes the key.
+    /// Returns the condition that the key has not changed since this read.
     pub fn unchanged(&self) -> Condition {
         let absent = Condition::AbsentSince(self.version);
         self.entry.as_ref().map_or(absent, |entry| Condition::Version(entry.version))

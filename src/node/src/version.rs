@@ -1,21 +1,21 @@
-//! The version and commit of this program, fixed when it is built (`build.rs`).
+//! The version and commit of this binary, set at build time by the build script.
 
-/// The version of this program, from its package.
+/// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The first digits of the commit from which this program was built. Empty if the commit was unknown.
+/// The abbreviated hash of the commit from which this binary was built. Empty if unknown.
 pub const COMMIT: &str = env!("QUORATE_BUILD_COMMIT");
 
-/// Version and commit for people: `0.1.0 (11b0583c8a2e)`, or the version alone.
-pub const BOTH: &str = env!("QUORATE_BUILD_VERSION");
+/// The version and commit for display: `0.1.0 (11b0583c8a2e)`, or the version alone.
+pub const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_commit_is_shown_when_it_is_known() {
+    fn long_version_includes_commit_when_known() {
         let both = if COMMIT.is_empty() { VERSION.to_owned() } else { format!("{VERSION} ({COMMIT})") };
-        assert_eq!(BOTH, both);
+        assert_eq!(LONG_VERSION, both);
     }
 }

@@ -1,39 +1,39 @@
-//! Errors of the cluster, in the words that Redis clients act upon.
+//! Maps cluster errors to the error codes that Redis clients understand.
 //!
-//! The code at the front decides what a client does. `CLUSTERDOWN`, `TRYAGAIN`, `LOADING` and `MASTERDOWN`
-//! make it try again, so they are used only if nothing was changed. No client knows the code `UNKNOWN`. After
-//! it the write may have happened, or may still happen, once.
+//! The leading code determines what a client does. Clients retry after `CLUSTERDOWN`, `TRYAGAIN`, `LOADING`
+//! and `MASTERDOWN`, so these are used only if nothing was changed. No client library recognises `UNKNOWN`.
+//! It means that the write may have been applied, or may still be, at most once.
 
 use crate::protocol::Value;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
 
-/// The keys of a command are not in one slot, which clients of Redis Cluster have to see to.
+/// The error for keys in different slots, which Redis Cluster clients must avoid.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-/// No node leads the group of a slot.
+/// The error for a slot whose group has no leader.
 pub const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
-/// The node does not serve yet.
+/// The error of a node that is still starting.
 pub const LOADING: &str = "LOADING Quorate is loading the dataset in memory";
 
-/// Returns the answer to a request that failed.
-pub fn answer(error: &Error) -> Value {
+/// Returns the error reply for a failed request.
+pub fn to_reply(error: &Error) -> Value {
     Value::Error(text(error))
 }
 
-/// Returns whether an answer is an error that may pass by itself, and nothing was changed.
-pub fn may_pass(answer: &Value) -> bool {
+/// Returns whether a reply is a transient error after which nothing was changed.
+pub fn is_retryable(reply: &Value) -> bool {
     let codes = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING "];
-    matches!(answer, Value::Error(text) if codes.iter().any(|code| text.starts_with(code)))
+    matches!(reply, Value::Error(text) if codes.iter().any(|code| text.starts_with(code)))
 }
 
-/// Returns whether an answer says that a write may have happened.
-pub fn is_unknown(answer: &Value) -> bool {
-    matches!(answer, Value::Error(text) if text.starts_with("UNKNOWN "))
+/// Returns whether a reply reports a write with an unknown outcome.
+pub fn is_unknown(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("UNKNOWN "))
 }
 
-/// Returns whether an answer says that a key holds a value of another type.
-pub fn is_wrong_type(answer: &Value) -> bool {
-    matches!(answer, Value::Error(text) if text.starts_with("WRONGTYPE "))
+/// Returns whether a reply is a `WRONGTYPE` error.
+pub fn is_wrong_type(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("WRONGTYPE "))
 }
 
 fn text(error: &Error) -> String {
@@ -63,12 +63,12 @@ mod tests {
 
     #[track_caller]
     fn assert_code(error: Error, code: &str) {
-        let said = text(&error);
-        assert_eq!(said.split(' ').next(), Some(code), "{said}");
+        let message = text(&error);
+        assert_eq!(message.split(' ').next(), Some(code), "{message}");
     }
 
     #[test]
-    fn the_code_says_what_a_client_may_do() {
+    fn error_kinds_map_to_redis_codes() {
         assert_code(Error::not_applied(ErrorKind::NoLeader, "d"), "CLUSTERDOWN");
         assert_code(Error::not_applied(ErrorKind::Timeout, "d"), "TRYAGAIN");
         assert_code(Error::of_read(ErrorKind::Moving, "d"), "TRYAGAIN");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_may_have_happened_is_never_said_to_be_safe_to_repeat() {
+    fn unknown_outcome_never_gets_a_retryable_code() {
         for kind in [ErrorKind::NoLeader, ErrorKind::Moving, ErrorKind::Timeout, ErrorKind::NotReady] {
             assert_code(Error::unknown(kind, "d"), "UNKNOWN");
         }

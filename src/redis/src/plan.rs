@@ -1,9 +1,8 @@
-//! The plan of a command: what it asks of the cluster, worked out from its arguments alone, and how its
-//! answer is made from the results. This module is pure: the code that holds the connection carries out the
-//! plans.
+//! Command plans: the reads or writes that a command needs, derived from its arguments alone, and a function
+//! that builds the reply from their results. This module is pure; the executor runs the plans.
 //!
-//! A shape is called only if every part of its plan succeeded. If a part failed, the answer is its error. If
-//! another part of the same write may have been applied, that error begins with `UNKNOWN`.
+//! The reply builder is called only if every operation of the plan succeeded. Otherwise the reply is the
+//! error, which starts with `UNKNOWN` if another part of the same write may have been applied.
 
 use std::fmt;
 
@@ -18,80 +17,81 @@ use crate::protocol::Value;
 use quorate_common::limits::RESP_STEP_REPLIES_BYTES_MAX;
 pub use quorate_common::Few;
 
-/// The context in which commands are planned and answered.
+/// The context in which a command is planned and its reply is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Context {
-    /// The namespace that the connection works in.
+    /// The connection's selected namespace.
     pub namespace: NamespaceId,
     /// The number of databases that the connection may use.
     pub databases: NamespaceId,
-    /// The longest value that a command may leave, in bytes.
+    /// The maximum size of a value after the command, in bytes.
     pub value_bytes_max: usize,
-    /// The wall clock when the command was read, in ms since 1970. Absolute times are compared with it.
+    /// The wall clock when the command was read, as a Unix timestamp in ms. Absolute expiry times are
+    /// relative to it.
     pub wall_ms: u64,
-    /// A random number for each command.
-    pub chance: u64,
+    /// A random seed, new for each command.
+    pub seed: u64,
 }
 
-/// Turns the arguments after a command's name into a plan, or into the error that answers it. The number of
-/// arguments was already checked against the command's arity.
+/// Converts the arguments after a command's name into a plan or an error reply. Arity has already been
+/// checked.
 pub type Planner = fn(&Context, &[Bytes]) -> Result<Plan, Value>;
 
-/// What a command asks for.
+/// The operations that a command needs.
 #[derive(Debug)]
 pub enum Plan {
-    /// Nothing: this is the answer.
-    Now(Value),
-    /// The entries of these keys, in this order.
+    /// No operation: this is the reply.
+    Immediate(Value),
+    /// Reads these keys, in order.
     Read {
         /// One or more keys, possibly of several groups.
         keys: Few<Key>,
         /// The part of each value to read.
         part: ValuePart,
-        /// Makes the answer.
-        shape: ReadShape,
+        /// Builds the reply.
+        builder: ReadReplyBuilder,
     },
-    /// Changes, in this order.
+    /// Applies store commands, in order.
     Write {
-        /// One or more commands that do not depend on each other, possibly of several groups. Changes that
-        /// must happen together are one command (a `Txn`, if need be).
+        /// One or more independent commands, possibly for several groups. Changes that must be atomic form a
+        /// single command, such as a `Txn`.
         commands: Few<Command>,
-        /// Makes the answer.
-        shape: WriteShape,
+        /// Builds the reply.
+        builder: WriteReplyBuilder,
     },
-    /// Takes parts of the first key that has any. If none has, the value is the answer.
-    Take(Few<TakePlan>, Value),
-    /// Other commands, which depend on each other.
+    /// Pops from the first non-empty key. If all are empty, the value is the reply.
+    Pop(Few<PopPlan>, Value),
+    /// A multi-step command, whose steps depend on each other.
     Steps(StepsPlan),
-    /// A request about all keys of the namespace.
-    Keyspace(Keyspace),
+    /// An operation on all keys of the namespace.
+    Keyspace(KeyspaceOp),
 }
 
-/// What takes parts of one key. It is one change, so others who push and take meanwhile are no hindrance.
+/// A pop from one key. It is a single store command, so concurrent pushes and pops cause no conflicts.
 #[derive(Debug)]
-pub struct TakePlan {
-    /// The change.
+pub struct PopPlan {
+    /// The store command that pops.
     pub command: Command,
-    /// Makes the answer, which is null if the key had no part.
-    pub shape: WriteShape,
+    /// Builds the reply, which is null if the key was empty.
+    pub builder: WriteReplyBuilder,
 }
 
-/// Carries out a command about data, and returns its answer or its error.
+/// Executes one data command as a step, and returns its reply or error.
 pub type StepCall<'a> = dyn FnMut(&'static str, Vec<Bytes>) -> Result<Value, Value> + 'a;
 
 type StepsFn = dyn FnOnce(&mut StepCall<'_>) -> Result<Value, Value> + Send;
 
-/// A command that is made of others, about keys of any groups. What they do takes effect together, as with a script. If one
-/// fails, nothing does.
+/// A command composed of other commands, on keys of any groups. As in a script, their effects are applied
+/// atomically. If one step fails, none takes effect.
 pub struct StepsPlan(Box<StepsFn>);
 
 impl StepsPlan {
-    /// Plans a command that is carried out by `run`.
+    /// Plans a command that `run` implements.
     pub fn plan(run: impl FnOnce(&mut StepCall<'_>) -> Result<Value, Value> + Send + 'static) -> Plan {
         Plan::Steps(Self(Box::new(run)))
     }
 
-    /// Carries the steps out.
+    /// Executes the steps.
     ///
     /// # Errors
     /// The error of the step that failed, or an error if the steps or the final reply exceed their budgets.
@@ -119,10 +119,10 @@ impl fmt::Debug for StepsPlan {
 }
 
 impl Plan {
-    /// Returns the same plan with another part of the values to read.
-    pub(crate) fn with(self, part: ValuePart) -> Self {
+    /// Changes which part of the values a read plan fetches.
+    pub(crate) fn with_part(self, part: ValuePart) -> Self {
         match self {
-            Self::Read { keys, shape, .. } => Self::Read { keys, part, shape },
+            Self::Read { keys, builder, .. } => Self::Read { keys, part, builder },
             other => other,
         }
     }
@@ -130,10 +130,10 @@ impl Plan {
 
 /// The result of a read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ReadResult {
     /// The entry. `None` if the key is absent or expired.
     pub entry: Option<Entry>,
-    /// The group time of the answer, in ms.
+    /// The group time of the read, in ms.
     pub time_ms: u64,
 }
 
@@ -146,59 +146,58 @@ pub struct Applied {
     pub time_ms: u64,
 }
 
-type ShapeFn<T> = dyn FnOnce(&Context, Few<T>) -> Value + Send;
+type ReplyFn<T> = dyn FnOnce(&Context, Few<T>) -> Value + Send;
 
-/// Makes the answer from the results of a plan.
-pub struct Shape<T>(Box<ShapeFn<T>>);
+/// Builds a command's reply from the results of its plan.
+pub struct ReplyBuilder<T>(Box<ReplyFn<T>>);
 
-/// Makes the answer from the results of reads: one [`Found`] for each key of the plan, in its order.
-pub type ReadShape = Shape<Found>;
+/// Builds the reply to a read from one [`ReadResult`] per key, in plan order.
+pub type ReadReplyBuilder = ReplyBuilder<ReadResult>;
 
-/// Makes the answer from the results of writes: one [`Applied`] for each command of the plan, in its order.
-pub type WriteShape = Shape<Applied>;
+/// Builds the reply to a write from one [`Applied`] per command, in plan order.
+pub type WriteReplyBuilder = ReplyBuilder<Applied>;
 
-impl<T> Shape<T> {
-    /// Creates a shape that makes the answer with `answer`. A closure that captures nothing needs no
-    /// allocation.
-    pub fn new(answer: impl FnOnce(&Context, Few<T>) -> Value + Send + 'static) -> Self {
-        Self(Box::new(answer))
+impl<T> ReplyBuilder<T> {
+    /// Wraps a closure. A closure that captures nothing needs no allocation.
+    pub fn new(build: impl FnOnce(&Context, Few<T>) -> Value + Send + 'static) -> Self {
+        Self(Box::new(build))
     }
 
-    /// Makes the answer.
-    pub fn answer(self, context: &Context, parts: Few<T>) -> Value {
-        (self.0)(context, parts)
+    /// Builds the reply.
+    pub fn build(self, context: &Context, results: Few<T>) -> Value {
+        (self.0)(context, results)
     }
 }
 
-impl<T> fmt::Debug for Shape<T> {
+impl<T> fmt::Debug for ReplyBuilder<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Shape")
+        f.write_str("ReplyBuilder")
     }
 }
 
-/// A request about all keys of the namespace, or about those that the connection sees.
+/// An operation on all keys of the namespace that are visible to the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Keyspace {
-    /// One page of the keys. `data::keyspace::scanned` makes the answer.
+pub enum KeyspaceOp {
+    /// `SCAN`: one page of keys.
     Scan(ScanPlan),
-    /// Every key that matches. The answer is an array of `data::keyspace::matching`.
+    /// `KEYS`: every key that matches the pattern.
     Keys(Glob),
-    /// The number of keys, as an integer.
+    /// `DBSIZE`: the number of keys.
     Size,
-    /// Any key, or null. `data::keyspace::drawn` makes the answer.
+    /// `RANDOMKEY`: a random key, or null.
     Random,
-    /// Deletes all keys of the namespace. The answer is `OK`.
+    /// `FLUSHDB`: deletes all keys of the namespace.
     Flush,
-    /// Deletes all keys of all namespaces. The answer is `OK`.
+    /// `FLUSHALL`: deletes all keys of all namespaces.
     FlushAll,
 }
 
 /// A page of `SCAN`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanPlan {
-    /// The cursor to go on from. 0 begins at the start.
+    /// The cursor to resume from. 0 starts a new scan.
     pub cursor: u64,
-    /// The number of keys to look at.
+    /// The number of keys to examine.
     pub limit: usize,
     /// The pattern of the keys to return. `None` returns all of them.
     pub pattern: Option<Glob>,

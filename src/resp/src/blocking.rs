@@ -1,13 +1,14 @@
-//! What a connection remembers while one of its commands waits, such as `BLPOP`.
+//! State of a blocking command such as `BLPOP`.
 //!
-//! The command is tried again and again: at once, and each time its keys may have something to take. It ends with what it got, or
-//! when its time is up. Nothing is taken between a try that found nothing and its answer, so no part is lost.
+//! The command is attempted immediately, and again whenever one of its keys may have an element. It finishes
+//! when an attempt succeeds or its timeout expires. Nothing is popped between an empty attempt and the
+//! timeout reply, so no element is lost.
 
 use bytes::Bytes;
 use quorate_base::key::{Key, NamespaceId};
 use tokio::time::{Instant, sleep_until};
 
-use quorate_redis::commands::collections::time_to_wait;
+use quorate_redis::commands::collections::block_timeout;
 use quorate_redis::commands::spec::{KeyPositions, Spec};
 use quorate_redis::errors;
 use quorate_redis::protocol::parse::Frame;
@@ -15,81 +16,81 @@ use crate::command_table;
 use quorate_redis::protocol::Value;
 use quorate_node::Node;
 
-/// A command that waits.
+/// A command that is blocked on keys.
 #[derive(Debug)]
 pub(crate) struct BlockedCommand {
-    /// The command as it is tried each time.
+    /// The command to execute on each attempt.
     pub(crate) frame: Frame,
     keys: Vec<Key>,
-    since: Instant,
-    /// When the last try began.
-    tried: Instant,
-    until: Option<Instant>,
-    /// The answer if the next try finds nothing either.
-    last_answer: Option<Value>,
+    blocked_at: Instant,
+    /// Start time of the last attempt.
+    attempted_at: Instant,
+    deadline: Option<Instant>,
+    /// If set, the next attempt is the last, and this is the reply if it finds nothing.
+    final_reply: Option<Value>,
 }
 
-/// What is to be done after a try.
-pub(crate) enum AfterTry {
-    /// The client gets this answer.
-    Answered(Value),
-    /// The command waits.
-    Waits(BlockedCommand),
+/// The outcome of one attempt of a possibly blocking command.
+pub(crate) enum AttemptOutcome {
+    /// The command finished with this reply.
+    Finished(Value),
+    /// The command blocks.
+    Blocked(BlockedCommand),
 }
 
-/// Decides what becomes of a command after a try that began at `tried` and gave `answer`. `before` is what was remembered of an
-/// earlier one.
-pub(crate) fn after_try(
+/// Decides whether a command finishes or blocks after an attempt that started at `attempted_at` and produced
+/// `reply`. `previous` is the state from earlier attempts, if any.
+pub(crate) fn after_attempt(
     spec: &Spec,
     frame: Frame,
     namespace: NamespaceId,
-    before: Option<BlockedCommand>,
-    (tried, answer): (Instant, Value),
-) -> AfterTry {
-    let Some(time) = time_to_wait(spec, &frame[1..]) else { return AfterTry::Answered(answer) };
-    let is_other_type = before.is_some() && waits_for_type(spec) && errors::is_wrong_type(&answer);
-    if !answer.is_null() && !errors::may_pass(&answer) && !is_other_type {
-        return AfterTry::Answered(answer);
+    previous: Option<BlockedCommand>,
+    (attempted_at, reply): (Instant, Value),
+) -> AttemptOutcome {
+    let Some(time) = block_timeout(spec, &frame[1..]) else { return AttemptOutcome::Finished(reply) };
+    let is_other_type = previous.is_some() && stays_blocked_on_wrong_type(spec) && errors::is_wrong_type(&reply);
+    if !reply.is_null() && !errors::is_retryable(&reply) && !is_other_type {
+        return AttemptOutcome::Finished(reply);
     }
-    let mut blocked = before.unwrap_or_else(|| {
-        // Where there are two keys, the second one is where the part goes.
+    let mut blocked = previous.unwrap_or_else(|| {
+        // With two keys, the second is the destination, so only the first is waited on.
         let sources = if spec.keys == KeyPositions::TWO { 1 } else { usize::MAX };
         let keys = command_table::keys(spec, &frame).take(sources);
         let keys = keys.filter_map(|key: &Bytes| Key::new(namespace, key).ok()).collect();
-        let until = if time.is_zero() { None } else { tried.checked_add(time) };
-        BlockedCommand { frame, keys, since: tried, tried, until, last_answer: None }
+        let deadline = if time.is_zero() { None } else { attempted_at.checked_add(time) };
+        BlockedCommand { frame, keys, blocked_at: attempted_at, attempted_at, deadline, final_reply: None }
     });
-    blocked.tried = tried;
-    match blocked.last_answer {
-        Some(last) => AfterTry::Answered(last),
-        None => AfterTry::Waits(blocked),
+    blocked.attempted_at = attempted_at;
+    match blocked.final_reply {
+        Some(last) => AttemptOutcome::Finished(last),
+        None => AttemptOutcome::Blocked(blocked),
     }
 }
 
-/// Returns whether a command waits on if its key is replaced by a value of another type, as Redis does. If there are two keys, the
-/// error may be about the one where the part goes.
-fn waits_for_type(spec: &Spec) -> bool {
+/// Returns whether the command stays blocked when its key is replaced by a value of another type, as in
+/// Redis. Commands with two keys do not, because the error may refer to the destination.
+fn stays_blocked_on_wrong_type(spec: &Spec) -> bool {
     ![KeyPositions::TWO, KeyPositions::STREAMS_OF_GROUP].contains(&spec.keys)
 }
 
 impl BlockedCommand {
-    /// Waits until the command should be tried again.
+    /// Waits until the command should be retried.
     pub(crate) async fn wait(&mut self, node: &Node) {
-        let (keys, until) = (&self.keys, self.until);
-        let time_is_up = async {
-            match until {
-                Some(until) => sleep_until(until).await,
+        let (keys, deadline) = (&self.keys, self.deadline);
+        let timed_out = async {
+            match deadline {
+                Some(deadline) => sleep_until(deadline).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = node.await_parts(keys, self.since, self.tried) => {}
-            () = time_is_up => self.end(Value::NullArray),
+            () = node.await_elements(keys, self.blocked_at, self.attempted_at) => {}
+            () = timed_out => self.finish_with(Value::NullArray),
         }
     }
 
-    /// Lets the next try be the last one.
-    pub(crate) fn end(&mut self, answer: Value) {
-        self.last_answer = Some(answer);
+    /// Makes the next attempt the last one. `reply` is sent if it finds nothing.
+    pub(crate) fn finish_with(&mut self, reply: Value) {
+        self.final_reply = Some(reply);
     }
 }

@@ -1,4 +1,4 @@
-//! The connections of a listener. `CLIENT LIST` shows them and `CLIENT KILL` ends them.
+//! The registry of a listener's client connections, used by `CLIENT LIST` and `CLIENT KILL`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,85 +16,86 @@ use quorate_redis::protocol::Value;
 use quorate_net::auth::Caller;
 use quorate_common::client_memory::{ClientAccount, ClientMemory};
 
-/// The value that stands for no command called yet.
+/// Sentinel for a connection that has not sent a command yet.
 const NO_COMMAND: usize = usize::MAX;
 
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct RespClient {
-    /// The number of the connection, never used again in this process.
+    /// The connection id, unique for the lifetime of the process.
     pub(crate) id: u64,
     /// The address of the client.
     pub(crate) addr: SocketAddr,
     /// The local address that the client connected to.
     pub(crate) local: SocketAddr,
-    /// The name that the client gave itself.
+    /// The name set with `CLIENT SETNAME`.
     pub(crate) name: Mutex<Bytes>,
     /// The name of the user.
     pub(crate) user: Mutex<Bytes>,
     /// The permissions of the connection, or `None` while it is not authenticated.
     pub(crate) caller: Mutex<Option<Caller>>,
-    /// The memory of the connection.
+    /// Accounts for the connection's buffer memory.
     pub(crate) account: Arc<ClientAccount>,
-    /// The library that the client says it uses: name and version.
+    /// Name and version of the client library, as reported by the client.
     pub(crate) library: Mutex<[Bytes; 2]>,
     /// The protocol version that the connection speaks.
     pub(crate) protocol: AtomicI64,
-    /// The database that the connection works in.
+    /// The selected database.
     pub(crate) database: AtomicU16,
-    /// The number of commands that wait for `EXEC`. Negative if there is no transaction.
+    /// The number of commands queued for `EXEC`, or negative outside a transaction.
     pub(crate) queued: AtomicI64,
-    /// The number of channels, of patterns and of shard channels that the connection hears.
+    /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
-    /// Notified when the connection must end.
-    ended: Notify,
-    /// The answer with which a waiting command ends, if somebody wants it to, and who is told of that.
+    /// Notified when the connection must close.
+    close_signal: Notify,
+    /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
+    /// blocked.
     unblocked: watch::Sender<Option<Value>>,
-    since: Instant,
-    /// When the client last sent commands, in ms after `since`.
+    connected_at: Instant,
+    /// When the client last sent commands, in ms after `connected_at`.
     last_ms: AtomicU64,
-    /// The last command, by its row in the command table.
+    /// Index of the last command in the command table.
     last_command: AtomicUsize,
 }
 
 impl RespClient {
     /// Returns whether the connection is authenticated and its permissions pass a check.
-    pub(crate) fn may(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
+    pub(crate) fn is_allowed(&self, check: impl FnOnce(&Caller) -> bool) -> bool {
         self.caller.lock().as_ref().is_some_and(check)
     }
 
     /// Returns whether two connections have the same rules, so that either may see the keys of the other.
     pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
         let other = other.caller.lock().clone();
-        other.is_some_and(|other| self.may(|caller| caller.rules() == other.rules()))
+        other.is_some_and(|other| self.is_allowed(|caller| caller.rules() == other.rules()))
     }
 
     /// Returns an unrestricted client that belongs to no listener.
     #[cfg(test)]
     pub(crate) fn for_test() -> Arc<Self> {
         let addr = SocketAddr::from(([127, 0, 0, 1], 1));
-        let client = Clients::new(Arc::default()).enter(addr, addr);
+        let client = Clients::new(Arc::default()).register(addr, addr);
         *client.caller.lock() = Some(Caller::Trusted);
         client
     }
 
-    /// Records that commands came, the last of them in this row of the command table.
-    pub(crate) fn called(&self, row: Option<usize>) {
-        self.last_ms.store(self.since.elapsed().as_millis() as u64, Relaxed);
-        self.last_command.store(row.unwrap_or(NO_COMMAND), Relaxed);
+    /// Records client activity. `index` is the last command's index in the command table.
+    pub(crate) fn record_command(&self, index: Option<usize>) {
+        self.last_ms.store(self.connected_at.elapsed().as_millis() as u64, Relaxed);
+        self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
     }
 
-    /// Ends the connection at its next pause between two batches of commands.
-    pub(crate) fn end(&self) {
-        self.ended.notify_one();
+    /// Closes the connection after its current batch of commands.
+    pub(crate) fn close(&self) {
+        self.close_signal.notify_one();
     }
 
     /// Waits until the connection is killed.
     pub(crate) async fn killed(&self) {
-        self.ended.notified().await;
+        self.close_signal.notified().await;
     }
 
-    /// Waits until somebody ends the command that waits here. Returns its answer.
+    /// Waits until another client unblocks this connection, and returns the reply for the blocked command.
     pub(crate) async fn unblocked(&self) -> Value {
         let mut unblocked = self.unblocked.subscribe();
         unblocked.mark_unchanged();
@@ -104,25 +105,25 @@ impl RespClient {
         }
     }
 
-    /// Returns whether a command waits here.
+    /// Returns whether the connection is blocked in a command.
     pub(crate) fn is_blocked(&self) -> bool {
         self.unblocked.receiver_count() > 0
     }
 
-    /// Returns whether the connection hears any channel.
+    /// Returns whether the connection has any subscription.
     pub(crate) fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
     }
 
-    /// Ends the command that waits here with this answer. Returns whether there is one.
-    pub(crate) fn unblock(&self, answer: Value) -> bool {
-        self.unblocked.send(Some(answer)).is_ok()
+    /// Unblocks the connection with `reply`. Returns whether it was blocked.
+    pub(crate) fn unblock(&self, reply: Value) -> bool {
+        self.unblocked.send(Some(reply)).is_ok()
     }
 
-    /// Returns the line of `CLIENT LIST` about this connection.
-    pub(crate) fn line(&self) -> String {
+    /// Returns this connection's line in `CLIENT LIST`.
+    pub(crate) fn info_line(&self) -> String {
         let Self { id, addr, local, .. } = self;
-        let age_ms = self.since.elapsed().as_millis() as u64;
+        let age_ms = self.connected_at.elapsed().as_millis() as u64;
         let idle = age_ms.saturating_sub(self.last_ms.load(Relaxed)) / 1000;
         let queued = self.queued.load(Relaxed);
         let flags = match queued {
@@ -172,7 +173,7 @@ impl Clients {
     }
 
     /// Adds a new connection.
-    pub(crate) fn enter(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
+    pub(crate) fn register(&self, addr: SocketAddr, local: SocketAddr) -> Arc<RespClient> {
         let client = Arc::new(RespClient {
             id: self.last_id.fetch_add(1, Relaxed) + 1,
             addr,
@@ -186,9 +187,9 @@ impl Clients {
             database: AtomicU16::new(0),
             queued: AtomicI64::new(-1),
             subscriptions: [const { AtomicUsize::new(0) }; 3],
-            ended: Notify::new(),
+            close_signal: Notify::new(),
             unblocked: watch::Sender::new(None),
-            since: Instant::now(),
+            connected_at: Instant::now(),
             last_ms: AtomicU64::new(0),
             last_command: AtomicUsize::new(NO_COMMAND),
         });
@@ -196,14 +197,14 @@ impl Clients {
         client
     }
 
-    /// Removes a connection from the list, and ends it at its next pause between two batches of commands.
+    /// Unregisters a connection and closes it after its current batch of commands.
     pub(crate) fn kill(&self, client: &RespClient) {
-        self.leave(client.id);
-        client.end();
+        self.unregister(client.id);
+        client.close();
     }
 
-    /// Removes a connection that ended.
-    pub(crate) fn leave(&self, id: u64) {
+    /// Removes a closed connection.
+    pub(crate) fn unregister(&self, id: u64) {
         self.open.lock().remove(&id);
     }
 

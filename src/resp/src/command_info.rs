@@ -1,97 +1,96 @@
-//! The facts that `COMMAND INFO` gives clients about commands: categories, tips, and where the keys are.
+//! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications.
 //!
-//! `facts.tsv` has the facts of every command of Redis 7.0, served here or not. Where a command has its keys
-//! does not depend on the server, and clients and proxies route commands by it.
+//! The embedded table covers every Redis 7.0 command, supported or not. Key positions do not depend on the
+//! server, and clients and proxies use them for routing.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-/// The file with the facts. Its first lines explain the format.
-const FACTS: &str = include_str!("command_info.tsv");
+/// The embedded metadata table. Its first lines describe the format.
+const COMMAND_INFO_TSV: &str = include_str!("command_info.tsv");
 
-/// Words that clients get exactly as they are in the file.
-type Words = Vec<&'static str>;
+/// Strings that are sent to clients exactly as they appear in the table.
+type Tokens = Vec<&'static str>;
 
-/// The facts about one command.
+/// The metadata of one command.
 #[derive(Debug)]
-pub(crate) struct Facts {
+pub(crate) struct CommandInfo {
     /// The number of arguments, the name included. A negative number means at least that many.
     pub(crate) arity: i64,
     /// Flags such as `write` and `fast`.
-    pub(crate) flags: Words,
-    /// The first key, the last key, and the step from one key to the next, as far as these numbers can say
-    /// it.
+    pub(crate) flags: Tokens,
+    /// The first key, last key and step. These cannot describe every command's keys; `keys` can.
     pub(crate) positions: [i64; 3],
     /// The categories that `ACL CAT` lists the command in, such as `@string`.
-    pub(crate) categories: Words,
-    /// Tips for clients: how a client of a cluster may send the command on, and what is fixed in the answer.
-    pub(crate) tips: Words,
-    /// The places where the command has its keys.
-    pub(crate) keys: Vec<KeyPlace>,
+    pub(crate) categories: Tokens,
+    /// Command tips: how a cluster client should route the command, and whether the reply is deterministic.
+    pub(crate) tips: Tokens,
+    /// The command's key specifications.
+    pub(crate) keys: Vec<KeySpec>,
 }
 
-/// One place where a command has keys.
+/// A Redis key specification: one run of keys among a command's arguments.
 #[derive(Debug)]
-pub(crate) struct KeyPlace {
+pub(crate) struct KeySpec {
     /// Where the keys begin.
-    pub(crate) begin: Begin,
-    /// Which words from there on are keys.
-    pub(crate) find: Find,
+    pub(crate) begin: BeginSearch,
+    /// Which arguments from there on are keys.
+    pub(crate) find: FindKeys,
     /// What the command does with these keys.
-    pub(crate) flags: Words,
+    pub(crate) flags: Tokens,
 }
 
-/// Where keys begin.
+/// The `begin_search` step of a key specification: where the keys start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Begin {
-    /// At this word. The name is word 0.
+pub(crate) enum BeginSearch {
+    /// At this argument index. The command name is argument 0.
     Index(i64),
-    /// After this keyword. The search for it begins at the given word.
+    /// After this keyword, which is searched for from the given index.
     Keyword(&'static str, i64),
-    /// Only the command itself knows.
+    /// The position cannot be described by a specification.
     Unknown,
 }
 
-/// Which words are keys, counted from where they begin.
+/// The `find_keys` step of a key specification. Indexes are relative to the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Find {
-    /// The words up to `last`, which counts from the end if it is negative. If `last` is negative and `limit`
-    /// is above 1, only the first part of the words has keys: one word in `limit`.
+pub(crate) enum FindKeys {
+    /// The arguments up to `last`, which counts from the end if negative. If `last` is negative and `limit`
+    /// is above 1, only the first `1 / limit` of the arguments are keys.
     Range { last: i64, step: i64, limit: i64 },
-    /// As many words as the word at `count` says.
+    /// The argument at `count` gives the number of keys.
     Counted { count: i64, first: i64, step: i64 },
-    /// Only the command itself knows.
+    /// The keys cannot be described by a specification.
     Unknown,
 }
 
 /// Returns every command and subcommand, by name.
-fn all() -> &'static BTreeMap<&'static str, Facts> {
-    static ALL: OnceLock<BTreeMap<&'static str, Facts>> = OnceLock::new();
-    ALL.get_or_init(|| FACTS.lines().filter(|line| !line.starts_with('#')).filter_map(read).collect())
+fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
+    static ALL: OnceLock<BTreeMap<&'static str, CommandInfo>> = OnceLock::new();
+    ALL.get_or_init(|| COMMAND_INFO_TSV.lines().filter(|line| !line.starts_with('#')).filter_map(parse_line).collect())
 }
 
-/// Returns the facts about a command. The name of a subcommand has the form `object|encoding`.
-pub(crate) fn of(name: &str) -> Option<&'static Facts> {
+/// Returns a command's metadata. A subcommand is named like `object|encoding`.
+pub(crate) fn by_name(name: &str) -> Option<&'static CommandInfo> {
     all().get(name)
 }
 
-/// Returns the facts about the command that these words call.
-pub(crate) fn called(words: &[Bytes]) -> Option<&'static Facts> {
-    let lower = |word: &Bytes| String::from_utf8_lossy(word).to_ascii_lowercase();
-    let name = lower(words.first()?);
+/// Returns the metadata of the command or subcommand that `args` invoke.
+pub(crate) fn for_call(args: &[Bytes]) -> Option<&'static CommandInfo> {
+    let lower = |arg: &Bytes| String::from_utf8_lossy(arg).to_ascii_lowercase();
+    let name = lower(args.first()?);
     let container = format!("{name}|");
     let is_container =
         all().range::<&str, _>(&*container..).next().is_some_and(|(next, _)| next.starts_with(&container));
-    if is_container { of(&(container + &lower(words.get(1)?))) } else { of(&name) }
+    if is_container { by_name(&(container + &lower(args.get(1)?))) } else { by_name(&name) }
 }
 
 /// Returns the keys that a replicated Redis command may change, or `None` if they are not at fixed positions or the command is
 /// unknown. Read-only commands count too: Redis replicates `PFCOUNT` because it updates a cache inside the value.
-pub fn changed_keys(words: &[Bytes]) -> Option<Vec<Bytes>> {
-    let facts = called(words).filter(|facts| !facts.flags.contains(&"movablekeys"))?;
-    Some(facts.keys(words)?.into_iter().map(|(key, _)| key.clone()).collect())
+pub fn changed_keys(args: &[Bytes]) -> Option<Vec<Bytes>> {
+    let info = for_call(args).filter(|info| !info.flags.contains(&"movablekeys"))?;
+    Some(info.keys(args)?.into_iter().map(|(key, _)| key.clone()).collect())
 }
 
 /// The categories of commands, in Redis's order.
@@ -119,47 +118,47 @@ pub(crate) const CATEGORIES: &[&str; 21] = &[
     "scripting",
 ];
 
-fn read(line: &'static str) -> Option<(&'static str, Facts)> {
+fn parse_line(line: &'static str) -> Option<(&'static str, CommandInfo)> {
     let mut columns = line.split('\t');
     let name = columns.next()?;
     let arity = columns.next()?.parse().ok()?;
-    let mut words = || Some(columns.next()?.split_whitespace().collect::<Words>());
-    let flags = words()?;
-    let positions = words()?.iter().map(|number| number.parse().ok()).collect::<Option<Vec<i64>>>()?;
-    let (categories, tips) = (words()?, words()?);
-    let places = columns.next()?.split("; ").filter(|place| !place.is_empty());
-    let keys = places.map(place).collect::<Option<_>>()?;
-    Some((name, Facts { arity, flags, positions: positions.try_into().ok()?, categories, tips, keys }))
+    let mut next_column = || Some(columns.next()?.split_whitespace().collect::<Tokens>());
+    let flags = next_column()?;
+    let positions = next_column()?.iter().map(|number| number.parse().ok()).collect::<Option<Vec<i64>>>()?;
+    let (categories, tips) = (next_column()?, next_column()?);
+    let specs = columns.next()?.split("; ").filter(|key_spec| !key_spec.is_empty());
+    let keys = specs.map(parse_key_spec).collect::<Option<_>>()?;
+    Some((name, CommandInfo { arity, flags, positions: positions.try_into().ok()?, categories, tips, keys }))
 }
 
-fn place(text: &'static str) -> Option<KeyPlace> {
-    let mut words = text.split(' ');
-    let begin = match words.next()? {
-        "?" => Begin::Unknown,
-        word => match word.split_once('@') {
-            Some((keyword, from)) => Begin::Keyword(keyword, from.parse().ok()?),
-            None => Begin::Index(word.parse().ok()?),
+fn parse_key_spec(text: &'static str) -> Option<KeySpec> {
+    let mut tokens = text.split(' ');
+    let begin = match tokens.next()? {
+        "?" => BeginSearch::Unknown,
+        token => match token.split_once('@') {
+            Some((keyword, from)) => BeginSearch::Keyword(keyword, from.parse().ok()?),
+            None => BeginSearch::Index(token.parse().ok()?),
         },
     };
-    let find = match words.next()? {
-        "?" => Find::Unknown,
-        word => {
-            let numbers = word.trim_start_matches('#').split(',').map(|number| number.parse().ok());
+    let find = match tokens.next()? {
+        "?" => FindKeys::Unknown,
+        token => {
+            let numbers = token.trim_start_matches('#').split(',').map(|number| number.parse().ok());
             match numbers.collect::<Option<Vec<i64>>>()?[..] {
-                [count, first, step] if word.starts_with('#') => Find::Counted { count, first, step },
-                [last, step, limit] => Find::Range { last, step, limit },
+                [count, first, step] if token.starts_with('#') => FindKeys::Counted { count, first, step },
+                [last, step, limit] => FindKeys::Range { last, step, limit },
                 _ => return None,
             }
         }
     };
-    Some(KeyPlace { begin, find, flags: words.collect() })
+    Some(KeySpec { begin, find, flags: tokens.collect() })
 }
 
-impl Facts {
-    /// Returns whether the command may be called with this many words, the name included.
-    pub(crate) fn takes(&self, words: usize) -> bool {
-        let words = words as i64;
-        if self.arity < 0 { words >= -self.arity } else { words == self.arity }
+impl CommandInfo {
+    /// Returns whether the command accepts this many arguments, including its name.
+    pub(crate) fn accepts_arity(&self, arg_count: usize) -> bool {
+        let arg_count = arg_count as i64;
+        if self.arity < 0 { arg_count >= -self.arity } else { arg_count == self.arity }
     }
 
     /// Returns whether the command may be called without any key.
@@ -167,67 +166,68 @@ impl Facts {
         self.flags.contains(&"no_mandatory_keys")
     }
 
-    /// Returns the keys among the words of a command, each with what the command does with it. Returns `None`
-    /// if only the command itself knows its keys.
-    pub(crate) fn keys<'a>(&'a self, words: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a Words)>> {
-        let places = self.keys.iter().filter(|place| !place.flags.contains(&"not_key"));
+    /// Returns the keys among a command's arguments, each with its access flags, or `None` if the key
+    /// specifications cannot locate them.
+    pub(crate) fn keys<'a>(&'a self, args: &'a [Bytes]) -> Option<Vec<(&'a Bytes, &'a Tokens)>> {
+        let specs = self.keys.iter().filter(|key_spec| !key_spec.flags.contains(&"not_key"));
         let keys =
-            places.map(|place| Some(place.keys(words)?.into_iter().map(move |key| (key, &place.flags))));
+            specs.map(|key_spec| Some(key_spec.keys(args)?.into_iter().map(move |key| (key, &key_spec.flags))));
         Some(keys.collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
     }
 }
 
-impl KeyPlace {
-    fn keys<'a>(&self, words: &'a [Bytes]) -> Option<Vec<&'a Bytes>> {
-        let len = words.len() as i64;
+impl KeySpec {
+    fn keys<'a>(&self, args: &'a [Bytes]) -> Option<Vec<&'a Bytes>> {
+        let len = args.len() as i64;
         let begin = match self.begin {
-            Begin::Index(index) => Some(index),
-            Begin::Keyword(keyword, from) => behind(keyword, from, words),
-            // `SORT` has its last key behind the last `STORE`. What `BY` and `GET` name are patterns.
-            Begin::Unknown if is_sort(words) && self.flags.contains(&"OW") => {
-                let store = words.iter().rposition(|word| word.eq_ignore_ascii_case(b"store"));
-                return Some(store.and_then(|store| words.get(store + 1)).into_iter().collect());
+            BeginSearch::Index(index) => Some(index),
+            BeginSearch::Keyword(keyword, from) => index_after(keyword, from, args),
+            // The destination of `SORT` follows the last `STORE`. The arguments of `BY` and `GET` are
+            // patterns, not keys.
+            BeginSearch::Unknown if is_sort(args) && self.flags.contains(&"OW") => {
+                let store = args.iter().rposition(|arg| arg.eq_ignore_ascii_case(b"store"));
+                return Some(store.and_then(|store| args.get(store + 1)).into_iter().collect());
             }
-            Begin::Unknown if is_sort(words) => return Some(Vec::new()),
-            Begin::Unknown => return None,
+            BeginSearch::Unknown if is_sort(args) => return Some(Vec::new()),
+            BeginSearch::Unknown => return None,
         };
         if self.flags.contains(&"incomplete") {
             return None;
         }
         let Some(begin) = begin else { return Some(Vec::new()) };
         let (first, end, step) = match self.find {
-            Find::Range { last, step, limit } if last < 0 && limit > 1 => {
+            FindKeys::Range { last, step, limit } if last < 0 && limit > 1 => {
                 (begin, begin + (len - begin) / limit, step)
             }
-            Find::Range { last, step, .. } if last < 0 => (begin, len + last + 1, step),
-            Find::Range { last, step, .. } => (begin, begin + last + 1, step),
-            Find::Counted { count, first, step } => {
-                let count = at(words, begin + count).and_then(|word| std::str::from_utf8(word).ok());
+            FindKeys::Range { last, step, .. } if last < 0 => (begin, len + last + 1, step),
+            FindKeys::Range { last, step, .. } => (begin, begin + last + 1, step),
+            FindKeys::Counted { count, first, step } => {
+                let count = arg_at(args, begin + count).and_then(|arg| std::str::from_utf8(arg).ok());
                 let count =
                     count.and_then(|count| count.parse().ok()).filter(|count| (1..=len).contains(count));
                 (begin + first, begin + first + count.unwrap_or(0) * step, step)
             }
-            Find::Unknown => return None,
+            FindKeys::Unknown => return None,
         };
-        // A command that announces more keys than it has words has none.
+        // If `numkeys` exceeds the number of arguments, the command has no keys.
         let range = if end <= len { first..end } else { 0..0 };
-        Some(range.step_by(step.max(1) as usize).filter_map(|place| at(words, place)).collect())
+        Some(range.step_by(step.max(1) as usize).filter_map(|index| arg_at(args, index)).collect())
     }
 }
 
-fn is_sort(words: &[Bytes]) -> bool {
-    words.first().is_some_and(|name| name.len() >= 4 && name[..4].eq_ignore_ascii_case(b"sort"))
+fn is_sort(args: &[Bytes]) -> bool {
+    args.first().is_some_and(|name| name.len() >= 4 && name[..4].eq_ignore_ascii_case(b"sort"))
 }
 
-fn at(words: &[Bytes], place: i64) -> Option<&Bytes> {
-    words.get(usize::try_from(place).ok()?)
+fn arg_at(args: &[Bytes], index: i64) -> Option<&Bytes> {
+    args.get(usize::try_from(index).ok()?)
 }
 
-/// Returns the place after a keyword.
-fn behind(keyword: &str, from: i64, words: &[Bytes]) -> Option<i64> {
+/// Returns the index after `keyword`, searching from `from`.
+fn index_after(keyword: &str, from: i64, args: &[Bytes]) -> Option<i64> {
     let is_keyword =
-        |place: &i64| at(words, *place).is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes()));
-    (from..words.len() as i64).find(is_keyword).map(|place| place + 1)
+        |index: &i64| arg_at(args, *index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()));
+    (from..args.len() as i64).find(is_keyword).map(|index| index + 1)
 }
 
 #[cfg(test)]

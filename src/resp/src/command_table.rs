@@ -1,6 +1,6 @@
-//! The table of all commands by name: those about data, and those about connections and the server.
+//! The command table: all data and server commands, sorted by name.
 //!
-//! The number of a row stands for its command in the metrics.
+//! A command's row number also indexes its metrics.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -8,69 +8,69 @@ use std::sync::OnceLock;
 use quorate_redis::commands::args::parse_integer;
 use quorate_redis::commands::spec::{DataCommand, KeyPositions, Spec};
 use crate::server;
-use crate::server::Server;
+use crate::server::ServerCommand;
 
-/// Separates a command from its subcommand in descriptions. Clients cannot call a command by such a name.
+/// Separates a command from its subcommand in spec names. Clients cannot call a command by such a name.
 const SUBCOMMAND: char = '|';
 
-/// A command.
+/// An entry of the command table.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Known {
-    /// The description of the command.
+pub(crate) struct CommandEntry {
+    /// The command's spec.
     pub(crate) spec: &'static Spec,
     /// The row of the command in the table.
     pub(crate) row: usize,
-    /// What carries out the command.
-    pub(crate) what: What,
+    /// How the command is executed.
+    pub(crate) kind: CommandKind,
 }
 
-/// What carries out a command.
+/// How a command is executed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum What {
-    /// A plan made from its arguments.
+pub(crate) enum CommandKind {
+    /// A data command, executed through a plan.
     Data(&'static DataCommand),
-    /// The server itself.
-    Server(Server),
+    /// A connection or server command, executed directly.
+    Server(ServerCommand),
 }
 
 /// Returns every command, sorted by name.
-pub(crate) fn all() -> &'static [Known] {
-    static ALL: OnceLock<Vec<Known>> = OnceLock::new();
+pub(crate) fn all() -> &'static [CommandEntry] {
+    static ALL: OnceLock<Vec<CommandEntry>> = OnceLock::new();
     ALL.get_or_init(|| {
-        let data = quorate_redis::commands::commands().map(|command| (&command.spec, What::Data(command)));
-        let server = server::COMMANDS.iter().map(|(spec, server)| (spec, What::Server(*server)));
+        let data = quorate_redis::commands::commands().map(|command| (&command.spec, CommandKind::Data(command)));
+        let server = server::COMMANDS.iter().map(|(spec, server)| (spec, CommandKind::Server(*server)));
         let mut all: Vec<_> =
             data.chain(server).filter(|(spec, _)| !spec.name.contains(SUBCOMMAND)).collect();
         all.sort_by_key(|(spec, _)| spec.name);
-        all.into_iter().enumerate().map(|(row, (spec, what))| Known { spec, row, what }).collect()
+        all.into_iter().enumerate().map(|(row, (spec, kind))| CommandEntry { spec, row, kind }).collect()
     })
 }
 
 /// Returns the command with this name, in upper or lower case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Known> {
-    // Numbers that stand side by side are searched much faster than names all over the memory.
+pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
+    // A binary search over contiguous integers is much faster than one over scattered strings.
     static PREFIXES: OnceLock<Vec<u64>> = OnceLock::new();
     let prefixes =
-        PREFIXES.get_or_init(|| all().iter().map(|known| prefix_of(known.spec.name.as_bytes())).collect());
+        PREFIXES.get_or_init(|| all().iter().map(|entry| prefix_of(entry.spec.name.as_bytes())).collect());
     let prefix = prefix_of(name);
     let rows =
         prefixes.partition_point(|other| *other < prefix)..prefixes.partition_point(|other| *other <= prefix);
-    all()[rows].iter().find(|known| known.spec.name.as_bytes().eq_ignore_ascii_case(name))
+    all()[rows].iter().find(|entry| entry.spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Returns the first eight letters of a name in lower case, as a number that is ordered as the names are.
+/// Returns the first eight bytes of a lower-cased name as an integer with the same sort order.
 fn prefix_of(name: &[u8]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| name.get(at).map_or(0, u8::to_ascii_lowercase)))
 }
 
 /// Returns every command, each followed by its subcommands.
-pub(crate) fn every() -> impl Iterator<Item = &'static Spec> {
-    all().iter().flat_map(|known| [known.spec].into_iter().chain(known.spec.subcommands))
+pub(crate) fn all_specs() -> impl Iterator<Item = &'static Spec> {
+    all().iter().flat_map(|entry| [entry.spec].into_iter().chain(entry.spec.subcommands))
 }
 
 /// Returns the description of a command or, for a name such as `object|encoding`, of a subcommand.
-pub(crate) fn named(name: &[u8]) -> Option<&'static Spec> {
-    every().find(|spec| spec.is_named(name))
+pub(crate) fn spec_by_name(name: &[u8]) -> Option<&'static Spec> {
+    all_specs().find(|spec| spec.is_named(name))
 }
 
 /// Returns the number of rows.
@@ -80,36 +80,37 @@ pub(crate) fn rows() -> usize {
 
 /// Returns the name of the command in a row, or `NULL`, as Redis does, if there is none.
 pub(crate) fn name_of(row: usize) -> &'static str {
-    all().get(row).map_or("NULL", |known| known.spec.name)
+    all().get(row).map_or("NULL", |entry| entry.spec.name)
 }
 
-/// Returns the keys among the words of a command. The first word is its name.
-pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, words: &'a [T]) -> impl Iterator<Item = &'a T> {
-    let subcommand = || words.get(1).and_then(|word| spec.subcommand(word.as_ref()));
-    let called = if spec.subcommands.is_empty() { None } else { subcommand() };
-    let positions = called.unwrap_or(spec).keys;
+/// Returns the keys among a command's arguments. `args[0]` is the command name.
+pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Iterator<Item = &'a T> {
+    let subcommand = || args.get(1).and_then(|arg| spec.subcommand(arg.as_ref()));
+    let resolved = if spec.subcommands.is_empty() { None } else { subcommand() };
+    let positions = resolved.unwrap_or(spec).keys;
     let count =
-        || words.get(positions.first as usize - 1).and_then(|word| parse_integer(word.as_ref())).unwrap_or(0);
+        || args.get(positions.first as usize - 1).and_then(|arg| parse_integer(arg.as_ref())).unwrap_or(0);
     let last = match positions.last {
-        KeyPositions::SAID_BEFORE if positions.first > 0 => {
-            count().clamp(0, words.len() as i64) as i32 + positions.first - 1
+        KeyPositions::LAST_FROM_NUMKEYS if positions.first > 0 => {
+            count().clamp(0, args.len() as i64) as i32 + positions.first - 1
         }
-        last if last < 0 => words.len() as i32 + last,
+        last if last < 0 => args.len() as i32 + last,
         last => last,
     };
     let range = match positions.first {
         0 => 0..0,
-        from @ ..0 => keys_of_streams(words, from.unsigned_abs() as usize),
+        from @ ..0 => keys_of_streams(args, from.unsigned_abs() as usize),
         first => first..last + 1,
     };
-    range.step_by(positions.step.max(1) as usize).filter_map(|at| words.get(usize::try_from(at).ok()?))
+    range.step_by(positions.step.max(1) as usize).filter_map(|at| args.get(usize::try_from(at).ok()?))
 }
 
-/// Returns the places of the keys behind the word `STREAMS`. Each has an id behind all keys.
-fn keys_of_streams<T: AsRef<[u8]>>(words: &[T], from: usize) -> Range<i32> {
-    let word = words.iter().skip(from).position(|word| word.as_ref().eq_ignore_ascii_case(b"streams"));
-    let first = word.map_or(words.len(), |at| from + at + 1);
-    first as i32..((first + words.len()) / 2) as i32
+/// Returns the indexes of the keys after `STREAMS`: the first half of the remaining arguments. The second
+/// half are their ids.
+fn keys_of_streams<T: AsRef<[u8]>>(args: &[T], from: usize) -> Range<i32> {
+    let keyword_at = args.iter().skip(from).position(|keyword_at| keyword_at.as_ref().eq_ignore_ascii_case(b"streams"));
+    let first = keyword_at.map_or(args.len(), |at| from + at + 1);
+    first as i32..((first + args.len()) / 2) as i32
 }
 
 #[cfg(test)]
@@ -117,10 +118,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_found_in_any_case_and_once() {
-        for known in all() {
-            let found = find(known.spec.name.to_ascii_uppercase().as_bytes()).map(|found| found.row);
-            assert_eq!(found, Some(known.row), "{}", known.spec.name);
+    fn command_lookup_is_case_insensitive_and_unique() {
+        for entry in all() {
+            let found = find(entry.spec.name.to_ascii_uppercase().as_bytes()).map(|found| found.row);
+            assert_eq!(found, Some(entry.row), "{}", entry.spec.name);
         }
         assert!(all().windows(2).all(|pair| pair[0].spec.name < pair[1].spec.name));
         for none in [&b""[..], b"nosuch", b"client|list", &[b'x'; 100]] {
@@ -129,22 +130,22 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_where_the_description_says() {
-        let of = |positions, words: &'static str| {
+    fn keys_follow_key_positions() {
+        let of = |positions, args: &'static str| {
             let spec = Spec::new("generic", "x", -1, &[], positions);
-            let words: Vec<&str> = words.split(' ').collect();
-            keys(&spec, &words).copied().collect::<Vec<_>>()
+            let args: Vec<&str> = args.split(' ').collect();
+            keys(&spec, &args).copied().collect::<Vec<_>>()
         };
         assert_eq!(of(KeyPositions::NONE, "ping a"), Vec::<&str>::new());
         assert_eq!(of(KeyPositions::ONE, "get a b"), ["a"]);
         assert_eq!(of(KeyPositions::ALL, "del a b c"), ["a", "b", "c"]);
         assert_eq!(of(KeyPositions::PAIRS, "mset a 1 b 2"), ["a", "b"]);
         assert_eq!(of(KeyPositions::TWO, "rename a"), ["a"]);
-        assert_eq!(of(KeyPositions::COUNTED, "eval x 2 a b c"), ["a", "b"]);
-        assert_eq!(of(KeyPositions::COUNTED, "eval x 9 a b"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x 2 a b c"), ["a", "b"]);
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x 9 a b"), ["a", "b"]);
         assert_eq!(of(KeyPositions::STREAMS, "xread count 1 STREAMS a b 0 0"), ["a", "b"]);
         assert_eq!(of(KeyPositions::STREAMS_OF_GROUP, "xreadgroup group streams c streams a >"), ["a"]);
         assert_eq!(of(KeyPositions::STREAMS, "xread count 1"), Vec::<&str>::new());
-        assert_eq!(of(KeyPositions::COUNTED, "eval x -1 a b"), Vec::<&str>::new());
+        assert_eq!(of(KeyPositions::NUMKEYS_SECOND, "eval x -1 a b"), Vec::<&str>::new());
     }
 }

@@ -1,5 +1,5 @@
-//! Commands that came as JSON over HTTP, answered as JSON. They are carried out as those of a connection that lasts
-//! as long as the request.
+//! Executes Redis commands received as JSON over HTTP, and converts the replies to JSON. Each request runs in
+//! its own temporary session.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use serde_json::{Value as Json, json};
 
-use crate::connection::Leave;
+use crate::connection::Registration;
 use quorate_redis::protocol::parse::Frame;
-use crate::server::{pubsub, unfit_for_queue};
-use crate::session::{Face, Session};
+use crate::server::{pubsub, transaction_rejection};
+use crate::session::{ListenerKind, Session};
 use crate::command_table;
-use crate::command_table::What;
+use crate::command_table::CommandKind;
 use quorate_redis::protocol::Value;
 use crate::{Resp, RespShared, executor, scripting};
 use quorate_net::auth::Caller;
@@ -28,23 +28,23 @@ const EVICTED: &str =
 
 impl RedisCommands for Resp {
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
-        Box::pin(answers(self.shared.clone(), commands))
+        Box::pin(execute_json(self.shared.clone(), commands))
     }
 
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes> {
         Box::pin(scripting::serve(self.shared.clone(), message))
     }
 
-    fn hear(&self, message: Bytes) -> Bytes {
-        // Without an answer, this node counts as one without subscribers.
-        pubsub::hear(&self.shared, message).unwrap_or_default()
+    fn handle_broadcast(&self, message: Bytes) -> Bytes {
+        // An empty response makes the sender treat this node as having no subscribers.
+        pubsub::handle_broadcast(&self.shared, message).unwrap_or_default()
     }
 
     fn publish(&self, messages: Vec<ChannelMessage>) -> BoxFuture<'static, ()> {
         let shared = self.shared.clone();
         Box::pin(async move {
             let Some(node) = shared.node() else { return };
-            pubsub::publish_everywhere(node, &shared.hub, false, &messages).await;
+            pubsub::publish_everywhere(node, &shared.broker, false, &messages).await;
         })
     }
 
@@ -52,87 +52,87 @@ impl RedisCommands for Resp {
         let shared = self.shared.clone();
         Box::pin(async move {
             let Some(node) = shared.node() else { return };
-            pubsub::publish_key_events(node, &shared.hub, &events).await;
+            pubsub::publish_key_events(node, &shared.broker, &events).await;
         })
     }
 }
 
-async fn answers(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
+async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
     let JsonCommands { caller, mut commands, is_transaction, base64 } = request;
-    if let Some(Value::Error(refused)) = commands.iter().find_map(refused) {
-        return vec![json!({ "error": refused })];
+    if let Some(Value::Error(error)) = commands.iter().find_map(rejection) {
+        return vec![json!({ "error": error })];
     }
     let count = commands.len();
     if is_transaction {
-        let word = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
-        commands.insert(0, word("MULTI"));
-        commands.push(word("EXEC"));
+        let command = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
+        commands.insert(0, command("MULTI"));
+        commands.push(command("EXEC"));
     }
-    let Some(out) = carry_out(shared, caller, &commands).await else {
+    let Some(out) = execute(shared, caller, &commands).await else {
         return vec![json!({ "error": EVICTED }); if is_transaction { 1 } else { count }];
     };
-    let mut reader = AnswerReader { left: &out, base64 };
+    let mut reader = ReplyReader { remaining: &out, base64 };
     if !is_transaction {
         return (0..count).map(|_| reader.result()).collect();
     }
-    // The first command that was refused says more than `EXEC`, which was refused because of it.
+    // The first rejected command's error is more informative than the resulting error of `EXEC`.
     let queued: Vec<Json> = (0..=count).map(|_| reader.result()).collect();
-    let refused = queued.into_iter().find(|answer| answer.get("error").is_some());
-    refused.map_or_else(|| reader.results(), |refused| vec![refused])
+    let error = queued.into_iter().find(|reply| reply.get("error").is_some());
+    error.map_or_else(|| reader.results(), |error| vec![error])
 }
 
-/// Returns the error for a command that would make answers unreadable.
-fn refused(frame: &Frame) -> Option<Value> {
+/// Returns the error for a command whose replies could not be parsed back, or `None` if it is allowed.
+fn rejection(frame: &Frame) -> Option<Value> {
     let Some(name) = frame.first() else { return Some(Value::err("empty command")) };
-    match command_table::find(name)?.what {
-        What::Server(server) => unfit_for_queue(server, &frame[1..]),
-        What::Data(_) => None,
+    match command_table::find(name)?.kind {
+        CommandKind::Server(server) => transaction_rejection(server, &frame[1..]),
+        CommandKind::Data(_) => None,
     }
 }
 
 /// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
-async fn carry_out(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
-    let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let client = shared.clients(Face::Plain).enter(nowhere, nowhere);
-    let _listed = Leave(shared.clone(), Face::Plain, client.id);
-    let mut session = Session::new(client, Face::Plain, &shared.config);
+async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
+    let unspecified = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let client = shared.clients(ListenerKind::Standalone).register(unspecified, unspecified);
+    let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
+    let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
     if let Caller::Granted(grant) = caller {
         session.sign_in(grant);
     }
     let (mut out, mut at) = (BytesMut::new(), 0);
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
-        at = executor::advance(&shared, &mut session, commands, at, &mut out).await;
+        at = executor::execute_run(&shared, &mut session, commands, at, &mut out).await;
         if session.client.account.is_evicted() {
             return None;
         }
-        // Nobody waits for parts over HTTP.
-        session.blocked.iter_mut().for_each(|blocked| blocked.end(Value::NullArray));
+        // Blocking commands do not block over HTTP.
+        session.blocked.iter_mut().for_each(|blocked| blocked.finish_with(Value::NullArray));
     }
     for _ in at..commands.len() {
-        session.answer(&Value::err("not carried out: the answers before this one are too long"), &mut out);
+        session.write_reply(&Value::err("not executed: the replies to the preceding commands exceed the size limit"), &mut out);
     }
     Some(out)
 }
 
-/// Reads answers in version 2 of the protocol.
-struct AnswerReader<'a> {
-    left: &'a [u8],
+/// Parses RESP2 replies into JSON.
+struct ReplyReader<'a> {
+    remaining: &'a [u8],
     base64: bool,
 }
 
-impl<'a> AnswerReader<'a> {
-    /// Returns the next answer in an object that says whether it is an error.
+impl<'a> ReplyReader<'a> {
+    /// Returns the next reply as an object with either `result` or `error`.
     fn result(&mut self) -> Json {
-        if self.left.first() == Some(&b'-') {
+        if self.remaining.first() == Some(&b'-') {
             json!({ "error": self.next() })
         } else {
             json!({ "result": self.next() })
         }
     }
 
-    /// Returns the answers in the answer to `EXEC`, or the error that stands for all.
+    /// Returns the individual replies within an `EXEC` reply, or its single error.
     fn results(&mut self) -> Vec<Json> {
-        if self.left.first() != Some(&b'*') {
+        if self.remaining.first() != Some(&b'*') {
             return vec![self.result()];
         }
         let count = std::str::from_utf8(&self.line()[1..]).ok().and_then(|count| count.parse().ok());
@@ -147,8 +147,8 @@ impl<'a> AnswerReader<'a> {
         match (kind, number()) {
             (b':', _) => json!(number()),
             (b'$', len @ 0..) => {
-                let (bytes, rest) = self.left.split_at((len as usize).min(self.left.len()));
-                self.left = rest.get(2..).unwrap_or_default();
+                let (bytes, rest) = self.remaining.split_at((len as usize).min(self.remaining.len()));
+                self.remaining = rest.get(2..).unwrap_or_default();
                 self.string(bytes)
             }
             (b'*', count @ 0..) => (0..count).map(|_| self.next()).collect(),
@@ -159,9 +159,9 @@ impl<'a> AnswerReader<'a> {
     }
 
     fn line(&mut self) -> &'a [u8] {
-        let end = self.left.windows(2).position(|bytes| bytes == b"\r\n").unwrap_or(self.left.len());
-        let (line, rest) = self.left.split_at(end);
-        self.left = rest.get(2..).unwrap_or_default();
+        let end = self.remaining.windows(2).position(|bytes| bytes == b"\r\n").unwrap_or(self.remaining.len());
+        let (line, rest) = self.remaining.split_at(end);
+        self.remaining = rest.get(2..).unwrap_or_default();
         line
     }
 
@@ -175,8 +175,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_have_the_form_that_clients_of_upstash_expect() {
-        let read = |base64, text: &str| AnswerReader { left: text.as_bytes(), base64 }.result().to_string();
+    fn replies_use_upstash_format() {
+        let read = |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result().to_string();
         for (encoded, plain, base64) in [
             ("+OK\r\n", r#"{"result":"OK"}"#, r#"{"result":"OK"}"#),
             ("+PONG\r\n", r#"{"result":"PONG"}"#, r#"{"result":"UE9ORw=="}"#),

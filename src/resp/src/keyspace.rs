@@ -1,7 +1,7 @@
-//! Commands about all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB`.
+//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 //!
-//! On the plain port they cover the whole cluster. On the cluster port they cover the groups that this node
-//! leads, since clients of Redis Cluster ask every node.
+//! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
+//! node leads, because Redis Cluster clients query every node.
 
 use quorate_base::key::Key;
 use quorate_base::limits::SCAN_KEYS_MAX;
@@ -10,41 +10,41 @@ use tokio::time::Instant;
 
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::keys::type_of;
-use quorate_redis::commands::keyspace::{drawn, matching, scanned};
+use quorate_redis::commands::keyspace::{random_key_reply, matching, scan_reply};
 use quorate_redis::errors;
-use quorate_redis::plan::{Context, Keyspace, ScanPlan};
-use crate::session::{Face, Session};
+use quorate_redis::plan::{Context, KeyspaceOp, ScanPlan};
+use crate::session::{ListenerKind, Session};
 use quorate_redis::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX, RESP_KEYS_BYTES_MAX};
 use quorate_node::{Node, Read, ReadOk, Scan, Scope};
 
-/// Carries out one of these commands.
-pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keyspace: Keyspace) -> Value {
-    let scope = scope(session.face);
+/// Executes a keyspace command.
+pub(crate) async fn run(node: &Node, context: &Context, session: &Session, keyspace: KeyspaceOp) -> Value {
+    let scope = scope(session.listener_kind);
     let (namespace, consistency) = (context.namespace, session.consistency);
     let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-    let answer = match keyspace {
-        Keyspace::Scan(plan) => page(node, scan, plan, deadline).await,
-        Keyspace::Keys(pattern) => keys(node, scan, &pattern).await,
-        Keyspace::Size => {
-            let held = node.count(scope, deadline).await;
-            held.map(|held| count(held.get(&namespace).map_or(0, |held| held.keys)))
+    let reply = match keyspace {
+        KeyspaceOp::Scan(plan) => page(node, scan, plan, deadline).await,
+        KeyspaceOp::Keys(pattern) => keys(node, scan, &pattern).await,
+        KeyspaceOp::Size => {
+            let usage = node.count(scope, deadline).await;
+            usage.map(|usage| count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
         }
-        Keyspace::Random => node.random_key(namespace, scope, deadline).await.map(|key| drawn(key.as_ref())),
-        Keyspace::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
-        Keyspace::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::Random => node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref())),
+        KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
     };
-    answer.unwrap_or_else(|error| errors::answer(&error))
+    reply.unwrap_or_else(|error| errors::to_reply(&error))
 }
 
 /// Returns which keys a connection sees.
-pub(crate) fn scope(face: Face) -> Scope {
-    match face {
-        Face::Plain => Scope::All,
-        Face::Cluster => Scope::LedHere,
+pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
+    match listener_kind {
+        ListenerKind::Standalone => Scope::All,
+        ListenerKind::Cluster => Scope::LedHere,
     }
 }
 
@@ -57,34 +57,34 @@ async fn page(node: &Node, scan: Scan, plan: ScanPlan, deadline: Instant) -> Res
     let page = node.scan(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, deadline).await?;
     let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
     if let Some(kind) = plan.kind {
-        keys = of_kind(node, keys, &kind, consistency, deadline).await?;
+        keys = filter_by_type(node, keys, &kind, consistency, deadline).await?;
     }
-    Ok(scanned(plan.pattern.as_ref(), keys, page.next))
+    Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
 }
 
-/// Returns the keys that hold something of this type.
-async fn of_kind(
+/// Filters keys by their Redis type.
+async fn filter_by_type(
     node: &Node,
     keys: Vec<Key>,
     kind: &str,
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<Vec<Key>> {
-    let head = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Head };
+    let head = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: ValuePart::Metadata };
     let found = node.read_many(keys.iter().map(head).collect(), deadline).await;
     let found = found.into_iter().collect::<Result<Vec<_>>>()?;
-    let is_wanted = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;
-    Ok(keys.into_iter().zip(&found).filter(|(_, found)| is_wanted(found)).map(|(key, _)| key).collect())
+    let has_type = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;
+    Ok(keys.into_iter().zip(&found).filter(|(_, found)| has_type(found)).map(|(key, _)| key).collect())
 }
 
-/// Returns every key that matches. Reads page by page, as long as the keys fit into one answer.
+/// Returns every matching key. Scans page by page, and fails if the keys do not fit in one reply.
 async fn keys(node: &Node, mut scan: Scan, pattern: &Glob) -> Result<Value> {
     let deadline = Instant::now() + REQUEST_TIMEOUT_MAX;
     let mut matched = Matched::default();
     loop {
         let page = node.scan(scan.clone(), deadline).await?;
         if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) {
-            return Ok(Value::err("there are too many keys for one answer; use SCAN"));
+            return Ok(Value::err("too many matching keys for one reply; use SCAN"));
         }
         scan.cursor = page.next;
         if scan.cursor == 0 {
@@ -101,7 +101,7 @@ struct Matched {
 }
 
 impl Matched {
-    /// Adds the keys that match. Returns whether all of them still fit into one answer.
+    /// Adds the matching keys. Returns whether the total still fits in one reply.
     fn add(&mut self, pattern: &Glob, keys: impl IntoIterator<Item = Key>) -> bool {
         let bytes = &mut self.bytes;
         self.keys.extend(matching(Some(pattern), keys).inspect(|key| *bytes += key.bytes()));
@@ -115,14 +115,14 @@ mod tests {
 
     use super::*;
 
-    /// Returns keys that together do not fit into one answer.
+    /// Returns more keys than fit in one reply.
     fn keys() -> impl Iterator<Item = Key> {
         let key = |number| Key::new(DEFAULT_NAMESPACE, format!("{number:05}{:995}", "").as_bytes()).unwrap();
         (0..RESP_KEYS_BYTES_MAX as u64 / 1000).map(key)
     }
 
     #[test]
-    fn only_keys_that_match_take_room() {
+    fn only_matching_keys_count_towards_reply_limit() {
         let mut few = Matched::default();
         assert!(few.add(&Glob::new(b"0077*"), keys()));
         assert_eq!(few.keys.len(), 10);

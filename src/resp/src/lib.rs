@@ -1,24 +1,12 @@
-//! The Redis protocol: parses requests, calls the node, and writes answers. This module has no cluster logic
-//! and never names openraft.
+//! The Redis protocol (RESP) server: parses requests, calls the node and writes replies. It contains no
+//! cluster logic and does not depend on openraft.
 //!
-//! [`quorate_node::Node`] makes every decision. Guarantees: whatever a client sends, it gets its answers in
-//! the order of its requests and in the words of Redis 7.0. Nothing panics, and no connection takes more than
-//! its named limits. An error that begins with `UNKNOWN` means that a write may have happened. Any other
-//! error means that it did not.
+//! All decisions are made by [`crate::node::Node`]. Guarantees:
 //!
-//! | Part | Files |
-//! |---|---|
-//! | Connections | `listen`, `connection`, `clients` |
-//! | Parsing and encoding | `parse`, `encode`, `value` |
-//! | What commands mean | `data`, `plan` (pure) |
-//! | Access control | `guard` |
-//! | Carrying out commands | `table`, `facts`, `run`, `route`, `transaction`, `keyspace`, `outcome`, `errors` |
-//! | The state of a connection | `session` |
-//! | What connections hear | `hub` (messages), `tracker`, `tracking` (changes of the keys they keep) |
-//! | Commands about the server | `server` |
-//! | Scripts | `script` |
-//! | Commands that came over HTTP | `json` |
-//! | Metrics | `metrics` |
+//! - Replies are sent in request order and match those of Redis 7.0.
+//! - No client input causes a panic or lets a connection exceed its limits.
+//! - An error that starts with `UNKNOWN` means that a write may have been applied. Any other error means that
+//!   it was not.
 
 #[cfg(test)]
 mod command_docs;
@@ -46,19 +34,19 @@ mod transaction;
 use std::sync::Arc;
 
 pub use command_info::changed_keys;
-pub use session::Face;
+pub use session::ListenerKind;
 
 use quorate_common::config::Config;
 use quorate_node::{Node, Starting};
 use clients::Clients;
-use pubsub::Hub;
+use pubsub::Broker;
 use metrics::RespMetrics;
-use redirect::KnownTopology;
-use scripting::Scripts;
+use redirect::TopologyCache;
+use scripting::ScriptScheduler;
 use tokio::time::Instant;
 use tracking::Tracker;
 
-/// The Redis protocol of one node. All its listeners and clones share one state and one set of metrics.
+/// The RESP server of one node. Its listeners and clones share state and metrics.
 #[derive(Debug, Clone)]
 pub struct Resp {
     shared: Arc<RespShared>,
@@ -70,18 +58,18 @@ struct RespShared {
     starting: Starting,
     config: Config,
     metrics: RespMetrics,
-    plain: Clients,
+    standalone: Clients,
     cluster: Clients,
-    routes: KnownTopology,
-    scripts: Arc<Scripts>,
-    hub: Arc<Hub>,
+    routes: TopologyCache,
+    scripts: Arc<ScriptScheduler>,
+    broker: Arc<Broker>,
     tracker: Arc<Tracker>,
-    since: Instant,
+    started_at: Instant,
 }
 
 impl Resp {
-    /// Creates the Redis protocol of `node`, which may still be starting. Until the node has started, every
-    /// command is answered with `LOADING`.
+    /// Creates the RESP server for `node`, which may still be starting. Until it has started, every command
+    /// gets a `LOADING` error.
     pub fn new(config: Config, node: impl Into<Starting>) -> Self {
         let starting: Starting = node.into();
         let memory = starting.client_memory().clone();
@@ -89,21 +77,22 @@ impl Resp {
             starting,
             config,
             metrics: RespMetrics::new(),
-            plain: Clients::new(memory.clone()),
+            standalone: Clients::new(memory.clone()),
             cluster: Clients::new(memory.clone()),
-            routes: KnownTopology::default(),
+            routes: TopologyCache::default(),
             scripts: Arc::default(),
-            hub: Arc::new(Hub::new(&memory)),
+            broker: Arc::new(Broker::new(&memory)),
             tracker: Arc::new(Tracker::new(&memory)),
-            since: Instant::now(),
+            started_at: Instant::now(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Lets a node show the metrics of this protocol, and carry out commands that came another way.
-    pub fn join(&self, node: &Node) {
+    /// Registers the server with `node`, so that the node exposes its metrics and can execute Redis commands
+    /// received over other protocols.
+    pub fn register(&self, node: &Node) {
         let resp = self.clone();
-        node.expose(move || resp.metrics());
+        node.register_metrics(move || resp.metrics());
         node.serve_redis(Arc::new(self.clone()));
     }
 
@@ -119,10 +108,10 @@ impl RespShared {
     }
 
     /// Returns the connections of a listener.
-    fn clients(&self, face: Face) -> &Clients {
-        match face {
-            Face::Plain => &self.plain,
-            Face::Cluster => &self.cluster,
+    fn clients(&self, listener_kind: ListenerKind) -> &Clients {
+        match listener_kind {
+            ListenerKind::Standalone => &self.standalone,
+            ListenerKind::Cluster => &self.cluster,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The listeners of the Redis protocol: accept connections up to a limit, and end them gracefully.
+//! The RESP listeners: accept connections up to a limit, and shut down gracefully.
 //!
-//! Guarantees: at most `resp-connections` connections are open on each listener. One more gets the error that
-//! Redis would send. After `stop`, no connection outlives its time limit.
+//! Each listener has at most `resp-connections` open connections. Further clients get Redis's "max number of
+//! clients" error. After `stop`, no connection outlives the shutdown timeout.
 
 use std::future::Future;
 use std::io;
@@ -13,53 +13,53 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::session::Face;
+use crate::session::ListenerKind;
 use crate::{Resp, RespShared, connection};
 use quorate_net::listener::{accept, close, finish};
 use quorate_common::limits::{RESP_KEEPALIVE, RESP_STOP_TIMEOUT};
-use quorate_net::tls::{ClientListener, Door, Port, RESP_SAYS, Stream};
+use quorate_net::tls::{ClientListener, ClientAcceptor, Port, RESP_PLAINTEXT_ERROR, Stream};
 
 /// The name of the protocol in the log.
 const PROTOCOL: &str = "resp";
-/// The answer to a client that exceeds the limit of connections.
-const FULL: &[u8] = b"-ERR max number of clients reached\r\n";
+/// The reply to a client over the connection limit.
+const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Resp {
-    /// Serves clients on `listener`, with TLS or without, until `stop` resolves. Then accepts no more
-    /// clients, lets commands under way finish within `RESP_STOP_TIMEOUT`, and returns.
+    /// Serves clients on `listener`, with or without TLS, until `stop` resolves. Then stops accepting, waits
+    /// up to `RESP_STOP_TIMEOUT` for commands in flight, and returns.
     ///
     /// # Errors
-    /// None so far: the listener goes on whatever single connections do.
+    /// Currently none: errors of individual connections do not stop the listener.
     pub async fn serve(
         &self,
         listener: impl Into<ClientListener>,
-        face: Face,
+        listener_kind: ListenerKind,
         stop: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
-        self.serve_within(listener, face, stop, RESP_STOP_TIMEOUT).await
+        self.serve_with_grace_period(listener, listener_kind, stop, RESP_STOP_TIMEOUT).await
     }
 
-    /// Does the same as [`Self::serve`], but commands under way may take `patience` to finish.
+    /// Like [`Self::serve`], but waits up to `grace_period` for commands in flight.
     ///
     /// # Errors
-    /// The same as those of [`Self::serve`].
-    pub async fn serve_within(
+    /// See [`Self::serve`].
+    pub async fn serve_with_grace_period(
         &self,
         listener: impl Into<ClientListener>,
-        face: Face,
+        listener_kind: ListenerKind,
         stop: impl Future<Output = ()> + Send,
-        patience: Duration,
+        grace_period: Duration,
     ) -> io::Result<()> {
         let ClientListener { tcp: listener, tls } = listener.into();
-        let door = Door { tls, port: Port::Resp, says: RESP_SAYS };
+        let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
         let (stopping, watcher) = watch::channel(false);
         let mut connections = JoinSet::new();
         let admit = |stream, connections: &mut JoinSet<()>| match connections.len() {
-            open if open >= self.shared.config.resp_connections => refuse(&stream, &door, &self.shared),
-            _ => drop(connections.spawn(enter(
+            open if open >= self.shared.config.resp_connections => reject(&stream, &acceptor, &self.shared),
+            _ => drop(connections.spawn(handshake_and_serve(
                 stream,
-                door.clone(),
-                face,
+                acceptor.clone(),
+                listener_kind,
                 self.shared.clone(),
                 watcher.clone(),
             ))),
@@ -74,66 +74,66 @@ impl Resp {
         }
         close(listener).into_iter().for_each(|stream| admit(stream, &mut connections));
         stopping.send_replace(true);
-        finish(connections, patience, PROTOCOL).await;
+        finish(connections, grace_period, PROTOCOL).await;
         Ok(())
     }
 }
 
-/// Tells a client that there are too many connections. Does not wait if that cannot be sent at once.
-fn refuse(stream: &TcpStream, door: &Door, shared: &RespShared) {
-    shared.metrics.refused.fetch_add(1, Relaxed);
-    // With TLS, the answer would have to wait for a handshake.
-    if door.tls.is_none()
-        && let Err(error) = stream.try_write(FULL)
+/// Sends the connection limit error to a client, if that is possible without waiting.
+fn reject(stream: &TcpStream, acceptor: &ClientAcceptor, shared: &RespShared) {
+    shared.metrics.rejected.fetch_add(1, Relaxed);
+    // With TLS, the reply would have to wait for a handshake.
+    if acceptor.tls.is_none()
+        && let Err(error) = stream.try_write(MAX_CLIENTS_REPLY)
     {
-        tracing::debug!(%error, "cannot tell a client that there are too many");
+        tracing::debug!(%error, "failed to send the connection limit error to a client");
     }
 }
 
-async fn enter(
+async fn handshake_and_serve(
     stream: TcpStream,
-    door: Door,
-    face: Face,
+    acceptor: ClientAcceptor,
+    listener_kind: ListenerKind,
     shared: Arc<RespShared>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    prepare(&stream);
-    let passed = tokio::select! {
+    configure_socket(&stream);
+    let accepted = tokio::select! {
         biased;
-        passed = door.pass(stream) => passed,
+        accepted = acceptor.accept(stream) => accepted,
         // An error means that the listener is gone, so it has stopped too.
         _ = stopping.wait_for(|stopping| *stopping) => None,
     };
-    if let Some(stream) = passed {
-        connection(stream, face, shared, stopping).await;
+    if let Some(stream) = accepted {
+        serve_connection(stream, listener_kind, shared, stopping).await;
     }
 }
 
-async fn connection(stream: Stream, face: Face, shared: Arc<RespShared>, stopping: watch::Receiver<bool>) {
+async fn serve_connection(stream: Stream, listener_kind: ListenerKind, shared: Arc<RespShared>, stopping: watch::Receiver<bool>) {
     shared.metrics.accepted.fetch_add(1, Relaxed);
     shared.metrics.open.fetch_add(1, Relaxed);
-    let _open = Open(shared.clone());
-    if let Err(error) = connection::serve(stream, face, shared, stopping).await {
-        tracing::debug!(%error, "connection of the Redis protocol ended");
+    let _open = OpenConnectionGuard(shared.clone());
+    if let Err(error) = connection::serve(stream, listener_kind, shared, stopping).await {
+        tracing::debug!(%error, "Redis connection closed with an error");
     }
 }
 
 /// Counts a connection as open until this is dropped.
-struct Open(Arc<RespShared>);
+struct OpenConnectionGuard(Arc<RespShared>);
 
-impl Drop for Open {
+impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
         self.0.metrics.open.fetch_sub(1, Relaxed);
     }
 }
 
-/// Sets the socket's options: answers leave at once, and keepalive finds clients that vanished.
-fn prepare(stream: &TcpStream) {
+/// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients.
+fn configure_socket(stream: &TcpStream) {
     let set = stream.set_nodelay(true).and_then(|()| {
         rustix::net::sockopt::set_socket_keepalive(stream, true)?;
         Ok(rustix::net::sockopt::set_tcp_keepidle(stream, RESP_KEEPALIVE)?)
     });
     if let Err(error) = set {
-        tracing::debug!(%error, "cannot set a socket's options");
+        tracing::debug!(%error, "failed to set socket options");
     }
 }

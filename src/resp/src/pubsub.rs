@@ -1,7 +1,8 @@
-//! Publish and subscribe: who on this node hears which channel.
+//! Pub/sub: this node's subscribers, by channel and pattern.
 //!
-//! Messages go to all nodes at once, and not through any log. Who is subscribed when a message comes gets it, once and in the
-//! order of its publisher; who is not, never does. A subscriber that takes its messages too slowly is disconnected.
+//! Messages are broadcast to all nodes and bypass the Raft log. A client that is subscribed when a message
+//! arrives receives it once, in the publisher's order. Other clients never do. A subscriber that reads too
+//! slowly is disconnected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,32 +23,32 @@ use quorate_net::auth::Verb;
 use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use quorate_common::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIBER_MESSAGES_MAX, SUBSCRIPTIONS_MAX};
 
-/// The memory of a subscription besides its name, in bytes: its entries in the connection's set and in the hub.
+/// The memory overhead of a subscription, in bytes: its entries in the connection's set and in the broker.
 const SUBSCRIPTION_BYTES: usize = 256;
 
-/// How a client names what it wants to hear.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKind {
     /// A channel.
     Channel,
     /// All channels that match a pattern.
     Pattern,
-    /// A channel of `SPUBLISH`. Those of `PUBLISH` are others, even if they have the same name.
+    /// A shard channel (`SPUBLISH`). It is distinct from an ordinary channel of the same name.
     Shard,
 }
 
 /// What a client has subscribed to.
 type Topic = (TopicKind, Bytes);
 
-/// A message on its way to a connection.
+/// A push message queued for a connection.
 #[derive(Debug)]
-pub(crate) enum PushedMessage {
-    /// Somebody published it.
+pub(crate) enum PushMessage {
+    /// A pub/sub message.
     Published(PublishedMessage),
-    /// These keys that the connection tracks have changed, or all.
-    Changed(Option<Vec<Bytes>>),
-    /// The same for another connection, which redirects it.
-    Redirected(Option<Vec<Bytes>>),
+    /// An invalidation of keys that the connection tracks. `None` means all keys.
+    Invalidation(Option<Vec<Bytes>>),
+    /// An invalidation redirected from another connection.
+    RedirectedInvalidation(Option<Vec<Bytes>>),
 }
 
 #[derive(Debug)]
@@ -65,13 +66,13 @@ struct MessagePayload {
 }
 
 /// A message in a mailbox, with the charge to its recipient.
-type QueuedMessage = (PushedMessage, MemoryCharge);
+type QueuedMessage = (PushMessage, MemoryCharge);
 
-impl PushedMessage {
+impl PushMessage {
     fn bytes(&self) -> usize {
         match self {
             Self::Published(message) => message.payload.charge.bytes(),
-            Self::Changed(keys) | Self::Redirected(keys) => {
+            Self::Invalidation(keys) | Self::RedirectedInvalidation(keys) => {
                 keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()
             }
         }
@@ -79,7 +80,7 @@ impl PushedMessage {
 }
 
 impl PublishedMessage {
-    /// Returns the message as clients get it.
+    /// Returns the message as a RESP value.
     pub(crate) fn to_value(&self) -> Value {
         Value::Push(self.elements())
     }
@@ -103,73 +104,73 @@ impl PublishedMessage {
     }
 }
 
-/// Where the messages of one connection wait.
+/// The queue of push messages for one connection.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    pub(crate) number: u64,
+    pub(crate) id: u64,
     messages: mpsc::Sender<QueuedMessage>,
-    /// The bytes of the waiting messages.
+    /// The total size of the queued messages.
     bytes: AtomicUsize,
-    /// Since when the connection has taken none of those that wait.
-    waits_since: Mutex<Option<Instant>>,
+    /// Since when messages have been queued without the connection taking any.
+    stalled_since: Mutex<Option<Instant>>,
     pub(crate) client: Arc<RespClient>,
 }
 
 impl Mailbox {
-    /// Adds a message, or ends the connection if too many wait.
-    pub(crate) fn put(&self, message: PushedMessage) {
+    /// Queues a message, or closes the connection if its queue is full.
+    pub(crate) fn put(&self, message: PushMessage) {
         let (bytes, account) = (message.bytes(), &self.client.account);
-        let waiting = self.bytes.fetch_add(bytes, Relaxed) + bytes;
-        self.waits_since.lock().get_or_insert_with(Instant::now);
-        if waiting > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
-            return self.client.end();
+        let queued_bytes = self.bytes.fetch_add(bytes, Relaxed) + bytes;
+        self.stalled_since.lock().get_or_insert_with(Instant::now);
+        if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() {
+            return self.client.close();
         }
         let charge = match message {
-            PushedMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
+            PushMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
             _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
         };
         if self.messages.try_send((message, charge)).is_err() {
-            self.client.end();
+            self.client.close();
         }
     }
 
     /// Returns whether the connection's token allows it to read a key.
     pub(crate) fn may_read(&self, key: &Key) -> bool {
-        self.client.may(|caller| caller.key(Verb::Read, key).is_ok())
+        self.client.is_allowed(|caller| caller.check_key(Verb::Read, key).is_ok())
     }
 
-    /// Returns how long the connection has taken no message although some wait.
-    pub(crate) fn waits_for(&self) -> Duration {
-        self.waits_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    /// Returns how long messages have been queued without the connection taking any.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.stalled_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Ends the connection.
-    pub(crate) fn end(&self) {
-        self.client.end();
+    /// Closes the connection.
+    pub(crate) fn close(&self) {
+        self.client.close();
     }
 }
 
-/// All subscribers of this node.
+/// The pub/sub broker: all subscriptions on this node.
 #[derive(Debug)]
-pub(crate) struct Hub {
+pub(crate) struct Broker {
     topics: Mutex<BTreeMap<Topic, Vec<Arc<Mailbox>>>>,
-    last: AtomicU64,
+    next_id: AtomicU64,
     /// The account for the payloads of queued messages.
     account: Arc<ClientAccount>,
 }
 
-impl Hub {
-    /// Creates a hub without subscribers, whose messages are charged to `memory`.
+impl Broker {
+    /// Creates an empty broker whose messages are charged to `memory`.
     pub(crate) fn new(memory: &Arc<ClientMemory>) -> Self {
-        Self { topics: Mutex::default(), last: AtomicU64::new(0), account: memory.shared_account() }
+        Self { topics: Mutex::default(), next_id: AtomicU64::new(0), account: memory.shared_account() }
     }
 
-    /// Gives a message to the subscribers of this node. Returns how many there were.
+    /// Delivers a message to this node's subscribers and returns their number.
     pub(crate) fn publish(&self, is_shard: bool, channel: &Bytes, text: &Bytes) -> usize {
         self.deliver(is_shard, channel, text, |_| true)
     }
 
-    /// Gives a keyspace notification to the subscribers of this node that may read its key.
+    /// Delivers a keyspace notification to this node's subscribers that may read its key.
     pub(crate) fn publish_key_event(&self, key: &Key, channel: &Bytes, text: &Bytes) {
         self.deliver(false, channel, text, |mailbox| mailbox.may_read(key));
     }
@@ -197,20 +198,21 @@ impl Hub {
         for (topic, mailboxes) in direct.into_iter().chain(matching) {
             for mailbox in mailboxes.iter().filter(|mailbox| is_allowed(mailbox)) {
                 let payload = payload.get_or_insert_with(|| self.payload(channel, text)).clone();
-                mailbox.put(PushedMessage::Published(PublishedMessage { topic: topic.clone(), payload }));
+                mailbox.put(PushMessage::Published(PublishedMessage { topic: topic.clone(), payload }));
                 count += 1;
             }
         }
         count
     }
 
-    /// Tells a client that hears invalidations that these keys have changed, or all. Returns whether it hears them.
+    /// Sends a redirected invalidation of `keys` (`None` for all keys) to `client`. Returns whether it is
+    /// subscribed to the invalidation channel.
     pub(crate) fn redirect(&self, client: &Arc<RespClient>, keys: Option<Vec<Bytes>>) -> bool {
         let topic = (TopicKind::Channel, Bytes::from_static(INVALIDATIONS.as_bytes()));
         let topics = self.topics.lock();
         let mut mailboxes = topics.get(&topic).into_iter().flatten();
         let found = mailboxes.find(|mailbox| Arc::ptr_eq(&mailbox.client, client));
-        found.inspect(|mailbox| mailbox.put(PushedMessage::Redirected(keys))).is_some()
+        found.inspect(|mailbox| mailbox.put(PushMessage::RedirectedInvalidation(keys))).is_some()
     }
 
     /// Returns the topics of a kind, each with the number of its subscribers on this node.
@@ -220,10 +222,10 @@ impl Hub {
         of_kind.map(|((_, name), mailboxes)| (name.clone(), mailboxes.len() as u64)).collect()
     }
 
-    fn leave(&self, topic: &Topic, number: u64) {
+    fn unsubscribe(&self, topic: &Topic, id: u64) {
         let mut topics = self.topics.lock();
         if let Some(mailboxes) = topics.get_mut(topic) {
-            mailboxes.retain(|mailbox| mailbox.number != number);
+            mailboxes.retain(|mailbox| mailbox.id != id);
             if mailboxes.is_empty() {
                 topics.remove(topic);
             }
@@ -231,10 +233,10 @@ impl Hub {
     }
 }
 
-/// What one connection hears. Dropping it ends all its subscriptions.
+/// The subscriptions of one connection. Dropping it unsubscribes from all of them.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     topics: BTreeSet<Topic>,
     mailbox: Arc<Mailbox>,
     messages: mpsc::Receiver<QueuedMessage>,
@@ -243,14 +245,14 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Creates the state of a connection that hears nothing yet.
-    pub(crate) fn new(hub: &Arc<Hub>, client: &Arc<RespClient>) -> Self {
+    /// Creates an empty set of subscriptions.
+    pub(crate) fn new(broker: &Arc<Broker>, client: &Arc<RespClient>) -> Self {
         let (sender, messages) = mpsc::channel(SUBSCRIBER_MESSAGES_MAX);
-        let number = hub.last.fetch_add(1, Relaxed);
-        let (bytes, waits_since, client) = (AtomicUsize::new(0), Mutex::default(), client.clone());
-        let mailbox = Mailbox { number, messages: sender, bytes, waits_since, client };
+        let id = broker.next_id.fetch_add(1, Relaxed);
+        let (bytes, stalled_since, client) = (AtomicUsize::new(0), Mutex::default(), client.clone());
+        let mailbox = Mailbox { id, messages: sender, bytes, stalled_since, client };
         Self {
-            hub: hub.clone(),
+            broker: broker.clone(),
             topics: BTreeSet::new(),
             mailbox: Arc::new(mailbox),
             messages,
@@ -266,26 +268,26 @@ impl Subscriptions {
             if self.topics.len() >= SUBSCRIPTIONS_MAX {
                 return None;
             }
-            self.hub.topics.lock().entry(topic.clone()).or_default().push(self.mailbox.clone());
+            self.broker.topics.lock().entry(topic.clone()).or_default().push(self.mailbox.clone());
             self.topics.insert(topic);
             self.topic_bytes += SUBSCRIPTION_BYTES + name.len();
-            self.of_client(kind).fetch_add(1, Relaxed);
+            self.client_counter(kind).fetch_add(1, Relaxed);
         }
         Some(self.count(kind))
     }
 
-    /// Ends a subscription. Returns the number of those of this kind that are left.
+    /// Unsubscribes. Returns the number of remaining subscriptions of this kind.
     pub(crate) fn remove(&mut self, kind: TopicKind, name: &[u8]) -> usize {
         let topic = (kind, Bytes::copy_from_slice(name));
         if self.topics.remove(&topic) {
-            self.hub.leave(&topic, self.mailbox.number);
+            self.broker.unsubscribe(&topic, self.mailbox.id);
             self.topic_bytes -= SUBSCRIPTION_BYTES + name.len();
-            self.of_client(kind).fetch_sub(1, Relaxed);
+            self.client_counter(kind).fetch_sub(1, Relaxed);
         }
         self.count(kind)
     }
 
-    fn of_client(&self, kind: TopicKind) -> &AtomicUsize {
+    fn client_counter(&self, kind: TopicKind) -> &AtomicUsize {
         &self.mailbox.client.subscriptions[kind as usize]
     }
 
@@ -295,13 +297,13 @@ impl Subscriptions {
     }
 
     /// Returns whether there are no subscriptions.
-    pub(crate) fn are_none(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// Returns the number of subscriptions. As in Redis, those to channels and to patterns are counted together.
+    /// Returns the number of subscriptions. As in Redis, channels and patterns share one count.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
-        let shards = self.of_client(TopicKind::Shard).load(Relaxed);
+        let shards = self.client_counter(TopicKind::Shard).load(Relaxed);
         if kind == TopicKind::Shard { shards } else { self.topics.len() - shards }
     }
 
@@ -321,24 +323,24 @@ impl Subscriptions {
     }
 
     /// Returns the next message, if one is queued.
-    pub(crate) fn try_next(&mut self) -> Option<PushedMessage> {
+    pub(crate) fn try_next(&mut self) -> Option<PushMessage> {
         let queued = self.messages.try_recv().ok()?;
         Some(self.dequeue(queued))
     }
 
-    fn dequeue(&self, (message, _charge): QueuedMessage) -> PushedMessage {
+    fn dequeue(&self, (message, _charge): QueuedMessage) -> PushMessage {
         self.mailbox.bytes.fetch_sub(message.bytes(), Relaxed);
-        *self.mailbox.waits_since.lock() = (!self.messages.is_empty()).then(Instant::now);
+        *self.mailbox.stalled_since.lock() = (!self.messages.is_empty()).then(Instant::now);
         message
     }
 
-    /// Returns where messages for the connection are put.
+    /// Returns the connection's mailbox.
     pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
         &self.mailbox
     }
 
     /// Returns the next message, or waits for one.
-    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<PushedMessage> {
+    pub(crate) fn poll(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<PushMessage> {
         match self.messages.poll_recv(cx) {
             std::task::Poll::Ready(Some(queued)) => std::task::Poll::Ready(self.dequeue(queued)),
             _ => std::task::Poll::Pending,
@@ -349,8 +351,8 @@ impl Subscriptions {
 impl Drop for Subscriptions {
     fn drop(&mut self) {
         for topic in &self.topics {
-            self.hub.leave(topic, self.mailbox.number);
-            self.of_client(topic.0).fetch_sub(1, Relaxed);
+            self.broker.unsubscribe(topic, self.mailbox.id);
+            self.client_counter(topic.0).fetch_sub(1, Relaxed);
         }
     }
 }
@@ -362,35 +364,35 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_is_subscribed_hears_each_message_once_for_each_subscription() {
-        let hub = Arc::new(Hub::new(&Arc::default()));
+    async fn message_is_delivered_once_per_subscription() {
+        let broker = Arc::new(Broker::new(&Arc::default()));
         let (mut one, mut other) = (
-            Subscriptions::new(&hub, &RespClient::for_test()),
-            Subscriptions::new(&hub, &RespClient::for_test()),
+            Subscriptions::new(&broker, &RespClient::for_test()),
+            Subscriptions::new(&broker, &RespClient::for_test()),
         );
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Channel, b"news"), Some(1));
         assert_eq!(one.add(TopicKind::Pattern, b"n*"), Some(2));
         assert_eq!(other.add(TopicKind::Shard, b"news"), Some(1));
         let (news, text) = (Bytes::from_static(b"news"), Bytes::from_static(b"x"));
-        assert_eq!((hub.publish(false, &news, &text), hub.publish(true, &news, &text)), (2, 1));
+        assert_eq!((broker.publish(false, &news, &text), broker.publish(true, &news, &text)), (2, 1));
         for expected in ["message", "pmessage"] {
-            let PushedMessage::Published(message) = poll_fn(|cx| one.poll(cx)).await else { panic!() };
-            let Value::Push(parts) = message.to_value() else { panic!() };
-            assert_eq!(parts[0], Value::text(expected));
+            let PushMessage::Published(message) = poll_fn(|cx| one.poll(cx)).await else { panic!() };
+            let Value::Push(elements) = message.to_value() else { panic!() };
+            assert_eq!(elements[0], Value::text(expected));
         }
         assert_eq!(one.remove(TopicKind::Channel, b"news"), 1);
         drop(one);
-        assert_eq!((hub.publish(false, &news, &text), hub.topics.lock().len()), (0, 1));
+        assert_eq!((broker.publish(false, &news, &text), broker.topics.lock().len()), (0, 1));
     }
 
     #[tokio::test]
-    async fn a_subscriber_that_does_not_listen_is_ended() {
-        let (hub, client) = (Arc::new(Hub::new(&Arc::default())), RespClient::for_test());
-        let mut slow = Subscriptions::new(&hub, &client);
+    async fn slow_subscriber_is_disconnected() {
+        let (broker, client) = (Arc::new(Broker::new(&Arc::default())), RespClient::for_test());
+        let mut slow = Subscriptions::new(&broker, &client);
         slow.add(TopicKind::Channel, b"c");
         for _ in 0..=SUBSCRIBER_MESSAGES_MAX {
-            hub.publish(false, &Bytes::from_static(b"c"), &Bytes::new());
+            broker.publish(false, &Bytes::from_static(b"c"), &Bytes::new());
         }
         client.killed().await;
     }

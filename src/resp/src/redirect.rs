@@ -1,8 +1,7 @@
-//! Routing on the cluster port: decides whether this node serves the keys of a command, or which node does.
+//! Routing on the cluster port: decides whether this node serves a command's keys or redirects the client.
 //!
-//! Relies on what this node knows of slots and leaders, at most `RESP_TOPOLOGY_KEPT` old. Correctness does
-//! not depend on it. A request to the wrong node is forwarded to the right one, and the groups themselves
-//! decide which node that is.
+//! Routing uses a cached view of slots and leaders, at most `RESP_TOPOLOGY_TTL` old. A stale view is safe:
+//! the groups themselves decide which node serves a key, and a misrouted request is forwarded there.
 
 use std::sync::Arc;
 
@@ -17,29 +16,30 @@ use quorate_redis::protocol::Value;
 use crate::{RespShared, command_table};
 use quorate_redis::errors;
 use quorate_common::error::Result;
-use quorate_common::limits::RESP_TOPOLOGY_KEPT;
+use quorate_common::limits::RESP_TOPOLOGY_TTL;
 use quorate_node::{Node, ServedSlots, Topology};
 
-/// The known slots and leaders, cached for a moment.
+/// A short-lived cache of slot owners and leaders.
 #[derive(Debug, Default)]
-pub(crate) struct KnownTopology(Mutex<Option<(Instant, Arc<Topology>)>>);
+pub(crate) struct TopologyCache(Mutex<Option<(Instant, Arc<Topology>)>>);
 
-impl KnownTopology {
-    /// Returns what `node` knows now, or knew a moment ago.
+impl TopologyCache {
+    /// Returns the cached topology, refreshing it from `node` if it has expired.
     pub(crate) fn current(&self, node: &Node) -> Result<Arc<Topology>> {
-        let mut kept = self.0.lock();
-        if let Some((since, topology)) = &*kept
-            && since.elapsed() < RESP_TOPOLOGY_KEPT
+        let mut cached = self.0.lock();
+        if let Some((cached_at, topology)) = &*cached
+            && cached_at.elapsed() < RESP_TOPOLOGY_TTL
         {
             return Ok(topology.clone());
         }
         let topology = Arc::new(node.topology()?);
-        *kept = Some((Instant::now(), topology.clone()));
+        *cached = Some((Instant::now(), topology.clone()));
         Ok(topology)
     }
 }
 
-/// Checks whether this node serves the keys of a command. If not, the error sends the client to another node.
+/// Checks whether this node serves a command's keys. The error is `MOVED`, `CROSSSLOT` or another reply for
+/// the client.
 pub(crate) fn check(
     shared: &RespShared,
     node: &Node,
@@ -52,7 +52,7 @@ pub(crate) fn check(
     if slots.any(|other| other != slot) {
         return Err(Value::Error(errors::CROSS_SLOT.to_owned()));
     }
-    let topology = shared.routes.current(node).map_err(|error| errors::answer(&error))?;
+    let topology = shared.routes.current(node).map_err(|error| errors::to_reply(&error))?;
     let Some(range) = range_of(&topology, slot) else {
         return Err(Value::Error(errors::NOT_SERVED.to_owned()));
     };
@@ -60,12 +60,12 @@ pub(crate) fn check(
     if node.leads(range.group) || replica && range.replicas.contains(&topology.me) {
         return Ok(());
     }
-    elsewhere(&topology, range, slot)
+    redirect(&topology, range, slot)
 }
 
-/// Sends the client to the leader. If the leader is unknown, or has no address for such clients, this node
-/// serves the client and forwards the command.
-fn elsewhere(topology: &Topology, range: &ServedSlots, slot: Slot) -> Result<(), Value> {
+/// Redirects the client to the leader with `MOVED`. If the leader is unknown or has no cluster port, this
+/// node accepts the command and forwards it.
+fn redirect(topology: &Topology, range: &ServedSlots, slot: Slot) -> Result<(), Value> {
     let leader = range.leader.filter(|&leader| leader != topology.me);
     let member = leader.and_then(|leader| topology.nodes.get(&leader));
     match member.and_then(|member| member.resp_cluster.as_ref()) {
@@ -98,23 +98,23 @@ mod tests {
         };
         let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, member(id))).collect();
         let range = ServedSlots { from: 10, to: 20, group: 1, leader, contact: leader, replicas: vec![1] };
-        Topology { epoch: 1, me: 1, nodes, slots: vec![range], signs: BTreeMap::new() }
+        Topology { epoch: 1, me: 1, nodes, slots: vec![range], health: BTreeMap::new() }
     }
 
     #[test]
-    fn a_client_is_sent_to_the_leader_if_that_can_be_reached() {
+    fn client_is_redirected_to_reachable_leader() {
         let sent = |leader| {
             let topology = topology(leader);
-            elsewhere(&topology, &topology.slots[0], 12)
+            redirect(&topology, &topology.slots[0], 12)
         };
         assert_eq!(sent(Some(2)), Err(Value::Error("MOVED 12 h2:7370".to_owned())));
-        assert_eq!(sent(Some(3)), Ok(()), "it has no address: its commands are sent on to it");
+        assert_eq!(sent(Some(3)), Ok(()), "the leader has no cluster port, so commands are forwarded");
         assert_eq!(sent(Some(1)), Ok(()));
-        assert_eq!(sent(None), Ok(()), "nobody is known: this node looks for who leads");
+        assert_eq!(sent(None), Ok(()), "no leader is known, so this node accepts the command");
     }
 
     #[test]
-    fn slots_outside_every_range_belong_to_nobody() {
+    fn slots_outside_all_ranges_have_no_owner() {
         let topology = topology(None);
         let found = [9, 10, 20, 21].map(|slot| range_of(&topology, slot).is_some());
         assert_eq!(found, [false, true, true, false]);

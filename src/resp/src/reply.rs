@@ -1,85 +1,85 @@
-//! Makes the answer of a command from the results of its parts, and the errors for commands that are refused.
+//! Builds a command's reply from the results of its reads or writes, and the error for unknown commands.
 
 use std::borrow::Cow;
 
 use quorate_redis::commands::unsupported;
 use quorate_redis::errors;
 use quorate_redis::protocol::parse::Frame;
-use quorate_redis::plan::{Applied, Context, Found, ReadShape, WriteShape};
+use quorate_redis::plan::{Applied, Context, ReadResult, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_common::Few;
 use quorate_redis::protocol::Value;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_node::{ReadOk, WriteOk};
 
-/// The longest part of a client's input that an error repeats, in bytes.
+/// The maximum length of client input quoted in an error, in bytes.
 const QUOTED_BYTES_MAX: usize = 128;
 
 /// Returns whether a read or write was not executed because the replies of its batch reached their limit.
-pub(crate) fn was_full<T>(result: &Result<T>) -> bool {
+pub(crate) fn hit_reply_limit<T>(result: &Result<T>) -> bool {
     matches!(result, Err(error) if error.kind == ErrorKind::TooLarge)
 }
 
-/// Makes the answer of a read from all its parts. Takes every part from the iterator, even if one failed.
-pub(crate) fn of_read(
+/// Builds the reply to a read from its per-key results. Consumes the whole iterator, even after an error.
+pub(crate) fn read_reply(
     context: &Context,
-    parts: impl ExactSizeIterator<Item = Result<ReadOk>>,
-    shape: ReadShape,
+    results: impl ExactSizeIterator<Item = Result<ReadOk>>,
+    builder: ReadReplyBuilder,
 ) -> Value {
-    let (found, failed) = apart(parts, |ok| Found { entry: ok.entry, time_ms: ok.time_ms });
+    let (found, failed) = partition(results, |ok| ReadResult { entry: ok.entry, time_ms: ok.time_ms });
     match failed.first() {
-        None => shape.answer(context, found),
-        Some(error) => errors::answer(error),
+        None => builder.build(context, found),
+        Some(error) => errors::to_reply(error),
     }
 }
 
-/// Makes the answer of a write from all its parts. If a part failed and any other may have been applied, the
+/// Builds the reply to a write from its per-command results. If one failed and any may have been applied, the
 /// outcome of the whole write is unknown.
-pub(crate) fn of_write(
+pub(crate) fn write_reply(
     context: &Context,
-    parts: impl ExactSizeIterator<Item = Result<WriteOk>>,
-    shape: WriteShape,
+    results: impl ExactSizeIterator<Item = Result<WriteOk>>,
+    builder: WriteReplyBuilder,
 ) -> Value {
-    let (applied, failed) = apart(parts, |ok| Applied { reply: ok.reply, time_ms: ok.time_ms });
-    let Some(error) = failed.first() else { return shape.answer(context, applied) };
-    let harmless = failed.iter().all(|error| error.outcome == Some(Outcome::NotApplied));
-    let outcome = if harmless && applied.is_empty() { Outcome::NotApplied } else { Outcome::Unknown };
-    errors::answer(&Error { outcome: Some(outcome), ..error.clone() })
+    let (applied, failed) = partition(results, |ok| Applied { reply: ok.reply, time_ms: ok.time_ms });
+    let Some(error) = failed.first() else { return builder.build(context, applied) };
+    let none_applied = failed.iter().all(|error| error.outcome == Some(Outcome::NotApplied));
+    let outcome = if none_applied && applied.is_empty() { Outcome::NotApplied } else { Outcome::Unknown };
+    errors::to_reply(&Error { outcome: Some(outcome), ..error.clone() })
 }
 
-/// Separates the results of the parts that succeeded from the errors of the others.
-fn apart<P, T>(parts: impl ExactSizeIterator<Item = Result<P>>, of: impl Fn(P) -> T) -> (Few<T>, Vec<Error>) {
-    let (mut done, mut failed) = (Few::with_capacity(parts.len()), Vec::new());
-    for part in parts {
-        match part {
-            Ok(ok) => done.push(of(ok)),
+/// Partitions results into successes and errors.
+fn partition<P, T>(results: impl ExactSizeIterator<Item = Result<P>>, convert: impl Fn(P) -> T) -> (Few<T>, Vec<Error>) {
+    let (mut done, mut failed) = (Few::with_capacity(results.len()), Vec::new());
+    for result in results {
+        match result {
+            Ok(ok) => done.push(convert(ok)),
             Err(error) => failed.push(error),
         }
     }
     (done, failed)
 }
 
-/// Returns the answer to an unknown command, in the words of Redis (`rejectCommandFormat` in `server.c`).
-pub(crate) fn unknown(frame: &Frame) -> Value {
+/// Returns Redis's error for an unknown command (`rejectCommandFormat` in `server.c`).
+pub(crate) fn unknown_command(frame: &Frame) -> Value {
     let mut arguments = String::new();
     for argument in &frame[1..] {
         if arguments.len() >= QUOTED_BYTES_MAX {
             break;
         }
-        let room = QUOTED_BYTES_MAX - arguments.len();
-        arguments += &format!("'{}' ", beginning(argument, room));
+        let remaining = QUOTED_BYTES_MAX - arguments.len();
+        arguments += &format!("'{}' ", truncate_lossy(argument, remaining));
     }
     let name = quoted(&frame[0]);
-    let why = unsupported::why(&frame[0]).unwrap_or_default();
-    Value::err(format_args!("unknown command '{name}', with args beginning with: {arguments}{why}"))
+    let reason = unsupported::reason(&frame[0]).unwrap_or_default();
+    Value::err(format_args!("unknown command '{name}', with args beginning with: {arguments}{reason}"))
 }
 
-/// Returns a client's input, as far as an error repeats it.
+/// Truncates client input for quoting in an error.
 pub(crate) fn quoted(bytes: &[u8]) -> Cow<'_, str> {
-    beginning(bytes, QUOTED_BYTES_MAX)
+    truncate_lossy(bytes, QUOTED_BYTES_MAX)
 }
 
-fn beginning(bytes: &[u8], bytes_max: usize) -> Cow<'_, str> {
+fn truncate_lossy(bytes: &[u8], bytes_max: usize) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(bytes_max)])
 }
 
@@ -90,19 +90,19 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn assert_outcome(parts: &[Result<WriteOk>], expected: Option<Outcome>) {
-        let context = Context { namespace: 0, databases: 1, value_bytes_max: 1, wall_ms: 0, chance: 0 };
-        let shape = WriteShape::new(|_, _| Value::Simple("OK"));
-        let told = match of_write(&context, parts.iter().cloned(), shape) {
+    fn assert_outcome(results: &[Result<WriteOk>], expected: Option<Outcome>) {
+        let context = Context { namespace: 0, databases: 1, value_bytes_max: 1, wall_ms: 0, seed: 0 };
+        let builder = WriteReplyBuilder::new(|_, _| Value::Simple("OK"));
+        let outcome = match write_reply(&context, results.iter().cloned(), builder) {
             Value::Error(text) if text.starts_with("UNKNOWN") => Some(Outcome::Unknown),
             Value::Error(_) => Some(Outcome::NotApplied),
             _ => None,
         };
-        assert_eq!(told, expected);
+        assert_eq!(outcome, expected);
     }
 
     #[test]
-    fn a_write_of_which_a_part_may_have_happened_is_unknown() {
+    fn partially_applied_write_is_unknown() {
         let done = || Ok(WriteOk { group: 1, time_ms: 1, reply: Reply::Done });
         let refused = || Err(Error::not_applied(ErrorKind::NoLeader, "d"));
         let unknown = || Err(Error::unknown(ErrorKind::Timeout, "d"));
@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_command_is_told_with_the_beginning_of_what_it_was_given() {
-        let word = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
-        let Value::Error(text) = unknown(&vec![word("nosuch"), word("a"), word(&"b".repeat(200)), word("c")])
+    fn unknown_command_error_quotes_truncated_arguments() {
+        let arg = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
+        let Value::Error(text) = unknown_command(&vec![arg("nosuch"), arg("a"), arg(&"b".repeat(200)), arg("c")])
         else {
-            panic!("it is an error")
+            panic!("expected an error")
         };
-        let Value::Error(told) = unknown(&vec![word("SwapDb")]) else { panic!("it is an error") };
-        assert!(told.contains("databases"), "{told}");
+        let Value::Error(unsupported) = unknown_command(&vec![arg("SwapDb")]) else { panic!("expected an error") };
+        assert!(unsupported.contains("databases"), "{unsupported}");
         let expected =
             format!("ERR unknown command 'nosuch', with args beginning with: 'a' '{}' ", "b".repeat(124));
         assert_eq!(text, expected);

@@ -1,5 +1,5 @@
-//! The state of one connection: its protocol, its consistency and its transaction. This module knows neither
-//! the socket nor the cluster.
+//! Per-connection state: protocol version, database, consistency level, transaction, subscriptions and
+//! credentials. It is independent of the socket and the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::clients::RespClient;
 use quorate_redis::protocol::encode;
 use quorate_redis::protocol::encode::RespVersion;
 use crate::acl::channels::may_subscribe;
-use crate::pubsub::{Hub, PushedMessage, Subscriptions};
+use crate::pubsub::{Broker, PushMessage, Subscriptions};
 use quorate_redis::protocol::parse::Frame;
 use quorate_redis::plan::Context;
-use crate::command_table::What;
+use crate::command_table::CommandKind;
 use crate::tracking::session::{Tracking, invalidation};
 use quorate_redis::protocol::Value;
 use quorate_net::auth::{Caller, Grant};
@@ -29,32 +29,32 @@ use quorate_util::random;
 
 /// The kind of listener that accepted a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Face {
-    /// Looks like a single Redis server: any node answers for any key.
-    Plain,
-    /// Looks like a node of a Redis Cluster, which sends clients to the leader of a slot.
+pub enum ListenerKind {
+    /// The standalone port. It behaves like a single Redis server: any node serves any key.
+    Standalone,
+    /// The cluster port. It behaves like a Redis Cluster node, and redirects clients to a slot's leader.
     Cluster,
 }
 
-/// Which answers a connection wants.
+/// The `CLIENT REPLY` mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
-    /// All.
+    /// Send all replies.
     On,
-    /// None.
+    /// Send no replies.
     Off,
-    /// All except the next.
+    /// Skip the next reply.
     SkipNext,
 }
 
-/// The user of a client that has not authenticated. The name also fits every token, because clients send it
-/// when they are configured with a password only.
+/// The user of an unauthenticated client. This name is also accepted with any token, because clients send it
+/// when configured with only a password.
 pub(crate) const USER_DEFAULT: &str = "default";
 
-/// The memory that a stored argument takes besides its bytes: its handle, and what the allocator adds.
+/// The memory overhead of a stored argument: its handle and allocator overhead.
 pub(crate) const ARGUMENT_BYTES: usize = size_of::<Bytes>() + 32;
 
-/// Keys, each with a condition that holds until somebody changes the key.
+/// Watched keys, each with a condition that fails once the key changes.
 pub(crate) type Watched = Vec<(Key, Condition)>;
 
 /// The commands between `MULTI` and `EXEC`.
@@ -62,22 +62,21 @@ pub(crate) type Watched = Vec<(Key, Condition)>;
 pub(crate) struct QueuedCommands {
     /// The commands, with their names.
     pub(crate) frames: Vec<Frame>,
-    /// The bytes that the commands take.
+    /// The memory used by the commands, in bytes.
     bytes: usize,
-    /// Whether a command was refused, so that `EXEC` will be refused too.
-    pub(crate) spoilt: bool,
-    /// The namespace that a queued `SELECT` chooses for the commands behind it.
+    /// Whether a command was rejected, so that `EXEC` will abort.
+    pub(crate) is_aborted: bool,
+    /// The namespace chosen by a queued `SELECT`, for the commands after it.
     pub(crate) namespace: Option<NamespaceId>,
 }
 
 impl QueuedCommands {
-    /// Adds a command, or returns the error that answers it if there is no room. A transaction that `EXEC`
-    /// will refuse keeps no more commands.
+    /// Queues a command, or returns an error if the queue is full. An aborted transaction discards further
+    /// commands.
     ///
-    /// The queue keeps copies: an argument may share the buffer it was read into, which can be many times as
-    /// large.
+    /// Arguments are copied, because they may share a much larger read buffer.
     pub(crate) fn push(&mut self, frame: &[Bytes]) -> Result<(), Value> {
-        if self.spoilt {
+        if self.is_aborted {
             return Ok(());
         }
         self.bytes += frame.iter().map(|argument| argument.len() + ARGUMENT_BYTES).sum::<usize>();
@@ -95,13 +94,13 @@ pub(crate) struct Session {
     /// The part of the state that other connections can see.
     pub(crate) client: Arc<RespClient>,
     /// The kind of listener that accepted the connection.
-    pub(crate) face: Face,
-    /// The namespace that the connection works in: a database of the Redis protocol.
+    pub(crate) listener_kind: ListenerKind,
+    /// The selected namespace, which Redis clients see as a database.
     pub(crate) namespace: NamespaceId,
     /// The protocol version that the connection speaks.
     pub(crate) protocol: RespVersion,
-    /// Which answers the client wants.
-    pub(crate) replies: ReplyMode,
+    /// The `CLIENT REPLY` mode.
+    pub(crate) reply_mode: ReplyMode,
     /// The consistency of its reads.
     pub(crate) consistency: Consistency,
     /// Whether the client reads from replicas (`READONLY`).
@@ -110,26 +109,27 @@ pub(crate) struct Session {
     pub(crate) queue: Option<QueuedCommands>,
     /// The keys that the client watches.
     pub(crate) watched: Watched,
-    /// The rights of the client's token. `None` if the client has not authenticated.
+    /// The permissions of the client's token, or `None` if the client has not authenticated.
     pub(crate) grant: Option<Arc<Grant>>,
     /// The number of commands so far.
     pub(crate) commands: u64,
     /// Replies to pipelined writes that were executed before an earlier write to another group, by command number. This
     /// happens when the replies of a batch reach their limit.
     pub(crate) executed_ahead: BTreeMap<u64, Value>,
-    /// Whether the connection ends once its answers are sent.
+    /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
-    /// The command that waits for something to take. No other one is carried out meanwhile.
+    /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
-    /// What the connection hears. `None` if it has no subscriptions.
+    /// The connection's subscriptions and mailbox, if any.
     pub(crate) subscriptions: Option<Subscriptions>,
-    /// What the client tracks. Its mailbox is that of `subscriptions`.
+    /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether a write was answered early (`async`) that no `WAIT` has reported.
-    pub(crate) wrote_early: bool,
-    /// Whether the client has used `WAIT`. It gets no early answers then.
-    pub(crate) counts_replicas: bool,
-    /// The most commands in the next run. It is lowered while replies are large, so that fewer reads are repeated.
+    /// Whether a write was acknowledged asynchronously since the last `WAIT`.
+    pub(crate) has_async_write: bool,
+    /// Whether the client has used `WAIT`, which disables asynchronous acknowledgement for it.
+    pub(crate) uses_wait: bool,
+    /// The maximum number of commands in the next run. It is lowered while replies are large, so that fewer
+    /// reads are repeated.
     pub(crate) run_commands_max: usize,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
@@ -146,7 +146,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates the state of a new connection.
-    pub(crate) fn new(client: Arc<RespClient>, face: Face, config: &Config) -> Self {
+    pub(crate) fn new(client: Arc<RespClient>, listener_kind: ListenerKind, config: &Config) -> Self {
         *client.caller.lock() = (!config.auth).then_some(Caller::Trusted);
         Self {
             run_commands_max: RESP_BATCH_COMMANDS_MAX,
@@ -156,10 +156,10 @@ impl Session {
             executed_size: (0, 0),
             requires_token: config.auth,
             client,
-            face,
+            listener_kind,
             namespace: DEFAULT_NAMESPACE,
             protocol: RespVersion::default(),
-            replies: ReplyMode::On,
+            reply_mode: ReplyMode::On,
             consistency: config.resp_consistency,
             readonly: false,
             queue: None,
@@ -171,25 +171,25 @@ impl Session {
             blocked: None,
             subscriptions: None,
             tracking: None,
-            wrote_early: false,
-            counts_replicas: false,
+            has_async_write: false,
+            uses_wait: false,
             value_bytes_max: config.value_max,
             consistency_default: config.resp_consistency,
         }
     }
 
-    /// Returns the context in which commands are planned and answered now.
+    /// Returns the context for planning the next commands.
     pub(crate) fn context(&self) -> Context {
         let (namespace, value_bytes_max) = (self.namespace, self.value_bytes_max);
-        let databases = match self.face {
-            Face::Plain => NUMBERED_NAMESPACES,
-            Face::Cluster => 1,
+        let databases = match self.listener_kind {
+            ListenerKind::Standalone => NUMBERED_NAMESPACES,
+            ListenerKind::Cluster => 1,
         };
-        let (wall_ms, chance) = (clock::wall_ms(), random::bits64());
-        Context { namespace, databases, value_bytes_max, wall_ms, chance }
+        let (wall_ms, seed) = (clock::wall_ms(), random::bits64());
+        Context { namespace, databases, value_bytes_max, wall_ms, seed }
     }
 
-    /// Lets the connection work in another namespace.
+    /// Selects a namespace.
     pub(crate) fn select(&mut self, namespace: NamespaceId) {
         self.namespace = namespace;
         self.client.database.store(namespace, Relaxed);
@@ -197,34 +197,34 @@ impl Session {
 
     /// Returns the consistency that applies to reads now.
     pub(crate) fn read_consistency(&self) -> Consistency {
-        let replica = self.readonly && self.face == Face::Cluster;
+        let replica = self.readonly && self.listener_kind == ListenerKind::Cluster;
         match if replica { Consistency::Local } else { self.consistency } {
-            // Another node's replica may not know a change yet of which the client was told already.
+            // A stale read could return a value for which the client has already received an invalidation.
             Consistency::Local if self.tracking.is_some() => Consistency::Linearizable,
             consistency => consistency,
         }
     }
 
-    /// Writes an answer, if the client wants it.
-    pub(crate) fn answer(&mut self, value: &Value, out: &mut BytesMut) {
-        match self.replies {
-            // Nobody waits for these, and so nobody can do without them.
+    /// Writes a reply, unless `CLIENT REPLY` suppresses it.
+    pub(crate) fn write_reply(&mut self, value: &Value, out: &mut BytesMut) {
+        match self.reply_mode {
+            // Push messages are not replies, so `CLIENT REPLY` does not suppress them.
             _ if value.is_push() => encode::put(out, value, self.protocol),
             ReplyMode::On => encode::put(out, value, self.protocol),
             ReplyMode::Off => {}
-            ReplyMode::SkipNext => self.replies = ReplyMode::On,
+            ReplyMode::SkipNext => self.reply_mode = ReplyMode::On,
         }
     }
 
-    /// Writes a message that came for the connection, if it is to hear that.
-    pub(crate) fn hear(&mut self, message: PushedMessage, hub: &Hub, out: &mut BytesMut) {
+    /// Writes a push message, unless it is redirected or no longer applies.
+    pub(crate) fn write_push(&mut self, message: PushMessage, broker: &Broker, out: &mut BytesMut) {
         let value = match message {
-            PushedMessage::Published(message) => Some(message.to_value()),
-            PushedMessage::Redirected(keys) => Some(invalidation(keys, self.protocol)),
-            PushedMessage::Changed(keys) => self
+            PushMessage::Published(message) => Some(message.to_value()),
+            PushMessage::RedirectedInvalidation(keys) => Some(invalidation(keys, self.protocol)),
+            PushMessage::Invalidation(keys) => self
                 .tracking
                 .as_ref()
-                .and_then(|tracking| tracking.tell(keys, &self.client, self.protocol, hub)),
+                .and_then(|tracking| tracking.route_invalidation(keys, &self.client, self.protocol, broker)),
         };
         if let Some(value) = value {
             encode::put(out, &value, self.protocol);
@@ -232,10 +232,10 @@ impl Session {
     }
 
     /// Writes the messages that are queued for the connection now.
-    pub(crate) fn write_queued_messages(&mut self, hub: &Hub, out: &mut BytesMut) {
+    pub(crate) fn write_queued_messages(&mut self, broker: &Broker, out: &mut BytesMut) {
         for _ in 0..self.subscriptions.as_ref().map_or(0, Subscriptions::queued) {
             let Some(message) = self.subscriptions.as_mut().and_then(Subscriptions::try_next) else { return };
-            self.hear(message, hub, out);
+            self.write_push(message, broker, out);
             if !self.reserve_output(out.len()) {
                 return;
             }
@@ -267,49 +267,49 @@ impl Session {
     }
 
     /// Changes the protocol version.
-    pub(crate) fn speak(&mut self, protocol: RespVersion) {
+    pub(crate) fn set_protocol(&mut self, protocol: RespVersion) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number(), Relaxed);
     }
 
     /// Begins a transaction.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn begin_transaction(&mut self) {
         self.queue = Some(QueuedCommands::default());
-        self.show_queue();
+        self.publish_queue_len();
     }
 
-    /// Ends the transaction, if there is one. Returns its commands and the keys watched for it, which the
-    /// session forgets.
+    /// Ends the transaction, if any, and returns its commands and watched keys.
     pub(crate) fn end_transaction(&mut self) -> Option<(QueuedCommands, Watched)> {
         let queue = self.queue.take()?;
-        self.show_queue();
+        self.publish_queue_len();
         Some((queue, std::mem::take(&mut self.watched)))
     }
 
-    /// Makes `EXEC` refuse the transaction, if there is one, because one of its commands was refused.
-    pub(crate) fn spoil_transaction(&mut self) {
+    /// Marks the open transaction, if any, so that `EXEC` aborts it. Called when one of its commands is
+    /// rejected.
+    pub(crate) fn mark_transaction_aborted(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.spoilt = true;
+            queue.is_aborted = true;
         }
     }
 
-    /// Notes that a command is refused, and would not be a moment later. If the commands behind it rely on it, the
-    /// connection ends: otherwise they might be carried out outside of their transaction, or in another database.
-    pub(crate) fn refuse_for_now(&mut self, what: Option<What>) {
-        self.closing |= matches!(what, Some(What::Server(server)) if server.changes_connection());
+    /// Handles a command that was rejected for a transient reason. If later commands depend on it, closes the
+    /// connection: otherwise they might run outside their transaction or in the wrong database.
+    pub(crate) fn on_transient_rejection(&mut self, kind: Option<CommandKind>) {
+        self.closing |= matches!(kind, Some(CommandKind::Server(server)) if server.changes_connection());
     }
 
     /// Publishes the number of queued commands, which `CLIENT LIST` shows.
-    pub(crate) fn show_queue(&self) {
+    pub(crate) fn publish_queue_len(&self) {
         let queued = self.queue.as_ref().map_or(-1, |queue| queue.frames.len() as i64);
         self.client.queued.store(queued, Relaxed);
     }
 
-    /// Returns whether the client can tell messages from answers only if it asks for nothing else: version 2 of the protocol
-    /// has one form for both.
-    pub(crate) fn only_hears(&self) -> bool {
-        let hears = self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.are_none());
-        hears && self.protocol == RespVersion::Resp2
+    /// Returns whether the connection is in RESP2 subscriber mode. RESP2 cannot distinguish messages from
+    /// replies, so a subscriber may send only a few commands.
+    pub(crate) fn is_resp2_subscriber(&self) -> bool {
+        let is_subscribed = self.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty());
+        is_subscribed && self.protocol == RespVersion::Resp2
     }
 
     /// Returns the name of the connection's user.
@@ -317,11 +317,12 @@ impl Session {
         self.grant.as_ref().map_or(USER_DEFAULT, |grant| &grant.user)
     }
 
-    /// Gives the connection the rights of a token. The connection closes if the token has other rules than its previous
-    /// one and it tracks keys, or has a subscription that the new rules do not allow.
+    /// Authenticates the connection with a token's permissions. If its rules differ from those of the
+    /// previous token, the connection closes if it tracks keys or has a subscription that is no longer
+    /// allowed.
     pub(crate) fn sign_in(&mut self, grant: Arc<Grant>) {
         let caller = Caller::Granted(grant.clone());
-        if !self.client.may(|before| before.rules() == caller.rules()) {
+        if !self.client.is_allowed(|before| before.rules() == caller.rules()) {
             let is_allowed =
                 |topics: &Subscriptions| topics.all(|kind, name| may_subscribe(&caller, kind, name));
             if self.tracking.is_some() || !self.subscriptions.as_ref().is_none_or(is_allowed) {
@@ -333,7 +334,7 @@ impl Session {
         self.grant = Some(grant);
     }
 
-    /// Takes all rights from the connection, and drops its transaction, watched keys and subscriptions.
+    /// Revokes the connection's permissions, and drops its transaction, watched keys and subscriptions.
     pub(crate) fn sign_out(&mut self) {
         self.end_transaction();
         self.watched.clear();
@@ -345,9 +346,9 @@ impl Session {
     /// Restores the state of a new connection (`RESET`).
     pub(crate) fn reset(&mut self) {
         self.sign_out();
-        self.speak(RespVersion::default());
+        self.set_protocol(RespVersion::default());
         self.select(DEFAULT_NAMESPACE);
-        self.replies = ReplyMode::On;
+        self.reply_mode = ReplyMode::On;
         self.consistency = self.consistency_default;
         self.readonly = false;
         *self.client.name.lock() = Bytes::new();
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_has_a_most_of_commands_and_of_bytes() {
+    fn transaction_queue_is_limited_in_commands_and_bytes() {
         let mut commands = QueuedCommands::default();
         let pushed = (0..=RESP_QUEUED_COMMANDS_MAX).filter(|_| commands.push(&frame(1, 1)).is_ok()).count();
         assert_eq!(pushed, RESP_QUEUED_COMMANDS_MAX);
@@ -375,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_queued_keeps_no_larger_buffer_alive() {
+    fn queued_arguments_do_not_retain_read_buffer() {
         let mut large = BytesMut::from(&[b'x'; 9000][..]);
         let argument = large.split_to(600).freeze();
         let mut queue = QueuedCommands::default();
@@ -385,8 +386,8 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_comes_to_nothing_keeps_nothing_more() {
-        let mut queue = QueuedCommands { spoilt: true, ..QueuedCommands::default() };
+    fn aborted_transaction_queues_nothing() {
+        let mut queue = QueuedCommands { is_aborted: true, ..QueuedCommands::default() };
         assert_eq!((queue.push(&frame(1, 1)), queue.frames.len()), (Ok(()), 0));
     }
 }

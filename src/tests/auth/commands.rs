@@ -1,158 +1,158 @@
-//! Every command of the Redis protocol, without a token, with a wrong one, with one for something else, and with the right
-//! one. The list is the server's own (`COMMAND LIST`): a new command has to be added here.
+//! Runs every Redis command with no token, an invalid one, an insufficient one and a sufficient one. The list
+//! is checked against `COMMAND LIST`, so new commands must be added here.
 
 use std::collections::BTreeMap;
 
-use super::tell;
-use crate::support::{Guarded, Redis};
+use super::report;
+use crate::support::{AuthCluster, Redis};
 
-/// What a command needs.
+/// The permission that a command requires.
 #[derive(Debug, Clone, Copy)]
-enum Needs {
+enum Permission {
     /// No token.
-    Nothing,
-    /// Any.
-    Token,
+    Public,
+    /// Any valid token.
+    AnyToken,
     Admin,
     /// A rule for some key or channel.
     Scripting,
     /// A rule for the channel `x`.
     Channel,
-    /// To read its keys, which begin with `k:`.
+    /// Read access to its keys, which start with `k:`.
     Read,
-    /// To write them.
+    /// Write access to its keys.
     Write,
-    /// Both.
-    Both,
-    /// To write the keys of locks.
+    /// Read and write access to its keys.
+    ReadWrite,
+    /// Write access to lock keys.
     Locks,
-    /// To read every key.
+    /// Read access to all keys.
     ReadAll,
-    /// To read and write keys of any namespace.
+    /// Read and write access to all namespaces.
     AnyNamespace,
 }
 
-/// Commands with words they may be called with.
-const COMMANDS: &[(Needs, &str)] = &[
-    (Needs::Nothing, "auth"),
-    (Needs::Nothing, "hello 3 AUTH default"),
-    (Needs::Nothing, "quit"),
-    (Needs::Nothing, "reset"),
-    (Needs::Token, "acl whoami"),
-    (Needs::Token, "acl cat"),
-    (Needs::Token, "asking"),
-    (Needs::Token, "client id"),
-    (Needs::Token, "client setname x"),
-    (Needs::Token, "client info"),
-    (Needs::Token, "cluster info"),
-    (Needs::Token, "command count"),
-    (Needs::Token, "config get maxclients"),
-    (Needs::Token, "discard"),
-    (Needs::Token, "echo x"),
-    (Needs::Scripting, "eval return(1) 0"),
-    (Needs::Scripting, "eval_ro return(1) 0"),
-    (Needs::Scripting, "evalsha 0000000000000000000000000000000000000000 0"),
-    (Needs::Scripting, "evalsha_ro 0000000000000000000000000000000000000000 0"),
-    (Needs::Token, "exec"),
-    (Needs::Admin, "function flush"),
-    (Needs::Token, "info"),
-    (Needs::Token, "multi"),
-    (Needs::Token, "object help"),
-    (Needs::Token, "ping"),
-    (Needs::Token, "readonly"),
-    (Needs::Token, "readwrite"),
-    (Needs::Scripting, "script exists x"),
-    (Needs::Admin, "script flush"),
-    (Needs::Admin, "client unblock 9999"),
-    (Needs::Token, "select 0"),
-    (Needs::Token, "time"),
-    (Needs::Token, "unwatch"),
-    (Needs::Token, "wait 0 0"),
-    (Needs::Admin, "client list"),
-    (Needs::Admin, "slowlog len"),
-    (Needs::Admin, "client kill ID 9999"),
-    (Needs::Admin, "config set hz 1"),
-    (Needs::Admin, "config resetstat"),
-    (Needs::Admin, "debug sleep 0"),
-    (Needs::Admin, "flushall"),
-    (Needs::Admin, "flushdb"),
-    (Needs::Read, "bitcount k:1"),
-    (Needs::Read, "bitpos k:1 1"),
-    (Needs::Read, "exists k:1"),
-    (Needs::Read, "exists k:1 k:2"),
-    (Needs::Read, "expiretime k:1"),
-    (Needs::Read, "get k:1"),
-    (Needs::Read, "getbit k:1 0"),
-    (Needs::Read, "getrange k:1 0 1"),
-    (Needs::Read, "keys k:*"),
-    (Needs::Read, "lcs k:1 k:2"),
-    (Needs::Read, "mget k:1 k:2"),
-    (Needs::Read, "object encoding k:1"),
-    (Needs::Read, "object refcount k:1"),
-    (Needs::Read, "pexpiretime k:1"),
-    (Needs::Read, "pttl k:1"),
-    (Needs::Read, "scan 0 MATCH k:*"),
-    (Needs::Read, "strlen k:1"),
-    (Needs::Read, "substr k:1 0 1"),
-    (Needs::Read, "touch k:1"),
-    (Needs::Read, "ttl k:1"),
-    (Needs::Read, "type k:1"),
-    (Needs::Read, "watch k:1"),
-    (Needs::Read, "cache.get k:1"),
-    (Needs::Both, "cache.get k:1 FILL 1"),
-    (Needs::Locks, "lock.acquire x a 1000"),
-    (Needs::Locks, "lock.release x a"),
-    (Needs::Write, "cache.set k:1 x"),
-    (Needs::Write, "cache.absent k:1 PX 1"),
-    (Needs::Write, "cache.invalidate PREFIX k:"),
-    (Needs::Write, "cache.once x append k:1 x"),
-    (Needs::Write, "append k:1 x"),
-    (Needs::Write, "del k:1"),
-    (Needs::Write, "del k:1 k:2"),
-    (Needs::Write, "expire k:1 100"),
-    (Needs::Write, "expireat k:1 9999999999"),
-    (Needs::Write, "mset k:1 x"),
-    (Needs::Write, "mset k:{1}1 x k:{1}2 y"),
-    (Needs::Write, "msetnx k:{1}1 x k:{1}2 y"),
-    (Needs::Write, "pexpire k:1 100000"),
-    (Needs::Write, "pexpireat k:1 9999999999999"),
-    (Needs::Write, "psetex k:1 100000 x"),
-    (Needs::Write, "set k:1 x"),
-    (Needs::Write, "set k:1 x NX EX 100"),
-    (Needs::Write, "setex k:1 100 x"),
-    (Needs::Write, "setnx k:1 x"),
-    (Needs::Write, "setrange k:1 0 x"),
-    (Needs::Write, "unlink k:1"),
-    (Needs::Both, "copy k:{1}1 k:{1}2"),
-    (Needs::Both, "decr k:9"),
-    (Needs::Both, "decrby k:9 1"),
-    (Needs::Both, "getdel k:1"),
-    (Needs::Both, "getex k:1 EX 100"),
-    (Needs::Both, "getset k:1 x"),
-    (Needs::Both, "incr k:9"),
-    (Needs::Both, "incrby k:9 1"),
-    (Needs::Both, "incrbyfloat k:9 1"),
-    // These look at what is there first.
-    (Needs::Both, "persist k:1"),
-    (Needs::AnyNamespace, "move k:1 1"),
-    (Needs::Both, "rename k:{1}1 k:{1}2"),
-    (Needs::Both, "renamenx k:{1}1 k:{1}2"),
-    (Needs::Both, "set k:1 x GET"),
-    (Needs::Both, "setbit k:1 0 1"),
-    (Needs::ReadAll, "dbsize"),
-    (Needs::ReadAll, "keys *"),
-    (Needs::ReadAll, "keys [k]:*"),
-    (Needs::ReadAll, "randomkey"),
-    (Needs::ReadAll, "scan 0"),
-    (Needs::ReadAll, "scan 0 MATCH k:* MATCH *"),
+/// Example invocations, with the permission that each requires.
+const COMMANDS: &[(Permission, &str)] = &[
+    (Permission::Public, "auth"),
+    (Permission::Public, "hello 3 AUTH default"),
+    (Permission::Public, "quit"),
+    (Permission::Public, "reset"),
+    (Permission::AnyToken, "acl whoami"),
+    (Permission::AnyToken, "acl cat"),
+    (Permission::AnyToken, "asking"),
+    (Permission::AnyToken, "client id"),
+    (Permission::AnyToken, "client setname x"),
+    (Permission::AnyToken, "client info"),
+    (Permission::AnyToken, "cluster info"),
+    (Permission::AnyToken, "command count"),
+    (Permission::AnyToken, "config get maxclients"),
+    (Permission::AnyToken, "discard"),
+    (Permission::AnyToken, "echo x"),
+    (Permission::Scripting, "eval return(1) 0"),
+    (Permission::Scripting, "eval_ro return(1) 0"),
+    (Permission::Scripting, "evalsha 0000000000000000000000000000000000000000 0"),
+    (Permission::Scripting, "evalsha_ro 0000000000000000000000000000000000000000 0"),
+    (Permission::AnyToken, "exec"),
+    (Permission::Admin, "function flush"),
+    (Permission::AnyToken, "info"),
+    (Permission::AnyToken, "multi"),
+    (Permission::AnyToken, "object help"),
+    (Permission::AnyToken, "ping"),
+    (Permission::AnyToken, "readonly"),
+    (Permission::AnyToken, "readwrite"),
+    (Permission::Scripting, "script exists x"),
+    (Permission::Admin, "script flush"),
+    (Permission::Admin, "client unblock 9999"),
+    (Permission::AnyToken, "select 0"),
+    (Permission::AnyToken, "time"),
+    (Permission::AnyToken, "unwatch"),
+    (Permission::AnyToken, "wait 0 0"),
+    (Permission::Admin, "client list"),
+    (Permission::Admin, "slowlog len"),
+    (Permission::Admin, "client kill ID 9999"),
+    (Permission::Admin, "config set hz 1"),
+    (Permission::Admin, "config resetstat"),
+    (Permission::Admin, "debug sleep 0"),
+    (Permission::Admin, "flushall"),
+    (Permission::Admin, "flushdb"),
+    (Permission::Read, "bitcount k:1"),
+    (Permission::Read, "bitpos k:1 1"),
+    (Permission::Read, "exists k:1"),
+    (Permission::Read, "exists k:1 k:2"),
+    (Permission::Read, "expiretime k:1"),
+    (Permission::Read, "get k:1"),
+    (Permission::Read, "getbit k:1 0"),
+    (Permission::Read, "getrange k:1 0 1"),
+    (Permission::Read, "keys k:*"),
+    (Permission::Read, "lcs k:1 k:2"),
+    (Permission::Read, "mget k:1 k:2"),
+    (Permission::Read, "object encoding k:1"),
+    (Permission::Read, "object refcount k:1"),
+    (Permission::Read, "pexpiretime k:1"),
+    (Permission::Read, "pttl k:1"),
+    (Permission::Read, "scan 0 MATCH k:*"),
+    (Permission::Read, "strlen k:1"),
+    (Permission::Read, "substr k:1 0 1"),
+    (Permission::Read, "touch k:1"),
+    (Permission::Read, "ttl k:1"),
+    (Permission::Read, "type k:1"),
+    (Permission::Read, "watch k:1"),
+    (Permission::Read, "cache.get k:1"),
+    (Permission::ReadWrite, "cache.get k:1 FILL 1"),
+    (Permission::Locks, "lock.acquire x a 1000"),
+    (Permission::Locks, "lock.release x a"),
+    (Permission::Write, "cache.set k:1 x"),
+    (Permission::Write, "cache.absent k:1 PX 1"),
+    (Permission::Write, "cache.invalidate PREFIX k:"),
+    (Permission::Write, "cache.once x append k:1 x"),
+    (Permission::Write, "append k:1 x"),
+    (Permission::Write, "del k:1"),
+    (Permission::Write, "del k:1 k:2"),
+    (Permission::Write, "expire k:1 100"),
+    (Permission::Write, "expireat k:1 9999999999"),
+    (Permission::Write, "mset k:1 x"),
+    (Permission::Write, "mset k:{1}1 x k:{1}2 y"),
+    (Permission::Write, "msetnx k:{1}1 x k:{1}2 y"),
+    (Permission::Write, "pexpire k:1 100000"),
+    (Permission::Write, "pexpireat k:1 9999999999999"),
+    (Permission::Write, "psetex k:1 100000 x"),
+    (Permission::Write, "set k:1 x"),
+    (Permission::Write, "set k:1 x NX EX 100"),
+    (Permission::Write, "setex k:1 100 x"),
+    (Permission::Write, "setnx k:1 x"),
+    (Permission::Write, "setrange k:1 0 x"),
+    (Permission::Write, "unlink k:1"),
+    (Permission::ReadWrite, "copy k:{1}1 k:{1}2"),
+    (Permission::ReadWrite, "decr k:9"),
+    (Permission::ReadWrite, "decrby k:9 1"),
+    (Permission::ReadWrite, "getdel k:1"),
+    (Permission::ReadWrite, "getex k:1 EX 100"),
+    (Permission::ReadWrite, "getset k:1 x"),
+    (Permission::ReadWrite, "incr k:9"),
+    (Permission::ReadWrite, "incrby k:9 1"),
+    (Permission::ReadWrite, "incrbyfloat k:9 1"),
+    // These read the current value first.
+    (Permission::ReadWrite, "persist k:1"),
+    (Permission::AnyNamespace, "move k:1 1"),
+    (Permission::ReadWrite, "rename k:{1}1 k:{1}2"),
+    (Permission::ReadWrite, "renamenx k:{1}1 k:{1}2"),
+    (Permission::ReadWrite, "set k:1 x GET"),
+    (Permission::ReadWrite, "setbit k:1 0 1"),
+    (Permission::ReadAll, "dbsize"),
+    (Permission::ReadAll, "keys *"),
+    (Permission::ReadAll, "keys [k]:*"),
+    (Permission::ReadAll, "randomkey"),
+    (Permission::ReadAll, "scan 0"),
+    (Permission::ReadAll, "scan 0 MATCH k:* MATCH *"),
 ];
 
-/// The same for the commands of collections and channels, with `; ` between them.
-const MORE: [(Needs, &str); 4] = [
-    (Needs::Token, "memory help; pubsub help; punsubscribe x; sunsubscribe x; unsubscribe x"),
-    (Needs::Channel, "psubscribe x; publish x y; spublish x y; ssubscribe x; subscribe x"),
+/// More examples, for collections and Pub/Sub, separated by `; `.
+const MORE: [(Permission, &str); 4] = [
+    (Permission::AnyToken, "memory help; pubsub help; punsubscribe x; sunsubscribe x; unsubscribe x"),
+    (Permission::Channel, "psubscribe x; publish x y; spublish x y; ssubscribe x; subscribe x"),
     (
-        Needs::Read,
+        Permission::Read,
         "memory usage k:1; hexists k:h a; hget k:h a; hgetall k:h; hkeys k:h; hlen k:h; hmget k:h a; hrandfield k:h; \
          hscan k:h 0; hstrlen k:h a; hvals k:h; lindex k:l 0; llen k:l; lpos k:l a; lrange k:l 0 1; scard k:s; sdiff k:s; \
          sinter k:s; sintercard 1 k:s; sismember k:s a; smembers k:s; smismember k:s a; sort_ro k:l; srandmember k:s; \
@@ -165,7 +165,7 @@ const MORE: [(Needs, &str); 4] = [
          georadiusbymember_ro k:g a 1 m; pfcount k:p; bitfield k:b get u8 0; bitfield_ro k:b get u8 0; dump k:b; restore k:b 0 x",
     ),
     (
-        Needs::Both,
+        Permission::ReadWrite,
         "rpush k:l a b c d; blmove k:l k:m left left 1; blmpop 1 1 k:l left; blpop k:l 1; brpop k:m 1; \
          lpush k:l a b c; brpoplpush k:l k:m 1; linsert k:l before a x; lmove k:l k:m left left; lmpop 1 k:m left; lpop k:l; \
          lpushx k:l a; lrem k:l 0 a; rpushx k:l a; lset k:l 0 b; ltrim k:l 0 9; rpop k:l; rpoplpush k:m k:l; \
@@ -180,44 +180,44 @@ const MORE: [(Needs, &str); 4] = [
     ),
 ];
 
-/// Returns what [`COMMANDS`] and [`MORE`] have.
-fn commands() -> impl Iterator<Item = (Needs, &'static str)> {
-    let more = MORE.into_iter().flat_map(|(needs, all)| all.split("; ").map(move |words| (needs, words)));
+/// Returns all examples of [`COMMANDS`] and [`MORE`].
+fn commands() -> impl Iterator<Item = (Permission, &'static str)> {
+    let more = MORE.into_iter().flat_map(|(permission, all)| all.split("; ").map(move |args| (permission, args)));
     COMMANDS.iter().copied().chain(more)
 }
 
-/// Rules that allow a command, and such that do not.
-fn rules(needs: Needs) -> (&'static [&'static str], &'static [&'static str]) {
-    match needs {
-        Needs::Nothing | Needs::Token => (&["metrics"], &[]),
-        Needs::Scripting => (&["read on default prefix k:"], &["metrics", "admin"]),
-        Needs::Channel => (
+/// Returns a set of rules that grants a permission, and individual rules that do not.
+fn rules(permission: Permission) -> (&'static [&'static str], &'static [&'static str]) {
+    match permission {
+        Permission::Public | Permission::AnyToken => (&["metrics"], &[]),
+        Permission::Scripting => (&["read on default prefix k:"], &["metrics", "admin"]),
+        Permission::Channel => (
             &["publish,subscribe on channels x"],
             &["publish,subscribe on channels y*", "read,write on *", "admin"],
         ),
-        Needs::Admin => (&["admin"], &["read,write on *", "metrics"]),
-        Needs::Read => {
+        Permission::Admin => (&["admin"], &["read,write on *", "metrics"]),
+        Permission::Read => {
             (&["read on default prefix k:"], &["write on *", "read on default prefix k:x", "admin"])
         }
-        Needs::Write => {
+        Permission::Write => {
             (&["write on default prefix k:"], &["read on *", "write on default prefix k:x", "admin"])
         }
-        Needs::Both => (
+        Permission::ReadWrite => (
             &["read on default prefix k:", "write on default prefix k:"],
             &["read on *", "write on *", "read,write on default prefix k:x", "admin"],
         ),
-        Needs::AnyNamespace => {
+        Permission::AnyNamespace => {
             (&["read,write on *"], &["read,write on default", "read on *", "write on *", "admin"])
         }
-        Needs::Locks => {
+        Permission::Locks => {
             (&["write on default prefix lock:"], &["read on *", "write on default prefix k:", "admin"])
         }
-        Needs::ReadAll => (&["read on default"], &["read,write on default prefix k:", "write on *", "admin"]),
+        Permission::ReadAll => (&["read on default"], &["read,write on default prefix k:", "write on *", "admin"]),
     }
 }
 
-/// Commands some of whose keys are out of reach of a token for `k:`.
-const STRAYING: &[&str] = &[
+/// Commands with at least one key outside the prefix `k:`.
+const OUTSIDE_PREFIX: &[&str] = &[
     "mget k:1 z",
     "mget z k:1",
     "del k:1 z",
@@ -239,93 +239,93 @@ const STRAYING: &[&str] = &[
     "scan 0 MATCH k*",
 ];
 
-/// Words of a command that show the token at their end.
-fn with_token(words: &str, token: &str) -> String {
-    let shows = words == "auth" || words.ends_with("default");
-    if shows { format!("{words} {token}") } else { words.to_owned() }
+/// Appends the token to commands that take one.
+fn with_token(args: &str, token: &str) -> String {
+    let takes_token = args == "auth" || args.ends_with("default");
+    if takes_token { format!("{args} {token}") } else { args.to_owned() }
 }
 
 /// The commands that are served, without their subcommands.
-async fn names(guarded: &Guarded) -> Vec<String> {
-    let list = guarded.redis(Guarded::root()).await.ask("COMMAND LIST").await;
+async fn names(secured: &AuthCluster) -> Vec<String> {
+    let list = secured.redis(AuthCluster::root()).await.call("COMMAND LIST").await;
     let names = list.trim_matches(['[', ']']).split(", ").map(|name| name.trim_matches('"'));
     names.filter(|name| !name.contains('|')).map(str::to_owned).collect()
 }
 
-async fn unauthenticated(guarded: &Guarded) -> Redis {
-    Redis::connect(guarded.cluster.servers[0].resp).await
+async fn unauthenticated(secured: &AuthCluster) -> Redis {
+    Redis::connect(secured.cluster.servers[0].resp).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_asks_for_the_right_token() {
-    let guarded = Guarded::single().await;
+async fn every_command_requires_its_permission() {
+    let secured = AuthCluster::single().await;
     let known: BTreeMap<&str, ()> =
-        commands().map(|(_, words)| (words.split(' ').next().unwrap(), ())).collect();
-    let named = names(&guarded).await;
+        commands().map(|(_, args)| (args.split(' ').next().unwrap(), ())).collect();
+    let named = names(&secured).await;
     assert_eq!(known.into_keys().collect::<Vec<_>>(), named, "left: this test, right: the server");
 
     let (mut calls, mut tokens) = ([0; 4], BTreeMap::new());
-    for (needs, words) in commands() {
-        let (right, wrong) = rules(needs);
-        let open = matches!(needs, Needs::Nothing);
+    for (permission, args) in commands() {
+        let (right, wrong) = rules(permission);
+        let open = matches!(permission, Permission::Public);
         // Without a token, then after a wrong one.
-        let mut redis = unauthenticated(&guarded).await;
+        let mut redis = unauthenticated(&secured).await;
         if !open {
-            assert_eq!(redis.ask(words).await, "-NOAUTH Authentication required.", "{words}");
-            let refused = redis.ask("AUTH qrt_1_wrong").await;
+            assert_eq!(redis.call(args).await, "-NOAUTH Authentication required.", "{args}");
+            let refused = redis.call("AUTH qrt_1_wrong").await;
             assert!(refused.starts_with("-WRONGPASS ") || refused.starts_with("-ERR too many"), "{refused}");
-            assert_eq!(redis.ask(words).await, "-NOAUTH Authentication required.", "{words}");
+            assert_eq!(redis.call(args).await, "-NOAUTH Authentication required.", "{args}");
         }
         calls[0] += 1;
         calls[1] += 1;
         for rule in wrong {
-            let mut redis = guarded.redis(&token(&guarded, &mut tokens, &[rule]).await).await;
-            let answer = redis.ask(words).await;
-            assert!(answer.starts_with("-NOPERM "), "{words} with {rule}: {answer}");
+            let mut redis = secured.redis(&token(&secured, &mut tokens, &[rule]).await).await;
+            let reply = redis.call(args).await;
+            assert!(reply.starts_with("-NOPERM "), "{args} with {rule}: {reply}");
             calls[2] += 1;
         }
-        let token = token(&guarded, &mut tokens, right).await;
-        for token in [token.as_str(), Guarded::root()] {
-            let mut redis = guarded.redis(token).await;
-            let answer = redis.ask(&with_token(words, token)).await;
-            let refused = ["-NOPERM", "-NOAUTH", "-WRONGPASS"].iter().any(|code| answer.starts_with(code));
-            assert!(!refused, "{words} with {right:?}: {answer}");
+        let token = token(&secured, &mut tokens, right).await;
+        for token in [token.as_str(), AuthCluster::root()] {
+            let mut redis = secured.redis(token).await;
+            let reply = redis.call(&with_token(args, token)).await;
+            let refused = ["-NOPERM", "-NOAUTH", "-WRONGPASS"].iter().any(|code| reply.starts_with(code));
+            assert!(!refused, "{args} with {right:?}: {reply}");
             calls[3] += 1;
         }
     }
     let [none, wrong, other, allowed] = calls;
-    tell(&format!(
+    report(&format!(
         "commands: {} of {}, {none} calls without a token, {wrong} after a wrong one, {other} with another scope, {allowed} allowed",
         commands().count(),
         named.len(),
     ));
-    guarded.stop().await;
+    secured.stop().await;
 }
 
-/// A token with these rules, made once.
-async fn token(guarded: &Guarded, made: &mut BTreeMap<Vec<String>, String>, rules: &[&str]) -> String {
+/// Returns a token with these rules, creating it on first use.
+async fn token(secured: &AuthCluster, cache: &mut BTreeMap<Vec<String>, String>, rules: &[&str]) -> String {
     let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
-    if let Some(token) = made.get(&rules) {
+    if let Some(token) = cache.get(&rules) {
         return token.clone();
     }
     let allow: Vec<&str> = rules.iter().map(String::as_str).collect();
-    let (_, token) = guarded.token(&format!("t{}", made.len()), &allow).await;
-    made.insert(rules, token.clone());
+    let (_, token) = secured.token(&format!("t{}", cache.len()), &allow).await;
+    cache.insert(rules, token.clone());
     token
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_key_of_a_command_is_looked_at() {
-    let guarded = Guarded::single().await;
-    let (_, token) = guarded.token("k", &["read,write on default prefix k:"]).await;
-    let mut redis = guarded.redis(&token).await;
-    for words in STRAYING {
-        let answer = redis.ask(words).await;
-        assert!(answer.starts_with("-NOPERM "), "{words}: {answer}");
-        redis.ask("MULTI").await;
-        let queued = redis.ask(words).await;
-        assert!(queued.starts_with("-"), "{words} in a transaction: {queued}");
-        redis.ask("DISCARD").await;
+async fn every_key_of_a_command_is_authorised() {
+    let secured = AuthCluster::single().await;
+    let (_, token) = secured.token("k", &["read,write on default prefix k:"]).await;
+    let mut redis = secured.redis(&token).await;
+    for args in OUTSIDE_PREFIX {
+        let reply = redis.call(args).await;
+        assert!(reply.starts_with("-NOPERM "), "{args}: {reply}");
+        redis.call("MULTI").await;
+        let queued = redis.call(args).await;
+        assert!(queued.starts_with("-"), "{args} in a transaction: {queued}");
+        redis.call("DISCARD").await;
     }
-    guarded.stop().await;
+    secured.stop().await;
 }

@@ -1,16 +1,16 @@
-//! Every endpoint the router has, without a token, with a wrong one, with one for something else, and with the right one.
+//! Calls every HTTP endpoint with no token, an invalid one, an insufficient one and a sufficient one.
 
 use quorate_http::{ENDPOINTS, RouteAccess};
 
-use super::tell;
-use crate::support::{Guarded, Reply};
+use super::report;
+use crate::support::{AuthCluster, HttpResponse};
 
-/// A token of the right form that nobody made.
+/// A well-formed token that does not exist.
 const WRONG: &str = "qrt_0000000000000001_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// A key; tokens for others are wrong.
+/// The key used in the example requests.
 const KEY: &str = "user:1";
 
-/// A path in place of a pattern, and the body of a call.
+/// Returns an example path and body for a route pattern.
 fn example(pattern: &str, method: &str) -> (String, &'static str) {
     let filled = pattern.replace("{ns}", "default").replace("{*key}", KEY).replace("{file}", "app.js");
     let filled = filled
@@ -46,7 +46,7 @@ fn example(pattern: &str, method: &str) -> (String, &'static str) {
     (filled, body)
 }
 
-/// Rules that allow a call, and such that do not.
+/// Returns a set of rules that allows a request, and individual rules that do not.
 fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'static str], Vec<&'static str>) {
     let reads = matches!(method, "GET" | "HEAD");
     match access {
@@ -70,13 +70,13 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
         RouteAccess::Keys if pattern.starts_with("/v1/locks") => {
             (&["write on default prefix lock:"], vec!["read on *", "write on default prefix user:", "admin"])
         }
-        // An empty key is refused to whoever may touch keys at all.
+        // Any caller with key permissions gets past authorisation, and then the empty key is rejected.
         RouteAccess::Keys if pattern.ends_with('/') => (&["read,write on *"], vec!["admin", "metrics"]),
         RouteAccess::Keys if reads => (
             &["read on default prefix user:"],
             vec!["write on *", "read on default prefix user:2", "admin", "metrics"],
         ),
-        // A sum tells what there was.
+        // The result of an increment reveals the old value.
         RouteAccess::Keys if method == "PATCH" => {
             (&["read on *", "write on default prefix user:"], vec!["read on *", "write on *", "admin"])
         }
@@ -87,19 +87,20 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
     }
 }
 
-/// Whether a reply refuses the call for want of a right: as a whole, or each operation of a batch or a pipeline.
-fn is_forbidden(reply: &Reply) -> bool {
-    let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+/// Returns whether a response denies permission, for the whole request or for every operation of a batch or
+/// pipeline.
+fn is_forbidden(response: &HttpResponse) -> bool {
+    let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let each = body["results"].as_array().or(body.as_array());
     let refuses = |result: &serde_json::Value| {
         result["status"] == 403 || result["error"].as_str().is_some_and(|error| error.starts_with("NOPERM "))
     };
-    reply.status == 403 || each.is_some_and(|results| !results.is_empty() && results.iter().all(refuses))
+    response.status == 403 || each.is_some_and(|results| !results.is_empty() && results.iter().all(refuses))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_endpoint_asks_for_the_right_token() {
-    let guarded = Guarded::single().await;
+async fn every_endpoint_requires_its_permission() {
+    let secured = AuthCluster::single().await;
     let (mut calls, mut made) = ([0; 4], 0);
     for (pattern, methods, access) in ENDPOINTS {
         for method in *methods {
@@ -107,8 +108,8 @@ async fn every_endpoint_asks_for_the_right_token() {
             let (path, body) = example(pattern, method);
             let open = matches!(access, RouteAccess::Open | RouteAccess::Health);
             for (at, token) in [None, Some(WRONG)].into_iter().enumerate() {
-                let status = guarded.call(token, method, &path, body).await.status;
-                // So many wrong tokens are told to wait, at times.
+                let status = secured.call(token, method, &path, body).await.status;
+                // Repeated authentication failures may be rate-limited.
                 let refused = status == 401 || at == 1 && status == 429;
                 assert_eq!(refused, !open, "{what} {token:?}: {status}");
                 calls[at] += 1;
@@ -116,24 +117,24 @@ async fn every_endpoint_asks_for_the_right_token() {
             let (right, wrong) = rules(*access, pattern, method);
             for rule in wrong {
                 made += 1;
-                let (id, token) = guarded.token(&format!("t{made}"), &[rule]).await;
-                let reply = guarded.call(Some(&token), method, &path, body).await;
-                assert!(is_forbidden(&reply), "{what} with {rule}: {reply:?}");
-                guarded.as_root("DELETE", &format!("/v1/tokens/{id}"), "").await.json(200);
+                let (id, token) = secured.token(&format!("t{made}"), &[rule]).await;
+                let response = secured.call(Some(&token), method, &path, body).await;
+                assert!(is_forbidden(&response), "{what} with {rule}: {response:?}");
+                secured.as_root("DELETE", &format!("/v1/tokens/{id}"), "").await.json(200);
                 calls[2] += 1;
             }
             made += 1;
-            let (_, token) = guarded.token(&format!("t{made}"), right).await;
-            for token in [token.as_str(), Guarded::root()] {
-                let reply = guarded.call(Some(token), method, &path, body).await;
-                assert!(!matches!(reply.status, 401 | 429) && !is_forbidden(&reply), "{what}: {reply:?}");
+            let (_, token) = secured.token(&format!("t{made}"), right).await;
+            for token in [token.as_str(), AuthCluster::root()] {
+                let response = secured.call(Some(token), method, &path, body).await;
+                assert!(!matches!(response.status, 401 | 429) && !is_forbidden(&response), "{what}: {response:?}");
                 calls[3] += 1;
             }
         }
     }
     let [none, wrong, other, right] = calls;
-    tell(&format!(
+    report(&format!(
         "endpoints: {none} calls without a token, {wrong} with a wrong one, {other} with another scope, {right} allowed"
     ));
-    guarded.stop().await;
+    secured.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Tokens: who may call what, over both protocols, and what becomes of tokens in a cluster.
+//! Authentication and authorisation over HTTP and RESP, and the token lifecycle in a cluster.
 
 mod commands;
 mod endpoints;
@@ -10,13 +10,13 @@ mod redis;
 
 use std::io::Write;
 
-/// Tells how much a test tried, whether it is captured or not.
-fn tell(text: &str) {
-    // A closed stderr is no reason to fail.
+/// Prints a test's summary to stderr, bypassing output capture.
+fn report(text: &str) {
+    // A closed stderr must not fail the test.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// The secret in `qrt_<id>_<secret>`, which is base64url and may have `_` itself.
+/// Returns the secret of `qrt_<id>_<secret>`. It is base64url, so it may contain `_`.
 fn secret_of(token: &str) -> &str {
     let secret = token.splitn(3, '_').nth(2).expect(token);
     assert_eq!(secret.len(), 43, "32 bytes: {token}");

@@ -1,11 +1,11 @@
-//! The cluster as shown and changed by one node that is all of it.
+//! The admin endpoints on a single-node cluster.
 
 use serde_json::json;
 
 use crate::support::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_is_shown() {
+async fn cluster_status_is_reported() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let view = client.get("/v1/cluster").await.json(200);
@@ -34,7 +34,7 @@ fn range_len(range: &serde_json::Value) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_there_is_unknown() {
+async fn unknown_groups_nodes_and_operations_are_404() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for group in ["7", "x", "-1", "4294967296", "%zz"] {
@@ -58,20 +58,20 @@ async fn bad_bodies_are_refused() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for body in ["", "{}", "[4]", r#"{"node":"4"}"#, r#"{"node":-1}"#, r#"{"node":4,"x":1}"#] {
-        client.post("/v1/cluster/groups/1/voters", body).await.refused(400, "bad-request");
-        client.post("/v1/cluster/groups/1/learners", body).await.refused(400, "bad-request");
-        client.send("PUT", "/v1/cluster/groups/1/leader", &[], body).await.refused(400, "bad-request");
+        client.post("/v1/cluster/groups/1/voters", body).await.not_applied(400, "bad-request");
+        client.post("/v1/cluster/groups/1/learners", body).await.not_applied(400, "bad-request");
+        client.send("PUT", "/v1/cluster/groups/1/leader", &[], body).await.not_applied(400, "bad-request");
     }
     for body in ["", r#"{"id":4}"#, r#"{"id":4,"http":"a","peer":"b","x":1}"#] {
-        client.post("/v1/cluster/members", body).await.refused(400, "bad-request");
+        client.post("/v1/cluster/members", body).await.not_applied(400, "bad-request");
     }
-    client.post("/v1/cluster/groups/1/voters?wait=5", r#"{"node":1}"#).await.refused(400, "bad-request");
-    client.post("/v1/cluster/groups/1/voters?wait=61s", r#"{"node":1}"#).await.refused(400, "bad-request");
+    client.post("/v1/cluster/groups/1/voters?wait=5", r#"{"node":1}"#).await.not_applied(400, "bad-request");
+    client.post("/v1/cluster/groups/1/voters?wait=61s", r#"{"node":1}"#).await.not_applied(400, "bad-request");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_taken_and_the_only_voter_is_kept() {
+async fn snapshot_succeeds_and_last_voter_cannot_be_removed() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("/v1/kv/default/s", r#"{"value":1}"#).await.json(201);
@@ -82,37 +82,37 @@ async fn a_snapshot_is_taken_and_the_only_voter_is_kept() {
         client.get("/v1/cluster/groups/1").await.json(200)["snapshot"].as_u64()
             >= taken["last_index"].as_u64()
     );
-    client.delete("/v1/cluster/groups/1/voters/1?wait=10s").await.refused(409, "would-lose-quorum");
+    client.delete("/v1/cluster/groups/1/voters/1?wait=10s").await.not_applied(409, "would-lose-quorum");
     cluster.stop().await;
 }
 
-/// Node 9 is admitted but never started, so its operation goes on and on.
+/// Node 9 is added but never started, so its operation never finishes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_takes_one_change_of_its_members_at_a_time() {
+async fn group_allows_one_membership_change_at_a_time() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let spec = r#"{"id":9,"http":"127.0.0.1:1","peer":"127.0.0.1:2"}"#;
     assert_eq!(client.post("/v1/cluster/members", spec).await.json(200)["state"], "admitted");
-    let begun = client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.json(202);
-    assert_eq!((&begun["kind"], &begun["state"]), (&json!("add-voter"), &json!("running")));
-    client.post("/v1/cluster/groups/1/learners", r#"{"node":9}"#).await.refused(409, "operation-running");
-    let shown = client.get(&format!("/v1/operations/{}", begun["id"].as_str().unwrap())).await.json(200);
+    let operation = client.post("/v1/cluster/groups/1/voters", r#"{"node":9}"#).await.json(202);
+    assert_eq!((&operation["kind"], &operation["state"]), (&json!("add-voter"), &json!("running")));
+    client.post("/v1/cluster/groups/1/learners", r#"{"node":9}"#).await.not_applied(409, "operation-running");
+    let shown = client.get(&format!("/v1/operations/{}", operation["id"].as_str().unwrap())).await.json(200);
     assert_eq!(shown["state"], "running");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_needs_an_id_and_addresses_of_its_own() {
+async fn new_member_needs_a_unique_id_and_addresses() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let own = client.get("/v1/cluster/members").await.json(200)["members"][0].clone();
     let spec = |id: u64, http: &str, peer: &str| json!({"id": id, "http": http, "peer": peer}).to_string();
     for bad in [spec(0, "h:1", "h:2"), spec(7, "h", "h:2"), spec(7, "h:1", "h:0"), spec(7, "h:1", "h:1")] {
-        client.post("/v1/cluster/members", &bad).await.refused(422, "invalid-value");
+        client.post("/v1/cluster/members", &bad).await.not_applied(422, "invalid-value");
     }
     let taken = own["peer"].as_str().unwrap();
-    client.post("/v1/cluster/members", &spec(1, "h:1", "h:2")).await.refused(409, "conflict");
-    client.post("/v1/cluster/members", &spec(7, "h:1", taken)).await.refused(409, "conflict");
+    client.post("/v1/cluster/members", &spec(1, "h:1", "h:2")).await.not_applied(409, "conflict");
+    client.post("/v1/cluster/members", &spec(7, "h:1", taken)).await.not_applied(409, "conflict");
     let after = client.get("/v1/cluster/members").await.json(200);
     assert_eq!(after["members"].as_array().unwrap().len(), 1, "{after}");
     cluster.stop().await;

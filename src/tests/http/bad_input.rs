@@ -1,4 +1,4 @@
-//! Input that makes no sense gets the documented error and changes nothing.
+//! Invalid input gets the documented error and changes nothing.
 
 use crate::support::Cluster;
 
@@ -24,11 +24,11 @@ async fn bad_bodies() {
         r#"{"value_b64":7}"#,
     ];
     for body in bodies {
-        client.put(PATH, body).await.refused(400, "bad-request");
+        client.put(PATH, body).await.not_applied(400, "bad-request");
     }
-    client.send("PUT", PATH, &[], b"{\"value\":\"\xff\"}".to_vec()).await.refused(400, "bad-request");
-    client.put(PATH, r#"{"value_b64":"?"}"#).await.refused(422, "invalid-value");
-    client.put(PATH, r#"{"value":"\ud800"}"#).await.refused(422, "invalid-value");
+    client.send("PUT", PATH, &[], b"{\"value\":\"\xff\"}".to_vec()).await.not_applied(400, "bad-request");
+    client.put(PATH, r#"{"value_b64":"?"}"#).await.not_applied(422, "invalid-value");
+    client.put(PATH, r#"{"value":"\ud800"}"#).await.not_applied(422, "invalid-value");
     for body in [
         r#"{"op":"pop"}"#,
         r#"{"op":"persist","key":null}"#,
@@ -38,19 +38,19 @@ async fn bad_bodies() {
         "[]",
         "x",
     ] {
-        client.patch(PATH, body).await.refused(400, "bad-request");
+        client.patch(PATH, body).await.not_applied(400, "bad-request");
     }
     for body in [r#"{"op":"incr","by":1.5}"#, r#"{"op":"incr","by":"1"}"#, r#"{"op":"append","value":{}}"#] {
-        client.patch(PATH, body).await.refused(422, "invalid-value");
+        client.patch(PATH, body).await.not_applied(422, "invalid-value");
     }
     let typed = client.send("PUT", PATH, &[("Content-Type", "text/xml")], r#"{"value":1}"#).await;
-    typed.refused(415, "media-type");
+    typed.not_applied(415, "media-type");
     client.get(PATH).await.problem(404, "miss");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_curl_sends_by_default_is_taken_for_json() {
+async fn curl_default_content_type_is_treated_as_json() {
     let cluster = Cluster::single().await;
     let curl = [("Content-Type", "application/x-www-form-urlencoded")];
     cluster.client(0).send("PUT", PATH, &curl, r#"{"value":1}"#).await.json(201);
@@ -65,9 +65,9 @@ async fn bad_keys() {
     for key in ["", "%", "%4", "a%zz", long.as_str()] {
         for view in ["kv", "raw"] {
             let path = format!("/v1/{view}/default/{key}");
-            client.put(&path, r#"{"value":1}"#).await.refused(400, "bad-key");
+            client.put(&path, r#"{"value":1}"#).await.not_applied(400, "bad-key");
             client.get(&path).await.problem(400, "bad-key");
-            client.delete(&path).await.refused(400, "bad-key");
+            client.delete(&path).await.not_applied(400, "bad-key");
         }
     }
     client.put(&format!("/v1/kv/default/{}", "k".repeat(1024)), r#"{"value":1}"#).await.json(201);
@@ -94,7 +94,7 @@ async fn bad_queries() {
     for query in queries {
         client.get(&format!("{PATH}?{query}")).await.problem(400, "bad-request");
     }
-    client.put(&format!("{PATH}?consistency=local"), r#"{"value":1}"#).await.refused(400, "bad-request");
+    client.put(&format!("{PATH}?consistency=local"), r#"{"value":1}"#).await.not_applied(400, "bad-request");
     client.get("/v1/cluster?x").await.problem(400, "bad-request");
     client.get("/readyz?verbose=perhaps").await.problem(400, "bad-request");
     client.send("GET", PATH, &[("X-Quorate-Route", "scenic")], "").await.problem(400, "bad-request");
@@ -102,7 +102,7 @@ async fn bad_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn paths_and_methods_that_are_not_served() {
+async fn unknown_paths_and_methods_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for path in ["/", "/v1", "/v1/kv", "/v1/kv/", "/v1/raw/default", "/v1/openapi", "/v2/kv/a/b", "//livez"] {
@@ -129,7 +129,7 @@ async fn paths_and_methods_that_are_not_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_id_is_kept_or_made() {
+async fn request_id_is_echoed_or_generated() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let kept = client.send("GET", PATH, &[("X-Request-Id", "trace-7")], "").await;

@@ -1,4 +1,4 @@
-//! Batches: order, statuses of their own, and bodies that make no sense.
+//! Batches: ordering, per-operation statuses and invalid bodies.
 
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ async fn each_operation_sees_those_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_and_odd_keys() {
+async fn batch_supports_conditions_and_binary_keys() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let first = run(client, json!([{"op": "set", "key_b64": "/w==", "value_b64": "AP8="}])).await;
@@ -59,7 +59,7 @@ async fn conditions_and_odd_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_operation_hinders_no_other() {
+async fn invalid_operation_does_not_affect_others() {
     let cluster = Cluster::single().await;
     let operations = json!([
         {"op": "set", "key": "a", "value": 1},
@@ -98,10 +98,10 @@ async fn a_bad_body_applies_nothing() {
         format!(r#"{{"operations":[{set}]"#),
     ];
     for body in bodies {
-        client.post("/v1/batch", &body).await.refused(400, "bad-request");
+        client.post("/v1/batch", &body).await.not_applied(400, "bad-request");
     }
     let many = vec![set; 1001].join(",");
-    client.post("/v1/batch", &format!(r#"{{"operations":[{many}]}}"#)).await.refused(413, "too-large");
+    client.post("/v1/batch", &format!(r#"{{"operations":[{many}]}}"#)).await.not_applied(413, "too-large");
     client.get("/v1/kv/default/a").await.problem(404, "miss");
     assert!(run(client, json!([])).await.is_empty());
     cluster.stop().await;

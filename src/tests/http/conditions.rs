@@ -1,4 +1,4 @@
-//! Writes and reads under a condition.
+//! Conditional requests with `If-Match` and `If-None-Match`.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use crate::support::{Client, Cluster};
 
 const PATH: &str = "/v1/kv/default/c";
 
-async fn put(client: &Client, name: &str, value: &str) -> crate::support::Reply {
+async fn put(client: &Client, name: &str, value: &str) -> crate::support::HttpResponse {
     client.send("PUT", PATH, &[(name, value)], r#"{"value":"x"}"#).await
 }
 
@@ -17,47 +17,47 @@ async fn create_only() {
     let created = put(client, "If-None-Match", "*").await;
     created.json(201);
     let refused = put(client, "If-None-Match", "*").await;
-    let problem = refused.refused(412, "version-mismatch");
+    let problem = refused.not_applied(412, "version-mismatch");
     assert_eq!(refused.header("etag"), created.header("etag"));
     assert_eq!(problem["current_version"], created.json(201)["version"]);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replace_just_that_version() {
+async fn put_with_if_match_requires_that_version() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    put(client, "If-Match", "\"1\"").await.refused(412, "version-mismatch");
-    put(client, "If-Match", "*").await.refused(412, "version-mismatch");
+    put(client, "If-Match", "\"1\"").await.not_applied(412, "version-mismatch");
+    put(client, "If-Match", "*").await.not_applied(412, "version-mismatch");
     client.get(PATH).await.problem(404, "miss");
 
     let first = client.put(PATH, r#"{"value":1}"#).await;
     put(client, "If-Match", first.header("etag")).await.json(200);
     let stale = put(client, "If-Match", first.header("etag")).await;
-    stale.refused(412, "version-mismatch");
+    stale.not_applied(412, "version-mismatch");
     assert_eq!(stale.header("etag"), client.get(PATH).await.header("etag"));
     put(client, "If-Match", "*").await.json(200);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn change_and_delete_just_that_version() {
+async fn patch_and_delete_with_if_match_require_that_version() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let tag = client.put(PATH, r#"{"value":1}"#).await.header("etag").to_owned();
     let wrong = [("If-Match", "\"0\"")];
-    client.send("PATCH", PATH, &wrong, r#"{"op":"incr"}"#).await.refused(412, "version-mismatch");
-    client.send("DELETE", PATH, &wrong, "").await.refused(412, "version-mismatch");
+    client.send("PATCH", PATH, &wrong, r#"{"op":"incr"}"#).await.not_applied(412, "version-mismatch");
+    client.send("DELETE", PATH, &wrong, "").await.not_applied(412, "version-mismatch");
     let next = client.send("PATCH", PATH, &[("If-Match", tag.as_str())], r#"{"op":"incr"}"#).await;
     assert_eq!(next.json(200)["value"], 2);
     let right = [("If-Match", next.header("etag"))];
     assert_eq!(client.send("DELETE", PATH, &right, "").await.json(200)["deleted"], true);
-    client.send("DELETE", "/v1/raw/default/c", &right, "").await.refused(412, "version-mismatch");
+    client.send("DELETE", "/v1/raw/default/c", &right, "").await.not_applied(412, "version-mismatch");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_has_the_version_gets_304() {
+async fn get_with_current_etag_is_304() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let tag = client.put(PATH, r#"{"value":1}"#).await.header("etag").to_owned();
@@ -75,19 +75,20 @@ async fn a_reader_that_has_the_version_gets_304() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_that_make_no_sense_change_nothing() {
+async fn invalid_conditions_change_nothing() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for (name, value) in [("If-Match", "1"), ("If-None-Match", "\"1\"")] {
-        put(client, name, value).await.refused(400, "bad-request");
+        put(client, name, value).await.not_applied(400, "bad-request");
     }
-    // Well-formed tags that are none of ours match nothing (RFC 9110, section 13.1.1: strong comparison).
+    // Well-formed tags that this server did not generate never match (RFC 9110, section 13.1.1: strong
+    // comparison).
     for foreign in ["W/\"1\"", "\"a\""] {
-        put(client, "If-Match", foreign).await.refused(412, "version-mismatch");
+        put(client, "If-Match", foreign).await.not_applied(412, "version-mismatch");
     }
     let both = [("If-Match", "\"1\""), ("If-None-Match", "*")];
-    client.send("PUT", PATH, &both, r#"{"value":1}"#).await.refused(400, "bad-request");
-    client.send("DELETE", PATH, &[("If-None-Match", "*")], "").await.refused(400, "bad-request");
+    client.send("PUT", PATH, &both, r#"{"value":1}"#).await.not_applied(400, "bad-request");
+    client.send("DELETE", PATH, &[("If-None-Match", "*")], "").await.not_applied(400, "bad-request");
     let read = client.send("GET", PATH, &[("If-None-Match", "1")], "").await;
     assert_eq!(read.problem(400, "bad-request").get("outcome"), None);
     client.get(PATH).await.problem(404, "miss");

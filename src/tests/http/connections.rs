@@ -1,4 +1,4 @@
-//! What comes over the wire besides requests that make sense.
+//! Connection handling: malformed requests, pipelining and shutdown.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::support::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_are_no_request_end_the_connection_only() {
+async fn malformed_request_closes_only_its_connection() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let long = format!("GET /{} HTTP/1.1\r\nHost: localhost\r\n\r\n", "x".repeat(200 << 10));
@@ -32,7 +32,7 @@ async fn bytes_that_are_no_request_end_the_connection_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unusual_targets_are_answered() {
+async fn unusual_request_targets_are_404() {
     let cluster = Cluster::single().await;
     let targets = [
         ("OPTIONS", "*"),
@@ -54,7 +54,7 @@ async fn unusual_targets_are_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_on_one_connection_are_answered_in_order() {
+async fn pipelined_responses_are_in_order() {
     let cluster = Cluster::single().await;
     let two = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\nGET /v1/none HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let reply = cluster.client(0).raw(two.as_bytes()).await;
@@ -64,7 +64,7 @@ async fn requests_on_one_connection_are_answered_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_waits_for_requests_under_way_and_not_for_idle_connections() {
+async fn shutdown_waits_for_in_flight_requests_but_not_idle_connections() {
     let mut cluster = Cluster::single().await;
     let server = cluster.servers.remove(0);
     let mut idle = TcpStream::connect(server.http).await.unwrap();

@@ -1,13 +1,13 @@
-//! Pages of other sites, which reach a node through the browser of whoever looks at them.
+//! Protection against CSRF and DNS rebinding.
 
 use quorate_common::config::Config;
 
-use crate::support::{Cluster, Guarded};
+use crate::support::{Cluster, AuthCluster};
 
 const PATH: &str = "/v1/kv/default/b";
-/// What a form or a script of any page may have a browser send without asking first.
+/// A request body that any page can make a browser send without a CORS preflight.
 const SIMPLE: &str = r#"{"operations":[{"op":"set","key":"b","value":1}]}"#;
-/// Changes of every kind.
+/// A sample of write endpoints.
 const CHANGES: [(&str, &str); 7] = [
     ("POST", "/v1/batch"),
     ("DELETE", PATH),
@@ -19,18 +19,18 @@ const CHANGES: [(&str, &str); 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_of_another_site_changes_nothing() {
+async fn cross_site_writes_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for site in ["cross-site", "same-site", "new-word"] {
         let headers = [("sec-fetch-site", site)];
-        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.refused(403, "forbidden");
-        client.send("POST", "/v1/cluster/groups/1/snapshot", &headers, "").await.refused(403, "forbidden");
+        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.not_applied(403, "forbidden");
+        client.send("POST", "/v1/cluster/groups/1/snapshot", &headers, "").await.not_applied(403, "forbidden");
         assert_eq!(client.send("GET", "/livez", &headers, "").await.status, 200);
     }
     for origin in ["http://evil.example", "https://127.0.0.1:1", "http://127.0.0.1", "null", ""] {
         for (method, path) in CHANGES {
-            client.send(method, path, &[("origin", origin)], SIMPLE).await.refused(403, "forbidden");
+            client.send(method, path, &[("origin", origin)], SIMPLE).await.not_applied(403, "forbidden");
         }
     }
     client.get(PATH).await.problem(404, "miss");
@@ -44,7 +44,7 @@ async fn a_page_of_another_site_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_answers_to_its_own_names_only() {
+async fn unknown_hostnames_are_rejected() {
     let configure = |config: &mut Config| {
         config.advertise_http = Some("node-1.example:7070".into());
         config.allowed_hosts = vec!["*.corp.example".into()];
@@ -56,8 +56,8 @@ async fn a_node_answers_to_its_own_names_only() {
         for path in [PATH, "/v1/cluster", "/metrics", "/console"] {
             client.send("GET", path, &headers, "").await.problem(421, "misdirected");
         }
-        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.refused(421, "misdirected");
-        // A probe may ask by any name.
+        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.not_applied(421, "misdirected");
+        // Health probes may use any hostname.
         assert_eq!(client.send("GET", "/livez", &headers, "").await.status, 200);
         assert_eq!(client.send("GET", "/readyz", &headers, "").await.status, 200);
     }
@@ -69,14 +69,14 @@ async fn a_node_answers_to_its_own_names_only() {
     cluster.stop().await;
 }
 
-/// A page by another name has no token: there is nothing to keep from it, and nobody has to list names.
+/// A DNS rebinding attacker has no token, so hostnames need not be configured.
 #[tokio::test(flavor = "multi_thread")]
-async fn where_tokens_are_asked_for_any_name_will_do() {
-    let guarded = Guarded::single().await;
-    let bearer = format!("Bearer {}", Guarded::root());
-    let client = guarded.cluster.client(0);
+async fn any_hostname_is_allowed_with_authentication() {
+    let secured = AuthCluster::single().await;
+    let bearer = format!("Bearer {}", AuthCluster::root());
+    let client = secured.cluster.client(0);
     let host = ("host", "any.example");
     client.send("GET", PATH, &[host, ("authorization", &bearer)], "").await.problem(404, "miss");
     client.send("GET", PATH, &[host], "").await.problem(401, "unauthenticated");
-    guarded.stop().await;
+    secured.stop().await;
 }

@@ -1,16 +1,17 @@
-//! Nodes without a quorum: clear errors, honest outcomes, and only local reads.
+//! Behaviour without a quorum: clear errors, accurate write outcomes, and only local reads.
 
 use serde_json::Value;
 
-use crate::support::{Cluster, Reply, Server, eventually};
+use crate::support::{Cluster, HttpResponse, Server, eventually};
 
-/// A cluster of three whose first node is left alone, a follower everywhere, with a key it holds.
-async fn alone() -> (Cluster, &'static str) {
+/// Starts three nodes, writes a key, and kills all but the first node, which is a follower in every data
+/// group.
+async fn without_quorum() -> (Cluster, &'static str) {
     let mut cluster = Cluster::of(3).await;
     let path = "/v1/kv/default/f";
     cluster.client(0).put(path, r#"{"value":"before"}"#).await.json(201);
     eventually("the replica has the key", async || {
-        // With a bound: from then on the replica can state one.
+        // Once a read with `max_staleness` succeeds, the replica can report its staleness.
         let reply = cluster.client(0).get(&format!("{path}?consistency=local&max_staleness=24h")).await;
         (reply.status == 200).then_some(())
     })
@@ -25,7 +26,7 @@ async fn alone() -> (Cluster, &'static str) {
 
 /// A 503 `no-leader` or a 504 `timeout`, whichever came first.
 #[track_caller]
-fn unavailable(reply: &Reply) -> Value {
+fn unavailable(reply: &HttpResponse) -> Value {
     match reply.status {
         503 => {
             reply.header("retry-after").parse::<u64>().unwrap();
@@ -36,25 +37,25 @@ fn unavailable(reply: &Reply) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_without_a_quorum_says_what_became_of_it() {
-    let (cluster, path) = alone().await;
+async fn write_without_quorum_reports_its_outcome() {
+    let (cluster, path) = without_quorum().await;
     let client = cluster.client(0);
     let problem = unavailable(&client.put(&format!("{path}?timeout=500ms"), r#"{"value":"after"}"#).await);
     assert!(["not_applied", "unknown"].contains(&problem["outcome"].as_str().unwrap()), "{problem}");
 
-    // Once the node knows that there is no leader it refuses at once, and for certain.
+    // Once the node knows that there is no leader, it fails immediately with `not_applied`.
     let certain = eventually("the node knows there is no leader", async || {
         let reply = client.put(&format!("{path}?timeout=500ms"), r#"{"value":"after"}"#).await;
         (reply.status == 503).then_some(reply)
     })
     .await;
-    certain.refused(503, "no-leader");
+    certain.not_applied(503, "no-leader");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_local_reads_are_served_without_a_quorum() {
-    let (cluster, path) = alone().await;
+    let (cluster, path) = without_quorum().await;
     let client = cluster.client(0);
     let problem = unavailable(&client.get(&format!("{path}?timeout=500ms")).await);
     assert!(problem.get("outcome").is_none(), "a read has no outcome: {problem}");
@@ -72,8 +73,8 @@ async fn only_local_reads_are_served_without_a_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_tells_alive_from_ready() {
-    let (cluster, _) = alone().await;
+async fn node_without_quorum_is_live_but_not_ready() {
+    let (cluster, _) = without_quorum().await;
     let client = cluster.client(0);
     assert_eq!(client.get("/livez").await.status, 200);
     let unready = eventually("the node is not ready", async || {
@@ -86,8 +87,8 @@ async fn health_tells_alive_from_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_without_a_quorum_fails_each_operation_by_itself() {
-    let (cluster, _) = alone().await;
+async fn batch_without_quorum_fails_each_operation() {
+    let (cluster, _) = without_quorum().await;
     let body = r#"{"operations":[{"op":"set","key":"f","value":1},{"op":"get","key":"f"}]}"#;
     let reply = cluster.client(0).post("/v1/batch?timeout=500ms", body).await.json(200);
     for (result, is_write) in reply["results"].as_array().unwrap().iter().zip([true, false]) {
@@ -98,17 +99,17 @@ async fn a_batch_without_a_quorum_fails_each_operation_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_too_many_is_not_removed() {
+async fn voter_removal_that_would_lose_quorum_is_rejected() {
     let mut cluster = Cluster::of(3).await;
     cluster.servers.remove(2).kill();
     let client = cluster.client(0);
-    eventually("the leader misses node 3", async || {
+    eventually("the leader reports node 3 as unhealthy", async || {
         let group = client.get("/v1/cluster/groups/1").await.json(200);
         let missed = |replica: &Value| replica["node"] == 3 && replica["healthy"] == false;
         group["replicas"].as_array().unwrap().iter().any(missed).then_some(())
     })
     .await;
-    client.delete("/v1/cluster/groups/1/voters/2").await.refused(409, "would-lose-quorum");
+    client.delete("/v1/cluster/groups/1/voters/2").await.not_applied(409, "would-lose-quorum");
     let group = client.get("/v1/cluster/groups/1").await.json(200);
     assert_eq!(group["voters"].as_array().unwrap().len(), 3, "{group}");
     cluster.stop().await;

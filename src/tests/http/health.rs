@@ -1,4 +1,4 @@
-//! Health, figures, and a node that is not part of a cluster yet.
+//! Health checks, metrics, and a node that has not joined a cluster yet.
 
 use serde_json::json;
 
@@ -8,13 +8,13 @@ use quorate_node::Starting;
 use crate::support::{Client, Cluster, Server, eventually, fresh_config};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ready_node_says_so() {
+async fn node_is_ready_until_it_drains() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     assert_eq!(client.get("/livez").await.status, 200);
     assert_eq!(client.get("/console").await.header("content-type"), "text/html; charset=utf-8");
     client.get("/console/none.js").await.problem(404, "not-found");
-    client.post("/console", "").await.refused(405, "method-not-allowed");
+    client.post("/console", "").await.not_applied(405, "method-not-allowed");
     assert_eq!(client.get("/readyz").await.status, 200);
     let view = client.get("/readyz?verbose").await.json(200);
     assert_eq!(view["ready"], true);
@@ -28,7 +28,7 @@ async fn a_ready_node_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_are_prometheus_text() {
+async fn metrics_use_the_prometheus_text_format() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("/v1/kv/default/m", r#"{"value":1}"#).await.json(201);
@@ -49,7 +49,7 @@ async fn figures_are_prometheus_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_cluster_is_alive_but_serves_nothing_until_told_to_form_one() {
+async fn node_is_live_but_not_ready_until_bootstrapped() {
     let server = Server::start(fresh_config(1)).await.unwrap();
     let client = &server.client;
     assert_eq!(client.get("/livez").await.status, 200);
@@ -57,14 +57,14 @@ async fn a_node_without_a_cluster_is_alive_but_serves_nothing_until_told_to_form
     client.get("/readyz").await.problem(503, "not-ready");
     assert_eq!(client.get("/readyz?verbose").await.json(503)["ready"], false);
     let refused = client.put("/v1/kv/default/a", r#"{"value":1}"#).await;
-    refused.refused(503, "not-ready");
+    refused.not_applied(503, "not-ready");
     refused.header("retry-after").parse::<u64>().unwrap();
     for path in
         ["/v1/kv/default/a", "/v1/raw/default/a", "/v1/cluster", "/v1/cluster/members", "/v1/cluster/groups"]
     {
         client.get(path).await.problem(503, "not-ready");
     }
-    client.post("/v1/cluster/init", "{\"pears\":[]}").await.refused(400, "bad-request");
+    client.post("/v1/cluster/init", "{\"pears\":[]}").await.not_applied(400, "bad-request");
 
     let formed = client.post("/v1/cluster/init", "").await.json(200);
     assert_eq!(formed["created"], true);
@@ -75,9 +75,9 @@ async fn a_node_without_a_cluster_is_alive_but_serves_nothing_until_told_to_form
     server.stop().await;
 }
 
-/// The listener is up before the stores are opened; this node never gets as far as that.
+/// The listener starts before the stores are opened. This test delays opening them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_starting_node_is_alive_says_how_far_it_is_and_refuses_everything_else() {
+async fn starting_node_reports_progress_and_rejects_requests() {
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let client = Client::new(listener.local_addr().unwrap());
     let starting = Starting::new();
@@ -92,8 +92,8 @@ async fn a_starting_node_is_alive_says_how_far_it_is_and_refuses_everything_else
     for path in ["/v1/kv/default/a", "/v1/cluster", "/metrics", "/nothing"] {
         client.get(path).await.problem(503, "not-ready");
     }
-    client.put("/v1/kv/default/a", r#"{"value":1}"#).await.refused(503, "not-ready");
-    client.post("/v1/batch", "{}").await.refused(503, "not-ready");
+    client.put("/v1/kv/default/a", r#"{"value":1}"#).await.not_applied(503, "not-ready");
+    client.post("/v1/batch", "{}").await.not_applied(503, "not-ready");
 
     // On the same connections, once the node has started.
     let dir = tempfile::tempdir().unwrap();

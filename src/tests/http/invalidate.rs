@@ -1,13 +1,13 @@
-//! Tags and prefixes that make many keys disappear, and requests that come again.
+//! Invalidation by tag and prefix, idempotency keys, and negative caching.
 
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
 
-const NAME: &str = "Idempotency-Key";
+const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_a_tag_or_a_prefix_is_gone_at_once() {
+async fn invalidation_by_tag_or_prefix_is_immediate() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
     for (key, tags) in [("user:1", json!(["a", "b"])), ("user:2", json!(["b"])), ("team:1", json!([]))] {
@@ -21,7 +21,7 @@ async fn what_has_a_tag_or_a_prefix_is_gone_at_once() {
     client.post("/v1/invalidate", &json!({ "tags": ["a"] }).to_string()).await.json(200);
     other.get("/v1/kv/default/user:1").await.problem(404, "miss");
     other.get("/v1/kv/default/user:2").await.json(200);
-    // A key that is written again is there again.
+    // An invalidated key can be written again.
     client.put("/v1/kv/default/user:1", &json!({ "value": 1 }).to_string()).await.json(201);
     client.post("/v1/invalidate", &json!({ "prefix": "user:" }).to_string()).await.json(200);
     other.get("/v1/kv/default/user:1").await.problem(404, "miss");
@@ -31,53 +31,53 @@ async fn what_has_a_tag_or_a_prefix_is_gone_at_once() {
         let namespaces = client.get("/v1/namespaces").await.json(200);
         (namespaces["namespaces"][0]["keys"] == 1).then_some(())
     };
-    eventually("the memory is given back", freed).await;
+    eventually("the memory is freed", freed).await;
     for wrong in
         [json!({}), json!({ "tags": [] }), json!({ "tag": "a" }), json!({ "prefix": null, "tags": 1 })]
     {
-        client.post("/v1/invalidate", &wrong.to_string()).await.refused(400, "bad-request");
+        client.post("/v1/invalidate", &wrong.to_string()).await.not_applied(400, "bad-request");
     }
-    client.post("/v1/invalidate", &json!({ "tags": [""] }).to_string()).await.refused(422, "invalid-value");
+    client.post("/v1/invalidate", &json!({ "tags": [""] }).to_string()).await.not_applied(422, "invalid-value");
     client
         .post("/v1/invalidate", &json!({ "ns": "x", "tags": ["a"] }).to_string())
         .await
-        .refused(404, "unknown-namespace");
+        .not_applied(404, "unknown-namespace");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_comes_again_gets_the_first_answer() {
+async fn retry_with_idempotency_key_returns_the_original_response() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
-    let (path, named) = ("/v1/kv/default/hits", [(NAME, "\"a1\"")]);
+    let (path, named) = ("/v1/kv/default/hits", [(IDEMPOTENCY_KEY, "\"a1\"")]);
     let incr = r#"{"op":"incr","init":0}"#;
     let first = client.send("PATCH", path, &named, incr).await.json(200);
     assert_eq!(first["value"], 1);
-    let again = other.send("PATCH", path, &[(NAME, "a1")], incr).await.json(200);
+    let again = other.send("PATCH", path, &[(IDEMPOTENCY_KEY, "a1")], incr).await.json(200);
     assert_eq!((&again["value"], &again["version"]), (&first["value"], &first["version"]));
-    client.send("PATCH", path, &named, r#"{"op":"incr","by":2}"#).await.refused(422, "invalid-value");
+    client.send("PATCH", path, &named, r#"{"op":"incr","by":2}"#).await.not_applied(422, "invalid-value");
     let txn = r#"{"compare":[{"key":"hits","present":true}],"then":[{"op":"incr","key":"hits"}]}"#;
-    let done = client.send("POST", "/v1/txn", &[(NAME, "a2")], txn).await.json(200);
+    let done = client.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200);
     assert_eq!(done["results"][0]["value"], 2);
-    assert_eq!(other.send("POST", "/v1/txn", &[(NAME, "a2")], txn).await.json(200)["results"][0]["value"], 2);
+    assert_eq!(other.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200)["results"][0]["value"], 2);
     assert_eq!(client.get(path).await.json(200)["value"], 2);
     for path in ["/v1/batch", "/v1/redis"] {
-        client.send("POST", path, &named, r#"{"operations":[]}"#).await.refused(400, "bad-request");
+        client.send("POST", path, &named, r#"{"operations":[]}"#).await.not_applied(400, "bad-request");
     }
     let long = "x".repeat(300);
-    client.send("PATCH", path, &[(NAME, &long)], incr).await.refused(400, "bad-request");
+    client.send("PATCH", path, &[(IDEMPOTENCY_KEY, &long)], incr).await.not_applied(400, "bad-request");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_is_known_to_be_absent_for_a_while() {
+async fn absent_key_is_negatively_cached() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     let (path, fill) = ("/v1/kv/default/user:9", "/v1/kv/default/user:9?fill=30s");
     let token = client.get(fill).await.header("X-Quorate-Fill").to_owned();
     let absent = r#"{"absent":true,"ttl_ms":60000}"#;
-    let noted = client.send("PUT", path, &[("X-Quorate-Fill", &token)], absent).await;
-    assert_eq!(noted.status, 204);
+    let marked_absent = client.send("PUT", path, &[("X-Quorate-Fill", &token)], absent).await;
+    assert_eq!(marked_absent.status, 204);
     let missed = cluster.client(1).get(fill).await;
     missed.problem(404, "miss");
     assert_eq!(missed.header("cache-status"), "quorate; hit; detail=absent");
@@ -88,7 +88,7 @@ async fn a_key_is_known_to_be_absent_for_a_while() {
     let due = client.get(&format!("{fill}&refresh=30s")).await;
     assert!(due.json(200)["value"] == 1 && due.headers.contains_key("x-quorate-fill"));
     for wrong in [r#"{"absent":true}"#, r#"{"absent":false}"#, r#"{"absent":true,"value":1,"ttl_ms":1}"#] {
-        client.put(path, wrong).await.refused(400, "bad-request");
+        client.put(path, wrong).await.not_applied(400, "bad-request");
     }
     assert_eq!(client.get(path).await.json(200)["value"], 1);
     cluster.stop().await;
@@ -115,7 +115,7 @@ async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
         "eval redis.call('append',KEYS[1],0)redis.call('expire',KEYS[1],100) 1 k",
     ] {
         write().await;
-        let reply = redis.ask(command).await;
+        let reply = redis.call(command).await;
         assert!(!reply.starts_with('-'), "{command}: {reply}");
         assert_eq!(tags().await, json!(["t"]), "{command}");
     }
@@ -127,10 +127,10 @@ async fn edits_of_a_value_or_its_expiry_keep_its_tags() {
     }
     // This is the request that the console sends for an edited value.
     let (version, raw) = (write().await, "/v1/raw/default/k?ttl=90s&keep_tags=true");
-    client.send("PUT", raw, &[], "2").await.refused(412, "version-mismatch");
+    client.send("PUT", raw, &[], "2").await.not_applied(412, "version-mismatch");
     client.send("PUT", raw, &[("If-Match", &version)], "2").await.json(200);
     assert_eq!(tags().await, json!(["t"]));
-    client.send("PUT", raw, &[("If-Match", &version)], "3").await.refused(412, "version-mismatch");
+    client.send("PUT", raw, &[("If-Match", &version)], "3").await.not_applied(412, "version-mismatch");
     client.post("/v1/invalidate", r#"{"tags":["t"]}"#).await.json(200);
     client.get(path).await.problem(404, "miss");
 }

@@ -57,7 +57,7 @@ async fn a_missing_key_is_a_miss() {
         assert_eq!(miss.header("x-quorate-consistency"), "linearizable");
     }
     client.get("/v1/kv/nowhere/a").await.problem(404, "unknown-namespace");
-    client.put("/v1/kv/nowhere/a", r#"{"value":1}"#).await.refused(404, "unknown-namespace");
+    client.put("/v1/kv/nowhere/a", r#"{"value":1}"#).await.not_applied(404, "unknown-namespace");
     cluster.stop().await;
 }
 
@@ -79,7 +79,7 @@ async fn head_is_get_without_the_body() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_json_value_comes_back_as_it_was() {
+async fn json_values_round_trip() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let values = [
@@ -110,11 +110,11 @@ async fn every_json_value_comes_back_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn numbers_count_and_texts_grow() {
+async fn incr_and_append() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let path = "/v1/kv/default/n";
-    client.patch(path, r#"{"op":"incr"}"#).await.refused(404, "miss");
+    client.patch(path, r#"{"op":"incr"}"#).await.not_applied(404, "miss");
     let made = client.patch(path, r#"{"op":"incr","by":5,"init":10}"#).await;
     assert_eq!(
         (made.json(200)["value"].clone(), made.json(200)["created"].clone()),
@@ -125,9 +125,9 @@ async fn numbers_count_and_texts_grow() {
     assert_eq!(client.get(path).await.json(200)["version"], client.get(path).await.json(200)["version"]);
 
     client.put(path, &format!("{{\"value\":{}}}", i64::MAX)).await.json(200);
-    client.patch(path, r#"{"op":"incr"}"#).await.refused(422, "invalid-value");
+    client.patch(path, r#"{"op":"incr"}"#).await.not_applied(422, "invalid-value");
     client.put(path, r#"{"value":"word"}"#).await.json(200);
-    client.patch(path, r#"{"op":"incr"}"#).await.refused(422, "not-a-number");
+    client.patch(path, r#"{"op":"incr"}"#).await.not_applied(422, "not-a-number");
 
     let text = "/v1/kv/default/t";
     assert_eq!(client.patch(text, r#"{"op":"append","value":"ab"}"#).await.json(200)["len"], 2);
@@ -136,7 +136,7 @@ async fn numbers_count_and_texts_grow() {
     client.patch(text, r#"{"op":"append","value_b64":"/w=="}"#).await.json(200);
     assert_eq!(client.get(text).await.json(200)["value_b64"], "YWJj/w==");
     client.put(text, r#"{"value":[1]}"#).await.json(200);
-    client.patch(text, r#"{"op":"append","value":"x"}"#).await.refused(422, "invalid-value");
+    client.patch(text, r#"{"op":"append","value":"x"}"#).await.not_applied(422, "invalid-value");
     cluster.stop().await;
 }
 
@@ -171,7 +171,7 @@ async fn keys_are_bytes_and_never_normalised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_is_as_fresh_as_asked() {
+async fn reads_use_the_requested_consistency() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("/v1/kv/default/c", r#"{"value":1}"#).await.json(201);

@@ -1,4 +1,4 @@
-//! Past a bound the client gets a clear error, however it sends too much.
+//! Exceeding a size, time or memory limit gives a clear error.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -14,27 +14,27 @@ async fn small() -> Cluster {
     Cluster::single_with(|config| config.value_max = VALUE_MAX).await
 }
 
-/// A body that does not say how long it is.
+/// Returns a chunked body without `Content-Length`.
 fn chunked(chunks: usize) -> Body {
     let chunk = Bytes::from(vec![b'x'; 64 << 10]);
     Body::from_stream(stream::iter((0..chunks).map(move |_| Ok::<_, std::io::Error>(chunk.clone()))))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_up_to_the_limit_are_taken_and_no_longer_ones() {
+async fn value_size_limit_is_enforced() {
     let cluster = small().await;
     let client = cluster.client(0);
     let fits = "x".repeat(VALUE_MAX);
     client.put(RAW, &fits).await.json(201);
     client.put(JSON, &format!("{{\"value\":\"{fits}\"}}")).await.json(200);
     let before = client.get(JSON).await.header("etag").to_owned();
-    client.put(RAW, &format!("{fits}x")).await.refused(413, "too-large");
-    client.put(JSON, &format!("{{\"value\":\"{fits}x\"}}")).await.refused(413, "too-large");
+    client.put(RAW, &format!("{fits}x")).await.not_applied(413, "too-large");
+    client.put(JSON, &format!("{{\"value\":\"{fits}x\"}}")).await.not_applied(413, "too-large");
     client
         .patch(JSON, &format!("{{\"op\":\"append\",\"value\":\"{fits}x\"}}"))
         .await
-        .refused(413, "too-large");
-    client.patch(JSON, r#"{"op":"append","value":"x"}"#).await.refused(413, "too-large");
+        .not_applied(413, "too-large");
+    client.patch(JSON, r#"{"op":"append","value":"x"}"#).await.not_applied(413, "too-large");
     assert_eq!(client.get(JSON).await.header("etag"), before);
     let escaped = "\\u0001".repeat(VALUE_MAX);
     client.put(JSON, &format!("{{\"value\":\"{escaped}\"}}")).await.json(200);
@@ -42,21 +42,21 @@ async fn values_up_to_the_limit_are_taken_and_no_longer_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_sends_far_too_much_still_sees_why_it_is_refused() {
+async fn oversized_upload_still_receives_the_error_response() {
     let cluster = small().await;
     let client = cluster.client(0);
     for path in [RAW, JSON] {
-        client.send("PUT", path, &[], vec![b'x'; 8 << 20]).await.refused(413, "too-large");
-        client.send("PUT", path, &[], chunked(128)).await.refused(413, "too-large");
+        client.send("PUT", path, &[], vec![b'x'; 8 << 20]).await.not_applied(413, "too-large");
+        client.send("PUT", path, &[], chunked(128)).await.not_applied(413, "too-large");
     }
-    // So does one that is refused for its path alone.
-    client.send("PUT", "/v1/kv/default/%zz", &[], chunked(128)).await.refused(400, "bad-key");
+    // The same applies to a request that is rejected for its path.
+    client.send("PUT", "/v1/kv/default/%zz", &[], chunked(128)).await.not_applied(400, "bad-key");
     client.get(JSON).await.problem(404, "miss");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_asks_first_is_refused_before_it_sends() {
+async fn expect_continue_is_rejected_before_the_body_is_sent() {
     let cluster = small().await;
     let request = format!(
         "PUT {RAW} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 99999999\r\nExpect: 100-continue\r\n\r\n"
@@ -67,7 +67,7 @@ async fn a_client_that_asks_first_is_refused_before_it_sends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_that_does_not_come_in_time_is_a_timeout_that_changed_nothing() {
+async fn body_timeout_is_not_applied() {
     let cluster = small().await;
     let request = format!(
         "PUT {RAW}?timeout=50ms HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 5\r\n\r\nab"
@@ -79,7 +79,7 @@ async fn a_body_that_does_not_come_in_time_is_a_timeout_that_changed_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_node_refuses_what_grows_it_and_lets_the_rest_through() {
+async fn full_node_rejects_only_writes_that_need_memory() {
     let cluster = Cluster::single_with(|config| config.memory_max = 64 << 10).await;
     let client = cluster.client(0);
     client.put("/v1/namespaces/default", r#"{"eviction":"none"}"#).await.json(200);
@@ -89,12 +89,12 @@ async fn a_full_node_refuses_what_grows_it_and_lets_the_rest_through() {
         (reply.status == 507).then_some(reply)
     })
     .await;
-    full.refused(507, "quota-exceeded");
-    client.patch(JSON, r#"{"op":"incr","init":0}"#).await.refused(507, "quota-exceeded");
+    full.not_applied(507, "quota-exceeded");
+    client.patch(JSON, r#"{"op":"incr","init":0}"#).await.not_applied(507, "quota-exceeded");
     assert_eq!(client.get("/v1/raw/default/big").await.status, 200);
     client.patch("/v1/kv/default/big", r#"{"op":"touch","ttl_ms":60000}"#).await.json(200);
     client.delete("/v1/kv/default/big").await.json(200);
-    eventually("there is room again", async || {
+    eventually("writes succeed again", async || {
         (client.put(JSON, r#"{"value":1}"#).await.status < 300).then_some(())
     })
     .await;

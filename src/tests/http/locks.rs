@@ -1,4 +1,4 @@
-//! `/v1/locks`, and writes under a lock.
+//! `/v1/locks` and fenced writes.
 
 use serde_json::json;
 
@@ -7,16 +7,16 @@ use crate::support::Cluster;
 const LOCK: &str = "/v1/locks/default/nightly%20job";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_owner_at_a_time_and_its_fence_goes_with_its_writes() {
+async fn lock_is_exclusive_and_fences_writes() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
     client.get(LOCK).await.problem(404, "miss");
     let taken = client.put(LOCK, r#"{"owner":"a","ttl_ms":60000}"#).await.json(200);
     assert_eq!((&taken["name"], &taken["owner"]), (&json!("nightly job"), &json!("a")));
     let refused = other.put(LOCK, r#"{"owner":"b","ttl_ms":60000}"#).await;
-    let problem = refused.refused(423, "locked");
-    assert!(problem["detail"].as_str().unwrap().starts_with("\"a\" holds it for "), "{problem}");
-    // Its owner prolongs it.
+    let problem = refused.not_applied(423, "locked");
+    assert!(problem["detail"].as_str().unwrap().starts_with("locked by \"a\" for "), "{problem}");
+    // The owner renews the lock.
     let longer = other.put(LOCK, r#"{"owner":"a","ttl_ms":90000}"#).await.json(200);
     assert_eq!(longer["fence"], taken["fence"]);
     assert!(longer["expires_in_ms"].as_u64() > Some(60_000), "{longer}");
@@ -27,7 +27,7 @@ async fn one_owner_at_a_time_and_its_fence_goes_with_its_writes() {
         async move { client.send("PUT", "/v1/kv/default/report", &[("X-Quorate-Fence", &fence)], value).await }
     };
     write(r#"{"value":"by a"}"#).await.json(201);
-    // Somebody waits until it is given back.
+    // Another client waits until the lock is released.
     let wait = format!("{LOCK}?wait=30s");
     let (next, released) = tokio::join!(other.put(&wait, r#"{"owner":"b","ttl_ms":60000}"#), async {
         client.delete(&format!("{LOCK}?owner=b")).await.json(200)["released"] == false
@@ -35,13 +35,13 @@ async fn one_owner_at_a_time_and_its_fence_goes_with_its_writes() {
     });
     assert!(released);
     assert!(next.json(200)["fence"].as_u64() > taken["fence"].as_u64());
-    write(r#"{"value":"too late"}"#).await.refused(412, "version-mismatch");
+    write(r#"{"value":"too late"}"#).await.not_applied(412, "version-mismatch");
     assert_eq!(client.get("/v1/kv/default/report").await.json(200)["value"], "by a");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nonsense_is_refused() {
+async fn invalid_lock_requests_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for (body, status, name) in [
@@ -51,12 +51,12 @@ async fn nonsense_is_refused() {
         (r#"{"owner":"a","ttl_ms":-1}"#, 400, "bad-request"),
         (r#"{"owner":"a","ttl_ms":1,"x":1}"#, 400, "bad-request"),
     ] {
-        client.put(LOCK, body).await.refused(status, name);
+        client.put(LOCK, body).await.not_applied(status, name);
     }
-    client.delete(LOCK).await.refused(400, "bad-request");
-    client.put("/v1/locks/none/a", r#"{"owner":"a","ttl_ms":1}"#).await.refused(404, "unknown-namespace");
+    client.delete(LOCK).await.not_applied(400, "bad-request");
+    client.put("/v1/locks/none/a", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(404, "unknown-namespace");
     client.put("/v1/kv/default/lock:taken", r#"{"value":1}"#).await.json(201);
-    client.put("/v1/locks/default/taken", r#"{"owner":"a","ttl_ms":1}"#).await.refused(422, "invalid-value");
+    client.put("/v1/locks/default/taken", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(422, "invalid-value");
     for fence in ["", "a", "a=", "=1", "a=-1", "a=x", "%=1"] {
         let headers = [("X-Quorate-Fence", fence)];
         let refused = client.send("PUT", "/v1/kv/default/k", &headers, r#"{"value":1}"#).await;
@@ -64,6 +64,6 @@ async fn nonsense_is_refused() {
     }
     let headers = [("X-Quorate-Fence", "free=1")];
     let refused = client.send("DELETE", "/v1/kv/default/lock:taken", &headers, "").await;
-    refused.refused(412, "version-mismatch");
+    refused.not_applied(412, "version-mismatch");
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! The contract of the HTTP API: every status of `api.md`'s table that is due, and every bad input.
+//! Contract tests of the HTTP API: the documented status codes, and handling of invalid input.
 
 mod admin;
 mod bad_input;

@@ -1,4 +1,4 @@
-//! What a namespace may hold, and what becomes of keys that it must not hold any longer.
+//! Namespace settings, quotas and eviction.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::support::{Client, Cluster, eventually};
 
 const NAMESPACES: &str = "/v1/namespaces";
 
-async fn shown(client: &Client, name: &str) -> Value {
+async fn get_namespace(client: &Client, name: &str) -> Value {
     client.get(&format!("{NAMESPACES}/{name}")).await.json(200)
 }
 
@@ -17,23 +17,23 @@ async fn fill(client: &Client, namespace: &str, keys: usize, bytes: usize) {
         let set =
             |key: usize| json!({ "op": "set", "ns": namespace, "key": format!("{key}"), "value": value });
         let operations: Vec<Value> = (first..keys.min(first + 100)).map(set).collect();
-        let answer =
+        let response =
             client.post("/v1/batch", &json!({ "operations": operations }).to_string()).await.json(200);
-        let results = answer["results"].as_array().unwrap();
-        assert!(results.iter().all(|result| result["status"].as_u64() < Some(300)), "{answer}");
+        let results = response["results"].as_array().unwrap();
+        assert!(results.iter().all(|result| result["status"].as_u64() < Some(300)), "{response}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn namespaces_are_made_changed_and_removed() {
+async fn namespaces_are_created_updated_and_deleted() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    assert_eq!(shown(client, "default").await["settings"]["eviction"], "s3-fifo", "a new cluster is a cache");
+    assert_eq!(get_namespace(client, "default").await["settings"]["eviction"], "s3-fifo", "a new cluster is a cache");
     client.get("/v1/kv/sessions/a").await.problem(404, "unknown-namespace");
-    let made = client.put("/v1/namespaces/sessions", r#"{"max_keys":5}"#).await.json(200);
-    assert_eq!(made, json!({ "max_keys": 5 }));
+    let created = client.put("/v1/namespaces/sessions", r#"{"max_keys":5}"#).await.json(200);
+    assert_eq!(created, json!({ "max_keys": 5 }));
     client.put("/v1/kv/sessions/a", r#"{"value":1}"#).await.json(201);
-    let found = shown(client, "sessions").await;
+    let found = get_namespace(client, "sessions").await;
     assert_eq!((&found["keys"], &found["eviction"]), (&json!(1), &json!("s3-fifo")));
     assert_eq!(found["settings"], json!({ "max_keys": 5 }));
     client.delete("/v1/namespaces/sessions").await.json(200);
@@ -47,19 +47,19 @@ async fn namespaces_are_made_changed_and_removed() {
     ] {
         assert_eq!(client.put(&format!("{NAMESPACES}/{name}"), body).await.status / 100, 4, "{name} {body}");
     }
-    client.delete("/v1/namespaces/default").await.refused(422, "invalid-value");
-    client.delete("/v1/namespaces/x").await.refused(404, "unknown-namespace");
+    client.delete("/v1/namespaces/default").await.not_applied(422, "invalid-value");
+    client.delete("/v1/namespaces/x").await.not_applied(404, "unknown-namespace");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bound_that_is_lowered_holds_though_nobody_writes() {
+async fn lowered_quota_is_enforced_without_writes() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     fill(client, "default", 3_000, 10).await;
     client.put("/v1/namespaces/default", r#"{"eviction":"lru","max_keys":300}"#).await.json(200);
     let left = eventually("the keys are gone", async || {
-        let keys = shown(client, "default").await["keys"].as_u64().unwrap();
+        let keys = get_namespace(client, "default").await["keys"].as_u64().unwrap();
         (keys <= 300).then_some(keys)
     })
     .await;
@@ -68,11 +68,11 @@ async fn a_bound_that_is_lowered_holds_though_nobody_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_cluster_takes_writes_and_its_replicas_stay_equal() {
+async fn full_cluster_evicts_and_replicas_stay_identical() {
     let cluster = Cluster::of_with(3, |config| config.memory_max = 8 << 20).await;
     let client = cluster.client(0);
     fill(client, "default", 1_500, 10_000).await;
-    let found = shown(client, "default").await;
+    let found = get_namespace(client, "default").await;
     let (keys, bytes) = (found["keys"].as_u64().unwrap(), found["bytes"].as_u64().unwrap());
     assert!((500..900).contains(&keys) && bytes < 8 << 20, "{found}");
     assert_eq!(client.get("/v1/kv/default/1499").await.status, 200, "what was just written is there");
@@ -92,21 +92,21 @@ async fn a_full_cluster_takes_writes_and_its_replicas_stay_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_go_that_nobody_uses_through_any_node() {
+async fn idle_keys_expire_unless_read_through_any_node() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     client.put("/v1/namespaces/idle", r#"{"idle_ttl_ms":1500}"#).await.json(200);
     for key in ["used", "unused"] {
         client.put(&format!("/v1/kv/idle/{key}"), r#"{"value":1}"#).await.json(201);
     }
-    // To list keys is not to use them.
+    // A scan does not count as an access.
     let left = async || {
         let listed = client.get("/v1/kv/idle").await.json(200);
         let entries = listed["entries"].as_array().unwrap().iter();
         entries.map(|entry| entry["key"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     eventually("the unused key is gone", async || {
-        // Each node answers from its own replica, and two of them do not lead.
+        // Each node serves the read from its own replica, and two of them are followers.
         for node in 0..3 {
             cluster.client(node).get("/v1/kv/idle/used?consistency=local").await.json(200);
         }

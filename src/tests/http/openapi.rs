@@ -1,4 +1,4 @@
-//! The description of the API against a live node: it names the methods that are served, and no others.
+//! Checks against a live node that the OpenAPI document lists exactly the methods that are served.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use crate::support::{Client, Cluster, Server, fresh_config};
 
-/// A method that no path takes, so that the answer names those it does.
+/// A method that no path supports, so that the `Allow` header lists the supported ones.
 const NO_METHOD: &str = "NONE";
-/// A number or a name that stands for every parameter of a path; nothing has it.
+/// A placeholder for every path parameter. It identifies no existing resource.
 const NOTHING: &str = "4294967295";
 
 async fn served(client: &Client, path: &str) -> BTreeSet<String> {
@@ -23,7 +23,7 @@ fn filled(path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_described_is_served_and_no_other_method() {
+async fn documented_methods_match_served_methods() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let described = client.get("/v1/openapi.json").await.json(200);
@@ -40,7 +40,7 @@ async fn what_is_described_is_served_and_no_other_method() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_cluster_describes_itself() {
+async fn openapi_is_served_before_bootstrap() {
     let server = Server::start(fresh_config(1)).await.unwrap();
     let described: Value = server.client.get("/v1/openapi.json").await.json(200);
     assert_eq!(described["openapi"], "3.1.0");

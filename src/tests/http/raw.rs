@@ -1,4 +1,4 @@
-//! The raw view: bytes and their content type.
+//! The `/v1/raw` endpoint: values as bytes with a content type.
 
 use crate::support::Cluster;
 
@@ -6,7 +6,7 @@ const PATH: &str = "/v1/raw/default/r";
 const JSON: &str = "/v1/kv/default/r";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_come_back_with_their_type() {
+async fn bytes_and_content_type_round_trip() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let cases: [(Option<&str>, &[u8], &str); 9] = [
@@ -31,7 +31,7 @@ async fn bytes_come_back_with_their_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_two_views_show_one_entry() {
+async fn json_and_raw_endpoints_share_entries() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put(JSON, r#"{"value":"plain \"text\""}"#).await.json(201);
@@ -52,7 +52,7 @@ async fn the_two_views_show_one_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_raw_read_speaks_to_caches() {
+async fn raw_read_has_http_caching_headers() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let put = client.put(&format!("{PATH}?ttl=30s"), "x").await;
@@ -68,15 +68,15 @@ async fn a_raw_read_speaks_to_caches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stored_page_may_do_nothing_in_a_browser() {
+async fn stored_html_and_svg_are_sandboxed() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for (media_type, kept) in [("text/html", true), ("image/svg+xml", true), ("text/plain", false)] {
+    for (media_type, is_sandboxed) in [("text/html", true), ("image/svg+xml", true), ("text/plain", false)] {
         client.send("PUT", PATH, &[("Content-Type", media_type)], "<script>1</script>").await;
         let policy = client.get(PATH).await.headers.get("content-security-policy").cloned();
         assert_eq!(
             policy.is_some_and(|policy| policy == "sandbox; default-src 'none'"),
-            kept,
+            is_sandboxed,
             "{media_type}"
         );
     }
@@ -89,11 +89,11 @@ async fn bodies_that_contradict_their_type_are_refused() {
     let client = cluster.client(0);
     for body in ["", "{", "{}x"] {
         let reply = client.send("PUT", PATH, &[("Content-Type", "application/json")], body).await;
-        reply.refused(422, "invalid-value");
+        reply.not_applied(422, "invalid-value");
     }
     let long = format!("a/{}", "x".repeat(130));
     for media_type in ["nonsense", long.as_str()] {
-        client.send("PUT", PATH, &[("Content-Type", media_type)], "x").await.refused(415, "media-type");
+        client.send("PUT", PATH, &[("Content-Type", media_type)], "x").await.not_applied(415, "media-type");
     }
     client.get(PATH).await.problem(404, "miss");
     cluster.stop().await;

@@ -1,4 +1,4 @@
-//! Readers that take turns to fetch a missing key.
+//! Fill leases: only one of several readers fetches a missing key.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ const PATH: &str = "/v1/kv/default/user:42";
 const FILL: &str = "X-Quorate-Fill";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_fetches_and_the_others_wait() {
+async fn one_reader_gets_the_lease_and_others_wait() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
     let missed = client.get(&format!("{PATH}?fill=30s")).await;
@@ -16,41 +16,41 @@ async fn one_fetches_and_the_others_wait() {
     let token = missed.header(FILL).to_owned();
     let second = other.get(&format!("{PATH}?fill=30s")).await;
     second.problem(404, "miss");
-    assert!(!second.headers.contains_key(FILL), "one turn is given");
+    assert!(!second.headers.contains_key(FILL), "only one lease is granted");
     let wait = format!("{PATH}?fill=30s&wait=30s");
     let filled = [(FILL, token.as_str())];
     let (waited, written) =
         tokio::join!(other.get(&wait), client.send("PUT", PATH, &filled, r#"{"value":"Ann"}"#));
     written.json(201);
     assert_eq!(waited.json(200)["value"], "Ann");
-    // The token has done its work.
-    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.refused(412, "version-mismatch");
+    // A fill token can be used only once.
+    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.not_applied(412, "version-mismatch");
     assert_eq!(client.get(PATH).await.json(200)["value"], json!("Ann"));
-    // What was fetched before a delete is refused, also if there was nothing to delete.
+    // A value fetched before a delete is rejected, even if there was nothing to delete.
     client.delete(PATH).await.json(200);
     let token = client.get(&format!("{PATH}?fill=30s")).await.header(FILL).to_owned();
     assert_eq!(other.delete(PATH).await.json(200)["deleted"], false);
-    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.refused(412, "version-mismatch");
-    // The other view of an entry takes part as well.
+    client.send("PUT", PATH, &[(FILL, &token)], r#"{"value":"old"}"#).await.not_applied(412, "version-mismatch");
+    // The raw endpoint supports fill leases too.
     let raw = "/v1/raw/default/user:42";
     let token = client.get(&format!("{raw}?fill=30s")).await.header(FILL).to_owned();
     client.send("PUT", raw, &[(FILL, &token)], "bytes").await.json(201);
-    // Turns are no keys.
+    // Fill leases are not visible as keys or as a namespace.
     assert_eq!(client.get("/v1/namespaces").await.json(200)["namespaces"].as_array().map(Vec::len), Some(1));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nonsense_is_refused() {
+async fn invalid_fill_requests_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for query in ["fill=0s", "fill=5", "fill=61s", "fill=1s&wait=0s"] {
         client.get(&format!("{PATH}?{query}")).await.problem(400, "bad-request");
     }
     for headers in [vec![(FILL, "x")], vec![(FILL, "1"), ("If-None-Match", "*")]] {
-        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.refused(400, "bad-request");
+        client.send("PUT", PATH, &headers, r#"{"value":1}"#).await.not_applied(400, "bad-request");
     }
-    client.send("DELETE", PATH, &[(FILL, "1")], "").await.refused(400, "bad-request");
-    client.send("PUT", PATH, &[(FILL, "1")], r#"{"value":1}"#).await.refused(412, "version-mismatch");
+    client.send("DELETE", PATH, &[(FILL, "1")], "").await.not_applied(400, "bad-request");
+    client.send("PUT", PATH, &[(FILL, "1")], r#"{"value":1}"#).await.not_applied(412, "version-mismatch");
     cluster.stop().await;
 }

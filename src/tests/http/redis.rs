@@ -1,11 +1,11 @@
-//! Commands of the Redis protocol over HTTP, as Upstash's clients send them.
+//! Redis commands over HTTP, in the format of the Upstash REST API.
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Guarded, Redis};
+use crate::support::{Cluster, AuthCluster, Redis};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_are_answered_in_the_form_of_upstash() {
+async fn replies_use_the_upstash_format() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     let one = async |command: Value| client.post("/v1/redis", &command.to_string()).await;
@@ -30,29 +30,29 @@ async fn commands_are_answered_in_the_form_of_upstash() {
     assert_eq!(one(json!(["GET", "b"])).await.json(200), json!({"result": "x"}));
 
     for bad in ["", "{}", "[]", "\"GET\"", "[[\"GET\"]]", "[\"GET\", null]"] {
-        client.post("/v1/redis", bad).await.refused(400, "bad-request");
+        client.post("/v1/redis", bad).await.not_applied(400, "bad-request");
     }
     let silent = json!([["CLIENT", "REPLY", "OFF"], ["GET", "a"]]).to_string();
     client.post("/v1/redis/pipeline", &silent).await.json(200);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("CLIENT LIST").await.matches("id=").count(), 1, "nothing stays of these clients");
+    assert_eq!(redis.call("CLIENT LIST").await.matches("id=").count(), 1, "HTTP requests must not leave clients registered");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_has_the_same_rights_over_http() {
-    let cluster = Guarded::single().await;
+async fn token_permissions_apply_to_redis_over_http() {
+    let cluster = AuthCluster::single().await;
     let (_, token) = cluster.token("reader", &["read on default prefix k:"]).await;
     let call =
         async |command: Value| cluster.call(Some(&token), "POST", "/v1/redis", &command.to_string()).await;
     assert_eq!(call(json!(["GET", "k:1"])).await.json(200), json!({"result": null}));
     for refused in [json!(["GET", "other"]), json!(["SET", "k:1", "x"]), json!(["FLUSHALL"])] {
-        let answer = call(refused.clone()).await.json(403);
-        assert!(answer["error"].as_str().unwrap().starts_with("NOPERM"), "{refused}: {answer}");
+        let response = call(refused.clone()).await.json(403);
+        assert!(response["error"].as_str().unwrap().starts_with("NOPERM"), "{refused}: {response}");
     }
     let write = json!(["EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "k:1"]);
-    let answer = call(write).await.json(403);
-    assert!(answer["error"].as_str().unwrap().starts_with("NOPERM"), "{answer}");
-    cluster.call(None, "POST", "/v1/redis", "[\"PING\"]").await.refused(401, "unauthenticated");
+    let response = call(write).await.json(403);
+    assert!(response["error"].as_str().unwrap().starts_with("NOPERM"), "{response}");
+    cluster.call(None, "POST", "/v1/redis", "[\"PING\"]").await.not_applied(401, "unauthenticated");
     cluster.stop().await;
 }

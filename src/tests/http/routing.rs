@@ -1,11 +1,11 @@
-//! Any node answers any request, and changes of groups go through any node.
+//! Request forwarding: any node serves any request, including membership changes.
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Cluster, Reply, eventually};
+use crate::support::{Client, Cluster, HttpResponse, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_node_wrote_every_node_reads() {
+async fn writes_are_visible_through_every_node() {
     let cluster = Cluster::of(3).await;
     for (writer, number) in (0..3).cycle().zip(0..30) {
         let path = format!("/v1/kv/default/k{number}");
@@ -18,19 +18,19 @@ async fn what_one_node_wrote_every_node_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redirect_leads_to_the_leader() {
+async fn redirect_points_to_the_leader() {
     let cluster = Cluster::of(3).await;
     let (path, body) = ("/v1/kv/default/r?timeout=5s", r#"{"value":1}"#);
-    let ask = [("X-Quorate-Route", "redirect")];
+    let redirect_header = [("X-Quorate-Route", "redirect")];
     let mut redirects = Vec::new();
-    for place in 0..3 {
-        let reply = cluster.client(place).send("PUT", path, &ask, body).await;
+    for index in 0..3 {
+        let reply = cluster.client(index).send("PUT", path, &redirect_header, body).await;
         match reply.status {
             307 => redirects.push(reply.header("location").to_owned()),
             status => assert!([200, 201].contains(&status), "{reply:?}"),
         }
         assert_eq!(
-            cluster.client(place).send("PUT", path, &[("X-Quorate-Route", "forward")], body).await.status
+            cluster.client(index).send("PUT", path, &[("X-Quorate-Route", "forward")], body).await.status
                 / 100,
             2
         );
@@ -42,12 +42,12 @@ async fn a_redirect_leads_to_the_leader() {
         .find(|server| redirects[0] == format!("http://{}{path}", server.http))
         .unwrap();
     assert_eq!(redirects[0], redirects[1]);
-    assert_eq!(leader.client.send("GET", path, &ask, "").await.status, 200);
+    assert_eq!(leader.client.send("GET", path, &redirect_header, "").await.status, 200);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_where_it_is_told() {
+async fn leadership_transfers_to_the_requested_node() {
     let cluster = Cluster::of(3).await;
     for leader in [1, 2, 3] {
         let body = json!({ "node": leader }).to_string();
@@ -66,11 +66,11 @@ async fn a_voter_is_added_and_removed_through_any_node() {
     cluster.join().await;
     cluster.client(0).put("/v1/kv/default/v", r#"{"value":1}"#).await.json(201);
 
-    let begun = cluster.client(1).post("/v1/cluster/groups/1/voters", r#"{"node":4}"#).await;
-    let operation = begun.json(202);
+    let accepted = cluster.client(1).post("/v1/cluster/groups/1/voters", r#"{"node":4}"#).await;
+    let operation = accepted.json(202);
     assert_eq!((&operation["kind"], &operation["node"]), (&json!("add-voter"), &json!(4)));
-    assert_eq!(begun.header("location"), format!("/v1/operations/{}", operation["id"].as_str().unwrap()));
-    ended(cluster.client(2), begun).await;
+    assert_eq!(accepted.header("location"), format!("/v1/operations/{}", operation["id"].as_str().unwrap()));
+    await_operation(cluster.client(2), accepted).await;
     assert_eq!(voters(cluster.client(3)).await, json!([1, 2, 3, 4]));
 
     let removed = cluster.client(3).delete("/v1/cluster/groups/1/voters/4?wait=30s").await;
@@ -90,8 +90,8 @@ async fn a_voter_is_added_and_removed_through_any_node() {
     cluster.stop().await;
 }
 
-async fn ended(client: &Client, begun: Reply) {
-    let location = begun.header("location").to_owned();
+async fn await_operation(client: &Client, accepted: HttpResponse) {
+    let location = accepted.header("location").to_owned();
     let state = eventually("the operation ends", async || {
         let state = client.get(&location).await.json(200)["state"].take();
         (state != "running").then_some(state)
@@ -105,13 +105,13 @@ async fn voters(client: &Client) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_larger_than_one_message_comes_through_any_node_up_to_its_bound() {
+async fn large_batch_is_forwarded_up_to_the_response_size_limit() {
     const VALUE_BYTES: usize = 1 << 20;
     let cluster = Cluster::of(3).await;
     let body = json!({ "value": "x".repeat(VALUE_BYTES) }).to_string();
     for number in 0..66 {
         let path = format!("/v1/kv/default/%7Bbig%7D{number}");
-        // Where a leader is lost meanwhile nobody knows, and the same value again does no harm.
+        // After a leader change the outcome is unknown, but writing the same value again is harmless.
         eventually("it is written", async || {
             let status = cluster.client(0).put(&path, &body).await.status;
             assert!([200, 201, 503].contains(&status), "{status}");
@@ -120,7 +120,7 @@ async fn a_batch_larger_than_one_message_comes_through_any_node_up_to_its_bound(
         .await;
     }
     let get = |number: usize| json!({"op": "get", "key": format!("{{big}}{number}")});
-    let ask = async |node: usize, count: usize| {
+    let batch_get = async |node: usize, count: usize| {
         let operations: Vec<Value> = (0..count).map(get).collect();
         let body = json!({ "operations": operations }).to_string();
         let reply = cluster.client(node).send("POST", "/v1/batch?timeout=30s", &[], body).await.json(200);
@@ -128,8 +128,8 @@ async fn a_batch_larger_than_one_message_comes_through_any_node_up_to_its_bound(
         results.iter().map(|result| result["status"].as_u64().unwrap()).collect::<Vec<_>>()
     };
     for node in 0..3 {
-        assert_eq!(ask(node, 40).await, vec![200; 40]);
-        let all = ask(node, 66).await;
+        assert_eq!(batch_get(node, 40).await, vec![200; 40]);
+        let all = batch_get(node, 66).await;
         assert_eq!(&all[..64], vec![200; 64]);
         assert_eq!(all.last(), Some(&413));
     }

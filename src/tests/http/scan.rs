@@ -1,4 +1,4 @@
-//! Pages of a namespace: order and cursors, prefixes, odd keys, and queries that make no sense.
+//! Key scans: cursors, prefixes, binary keys and invalid queries.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ async fn fill(client: &Client, names: &[String]) {
     }
 }
 
-/// Every entry of a walk, and how many pages it took.
-async fn walk(client: &Client, query: &str) -> (Vec<Value>, usize) {
+/// Scans to the end. Returns all entries and the number of pages.
+async fn scan_all(client: &Client, query: &str) -> (Vec<Value>, usize) {
     let (mut entries, mut pages, mut cursor) = (Vec::new(), 0, String::new());
     loop {
         let mut page = client.get(&format!("{PATH}?{query}{cursor}")).await.json(200);
@@ -33,13 +33,13 @@ fn keys(entries: &[Value]) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_walk_sees_every_key_once_through_any_node() {
+async fn scan_returns_every_key_once_through_any_node() {
     let cluster = Cluster::of(3).await;
     let names: Vec<String> = (0..40).map(|n| format!("user:{n}")).collect();
     fill(cluster.client(0), &names).await;
     for node in 0..3 {
         for limit in [7, 1000] {
-            let (entries, pages) = walk(cluster.client(node), &format!("limit={limit}")).await;
+            let (entries, pages) = scan_all(cluster.client(node), &format!("limit={limit}")).await;
             assert_eq!(keys(&entries), names.iter().cloned().collect());
             assert_eq!((entries.len(), pages), (40, 40usize.div_ceil(limit)), "no key comes twice");
             assert!(entries.iter().all(|entry| entry["value"] == entry["key"]), "{entries:?}");
@@ -52,13 +52,13 @@ async fn a_walk_sees_every_key_once_through_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plus_in_a_query_is_a_space_and_in_a_path_itself() {
+async fn plus_is_a_space_in_queries_but_not_in_paths() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     fill(client, &["user%20one", "user+one"].map(str::to_owned)).await;
     for (prefix, key) in [("user+one", "user one"), ("user%20one", "user one"), ("user%2Bone", "user+one")] {
         assert_eq!(
-            keys(&walk(client, &format!("prefix={prefix}")).await.0),
+            keys(&scan_all(client, &format!("prefix={prefix}")).await.0),
             BTreeSet::from([key.to_owned()])
         );
     }
@@ -66,27 +66,27 @@ async fn a_plus_in_a_query_is_a_space_and_in_a_path_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prefixes_values_and_odd_keys() {
+async fn scan_supports_prefixes_values_and_binary_keys() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let names = ["a:1", "a:2", "b:1", "%7Bt%7Dx", "%7Bt%7Dy"].map(str::to_owned);
     fill(client, &names).await;
     client.put(&format!("{PATH}/%ff"), r#"{"value_b64":"AP8=","ttl_ms":60000}"#).await.json(201);
-    let of = async |query: &str| keys(&walk(client, query).await.0).into_iter().collect::<Vec<_>>();
+    let of = async |query: &str| keys(&scan_all(client, query).await.0).into_iter().collect::<Vec<_>>();
     assert_eq!(of("prefix=a:").await, ["a:1", "a:2"]);
     assert_eq!(of("prefix=%7Bt%7D&limit=1").await, ["{t}x", "{t}y"]);
     assert_eq!(of("prefix=zzz").await, Vec::<String>::new());
-    let (all, _) = walk(client, "").await;
+    let (all, _) = scan_all(client, "").await;
     let odd = all.iter().find(|entry| entry.get("key_b64").is_some()).unwrap();
     assert_eq!((&odd["key_b64"], &odd["value_b64"]), (&json!("/w=="), &json!("AP8=")));
     assert!((1..=60_000).contains(&odd["expires_in_ms"].as_u64().unwrap()));
-    let (bare, _) = walk(client, "values=false&prefix=b").await;
+    let (bare, _) = scan_all(client, "values=false&prefix=b").await;
     assert_eq!(bare, [json!({"key": "b:1"})]);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queries_that_make_no_sense_are_refused() {
+async fn invalid_scan_queries_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let bad = [

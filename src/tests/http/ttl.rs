@@ -1,4 +1,4 @@
-//! Times to live: left out, null, sensible, and the ones that are refused.
+//! TTLs: omitted, null, valid and invalid.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ const PATH: &str = "/v1/kv/default/t";
 const RAW: &str = "/v1/raw/default/t";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn left_out_and_null_mean_never() {
+async fn omitted_and_null_ttl_never_expire() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     for body in [r#"{"value":1}"#, r#"{"value":1,"ttl_ms":null}"#] {
@@ -23,22 +23,22 @@ async fn left_out_and_null_mean_never() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn times_that_are_none_are_refused_and_change_nothing() {
+async fn invalid_ttls_are_rejected_and_change_nothing() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let before = client.put(PATH, r#"{"value":"kept"}"#).await.json(201)["version"].clone();
     for ttl in ["0", "-1", "1.5", "3153600000001", "99999999999999999999999", "\"30s\"", "true"] {
         let body = format!("{{\"value\":1,\"ttl_ms\":{ttl}}}");
-        client.put(PATH, &body).await.refused(422, "invalid-value");
+        client.put(PATH, &body).await.not_applied(422, "invalid-value");
         let body = format!("{{\"op\":\"touch\",\"ttl_ms\":{ttl}}}");
-        client.patch(PATH, &body).await.refused(422, "invalid-value");
+        client.patch(PATH, &body).await.not_applied(422, "invalid-value");
     }
     for ttl in ["0s", "-5s", "1.5s", "36501d"] {
-        client.put(&format!("{RAW}?ttl={ttl}"), "x").await.refused(422, "invalid-value");
+        client.put(&format!("{RAW}?ttl={ttl}"), "x").await.not_applied(422, "invalid-value");
     }
-    client.put(&format!("{RAW}?ttl=30"), "x").await.refused(400, "bad-request");
+    client.put(&format!("{RAW}?ttl=30"), "x").await.not_applied(400, "bad-request");
     for directive in ["max-age=0", "max-age=-1", "max-age=x"] {
-        client.send("PUT", RAW, &[("Cache-Control", directive)], "x").await.refused(422, "invalid-value");
+        client.send("PUT", RAW, &[("Cache-Control", directive)], "x").await.not_applied(422, "invalid-value");
     }
     let after = client.get(PATH).await.json(200);
     assert_eq!((&after["value"], &after["version"]), (&json!("kept"), &before));
@@ -46,7 +46,7 @@ async fn times_that_are_none_are_refused_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_largest_time_is_taken() {
+async fn maximum_ttl_is_accepted() {
     let cluster = Cluster::single().await;
     let reply = cluster.client(0).put(PATH, r#"{"value":1,"ttl_ms":3153600000000}"#).await.json(201);
     assert_eq!(reply["expires_in_ms"], 3_153_600_000_000_u64);
@@ -54,7 +54,7 @@ async fn the_largest_time_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_raw_put_takes_its_time_from_the_query_or_the_header() {
+async fn raw_put_takes_its_ttl_from_the_query_or_cache_control() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let header = [("Cache-Control", "no-cache, max-age=30")];
@@ -68,8 +68,8 @@ async fn a_raw_put_takes_its_time_from_the_query_or_the_header() {
 async fn touch_and_persist_move_the_deadline() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    client.patch(PATH, r#"{"op":"touch","ttl_ms":1000}"#).await.refused(404, "miss");
-    client.patch(PATH, r#"{"op":"persist"}"#).await.refused(404, "miss");
+    client.patch(PATH, r#"{"op":"touch","ttl_ms":1000}"#).await.not_applied(404, "miss");
+    client.patch(PATH, r#"{"op":"persist"}"#).await.not_applied(404, "miss");
     let first = client.put(PATH, r#"{"value":1}"#).await.json(201);
     let touched = client.patch(PATH, r#"{"op":"touch","ttl_ms":60000}"#).await.json(200);
     assert_eq!((&touched["expires_in_ms"], &touched["created"]), (&json!(60_000), &json!(false)));
@@ -86,7 +86,7 @@ async fn an_expired_key_is_a_miss_and_stays_one() {
     client.put(PATH, r#"{"value":1,"ttl_ms":50}"#).await.json(201);
     eventually("the key expires", async || (client.get(PATH).await.status == 404).then_some(())).await;
     client.get(RAW).await.problem(404, "miss");
-    client.patch(PATH, r#"{"op":"persist"}"#).await.refused(404, "miss");
+    client.patch(PATH, r#"{"op":"persist"}"#).await.not_applied(404, "miss");
     assert_eq!(client.delete(PATH).await.json(200)["deleted"], false);
     cluster.stop().await;
 }

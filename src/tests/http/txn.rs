@@ -1,21 +1,21 @@
-//! Transactions: one branch or the other, in one step.
+//! If-then-else transactions.
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Cluster, Reply};
+use crate::support::{Client, Cluster, HttpResponse};
 
-async fn run(client: &Client, body: Value) -> Reply {
+async fn run(client: &Client, body: Value) -> HttpResponse {
     client.post("/v1/txn", &body.to_string()).await
 }
 
-fn statuses(answer: &Value) -> Vec<u64> {
-    answer["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
+fn statuses(response: &Value) -> Vec<u64> {
+    response["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_compared_chooses_the_branch() {
+async fn comparisons_select_the_branch() {
     let cluster = Cluster::of(3).await;
-    let take = json!({
+    let acquire = json!({
         "compare": [{"key": "{job:7}lock", "present": false}],
         "then": [
             {"op": "set", "key": "{job:7}lock", "value": "worker-1", "ttl_ms": 30_000},
@@ -23,28 +23,28 @@ async fn what_is_compared_chooses_the_branch() {
         ],
         "else": [{"op": "get", "key": "{job:7}lock"}],
     });
-    let taken = run(cluster.client(0), take.clone()).await;
-    assert_eq!(taken.header("x-quorate-consistency"), "linearizable");
-    let taken = taken.json(200);
-    assert_eq!((&taken["succeeded"], statuses(&taken)), (&json!(true), vec![201, 200]), "{taken}");
+    let acquired = run(cluster.client(0), acquire.clone()).await;
+    assert_eq!(acquired.header("x-quorate-consistency"), "linearizable");
+    let acquired = acquired.json(200);
+    assert_eq!((&acquired["succeeded"], statuses(&acquired)), (&json!(true), vec![201, 200]), "{acquired}");
     assert_eq!(
-        (&taken["results"][0]["expires_in_ms"], &taken["results"][1]["value"]),
+        (&acquired["results"][0]["expires_in_ms"], &acquired["results"][1]["value"]),
         (&json!(30_000), &json!(1))
     );
-    let held = run(cluster.client(1), take).await.json(200);
-    assert_eq!((&held["succeeded"], &held["results"][0]["value"]), (&json!(false), &json!("worker-1")));
+    let contended = run(cluster.client(1), acquire).await.json(200);
+    assert_eq!((&contended["succeeded"], &contended["results"][0]["value"]), (&json!(false), &json!("worker-1")));
 
-    let version = &taken["results"][0]["version"];
-    let give = |version: &Value| {
+    let version = &acquired["results"][0]["version"];
+    let release = |version: &Value| {
         json!({
             "compare": [{"key": "{job:7}lock", "version": version}, {"key": "{job:7}runs", "present": true}],
             "then": [{"op": "delete", "key": "{job:7}lock"}, {"op": "get", "key": "{job:7}lock"}],
         })
     };
-    let wrong = run(cluster.client(2), give(&json!(1_000_000))).await.json(200);
+    let wrong = run(cluster.client(2), release(&json!(1_000_000))).await.json(200);
     assert_eq!((&wrong["succeeded"], &wrong["results"]), (&json!(false), &json!([])));
-    let given = run(cluster.client(2), give(version)).await.json(200);
-    assert_eq!((&given["succeeded"], statuses(&given)), (&json!(true), vec![200, 404]));
+    let released = run(cluster.client(2), release(version)).await.json(200);
+    assert_eq!((&released["succeeded"], statuses(&released)), (&json!(true), vec![200, 404]));
     cluster.stop().await;
 }
 
@@ -58,14 +58,14 @@ async fn each_operation_has_its_own_status() {
         {"op": "append", "key": "{t}a", "value": "z"},
         {"op": "get", "key": "{t}a"},
     ]});
-    let answer = run(cluster.client(0), body).await.json(200);
-    assert_eq!(statuses(&answer), [201, 412, 422, 200, 200]);
-    assert_eq!(answer["results"][4]["value"], "xz");
+    let response = run(cluster.client(0), body).await.json(200);
+    assert_eq!(statuses(&response), [201, 412, 422, 200, 200]);
+    assert_eq!(response["results"][4]["value"], "xz");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_may_be_in_several_groups() {
+async fn transaction_spans_groups() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     let all =
@@ -87,7 +87,7 @@ async fn keys_may_be_in_several_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_that_make_no_sense_are_refused_as_a_whole() {
+async fn invalid_transaction_is_rejected_as_a_whole() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let set = json!({"op": "set", "key": "a", "value": 1});
@@ -102,10 +102,10 @@ async fn bodies_that_make_no_sense_are_refused_as_a_whole() {
         json!({"compare": [{"key": "a", "value": 1, "present": true}], "then": [set]}),
     ];
     for body in bad {
-        run(client, body).await.refused(400, "bad-request");
+        run(client, body).await.not_applied(400, "bad-request");
     }
     let many = vec![json!({"op": "get", "key": "a"}); 1001];
-    run(client, json!({ "then": many })).await.refused(413, "too-large");
+    run(client, json!({ "then": many })).await.not_applied(413, "too-large");
     client.get("/v1/kv/default/a").await.problem(404, "miss");
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/watch/{ns}` as a client sees it.
+//! The change feed at `GET /v1/watch/{ns}`.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::support::{Client, Cluster};
 /// An event: its name, its id and its data.
 type Event = (String, String, Value);
 
-/// Longer than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A generous timeout.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Watches for a moment.
+/// Watches for 200 ms and returns the events.
 async fn listen(client: &Client, query: &str) -> Vec<Event> {
     let reply = client.get(&format!("/v1/watch/default?for=200ms&progress=100ms&{query}")).await;
     assert_eq!(reply.status, 200, "{reply:?}");
@@ -26,10 +26,11 @@ async fn listen(client: &Client, query: &str) -> Vec<Event> {
     text.split_terminator("\n\n").map(event).collect()
 }
 
-/// Watches, each time from the last event on, until so many keys have changed and nothing else has for a while.
+/// Watches repeatedly, resuming after the last event, until `count` changes have arrived and the stream is
+/// idle.
 async fn events(client: &Client, query: &str, after: &str, count: usize) -> Vec<Event> {
     let (mut all, mut last) = (Vec::new(), after.to_owned());
-    let ends = Instant::now() + PATIENCE;
+    let ends = Instant::now() + TIMEOUT;
     loop {
         let some = listen(client, &format!("{query}&after={last}")).await;
         if let Some((_, id, _)) = some.last() {
@@ -40,23 +41,23 @@ async fn events(client: &Client, query: &str, after: &str, count: usize) -> Vec<
         if is_quiet && changes(&all).len() >= count {
             return all;
         }
-        assert!(Instant::now() < ends, "{count} changes do not come: {all:?}");
+        assert!(Instant::now() < ends, "timed out waiting for {count} changes: {all:?}");
     }
 }
 
-/// What has changed: the name of each event, its key and value.
+/// Returns the name, key and value of each change event.
 fn changes(events: &[Event]) -> Vec<(&str, &Value, &Value)> {
     let changes = events.iter().filter(|(name, ..)| name != "progress");
     changes.map(|(name, _, data)| (name.as_str(), &data["key"], &data["value"])).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_goes_on_at_another_node_behind_the_last_event_it_had() {
+async fn watch_resumes_on_another_node_after_the_last_event() {
     let cluster = Cluster::of(3).await;
     let [client, other] = [cluster.client(0), cluster.client(1)];
-    let begun = events(client, "", "", 0).await;
-    assert!(changes(&begun).is_empty(), "{begun:?}");
-    let last = &begun.last().unwrap().1;
+    let initial = events(client, "", "", 0).await;
+    assert!(changes(&initial).is_empty(), "{initial:?}");
+    let last = &initial.last().unwrap().1;
     for (key, value) in [("a", json!(1)), ("b", json!("two")), ("user:1", json!([3]))] {
         client.put(&format!("/v1/kv/default/{key}"), &json!({ "value": value }).to_string()).await.json(201);
     }
@@ -77,7 +78,7 @@ async fn a_client_goes_on_at_another_node_behind_the_last_event_it_had() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_questions_are_refused() {
+async fn invalid_watch_requests_are_rejected() {
     let cluster = Cluster::of(1).await;
     for (path, status) in [
         ("default?after=nonsense", 400),

@@ -1,4 +1,4 @@
-//! Short requests that ask for huge replies, or that would store a lot of data.
+//! Amplification: short requests that would produce huge replies or store a lot of data.
 
 use quorate_redis::commands::commands;
 use quorate_base::limits::REPLY_BYTES_MAX;
@@ -10,8 +10,8 @@ const MIB: usize = 1 << 20;
 const REPEATS: usize = 80;
 const OVER_BUDGET: &str = "exceeds the limit of";
 
-/// The worst known call of every data command. Keys are named after their type and contain one element of 1 MiB.
-/// `new` is a different absent key each time. A group of words in brackets is repeated.
+/// The worst known call of every data command. Keys are named after their type and contain one element of 1
+/// MiB. `new` is a different absent key each time. Arguments in brackets are repeated.
 const WORST_CALLS: &str = "
     append string x; decr new; decrby new 1; get string; getdel string; getex string persist; getrange string 0 -1
     getset string x; incr new; incrby new 1; incrbyfloat new 1e300; lcs string string; mget [string]; mset [new x]
@@ -52,20 +52,20 @@ const FIXTURES: [&str; 7] = ["string", "short", "hash", "list", "set", "zset", "
 
 /// Expands the brackets and the word `new` of a call.
 fn expand(call: &str, repeats: usize, new_keys: &mut usize) -> Vec<u8> {
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     for (at, group) in call.split(['[', ']']).enumerate() {
         for _ in 0..if at % 2 == 1 { repeats } else { 1 } {
-            for word in group.split_whitespace() {
+            for arg in group.split_whitespace() {
                 *new_keys += 1;
-                words.push(match word {
+                args.push(match arg {
                     "new" => format!("new{new_keys}"),
                     "80" => repeats.to_string(),
-                    word => word.to_owned(),
+                    arg => arg.to_owned(),
                 });
             }
         }
     }
-    request(&words.join(" "))
+    request(&args.join(" "))
 }
 
 async fn create_fixtures(redis: &mut Redis) {
@@ -89,7 +89,7 @@ async fn create_fixtures(redis: &mut Redis) {
 
 /// Resets database 0 to a copy of the fixtures.
 async fn reset(redis: &mut Redis) {
-    if redis.ask("SELECT 2").await == "+OK" && redis.ask("EXISTS string").await == ":0" {
+    if redis.call("SELECT 2").await == "+OK" && redis.call("EXISTS string").await == ":0" {
         create_fixtures(redis).await;
     }
     let mut commands = ["SELECT 0", "FLUSHDB", "SELECT 2"].map(str::to_owned).to_vec();
@@ -143,10 +143,10 @@ async fn no_data_command_exceeds_the_budget_alone_or_in_a_transaction() {
             // Every key that a call creates has at most 1 MiB.
             let mut stored_bytes = 0;
             if call.contains(" new") {
-                let keys = redis.ask("KEYS new*").await;
+                let keys = redis.call("KEYS new*").await;
                 if let Some(key) = keys.split('"').nth(1) {
                     let key_bytes: usize =
-                        redis.ask(&format!("MEMORY USAGE {key}")).await[1..].parse().unwrap();
+                        redis.call(&format!("MEMORY USAGE {key}")).await[1..].parse().unwrap();
                     stored_bytes = key_bytes * keys.split(", ").count();
                 }
             }
@@ -163,18 +163,18 @@ async fn huge_replies_fail_before_they_are_built() {
     let server = Process::start();
     server.ready().await;
     let mut redis = Redis::connect(server.resp).await;
-    assert_eq!(redis.ask(&format!("SADD s {}", "x".repeat(10_000))).await, ":1");
-    assert_eq!(redis.ask(&format!("HSET h f {}", "x".repeat(MIB))).await, ":1");
+    assert_eq!(redis.call(&format!("SADD s {}", "x".repeat(10_000))).await, ":1");
+    assert_eq!(redis.call(&format!("HSET h f {}", "x".repeat(MIB))).await, ":1");
     assert_eq!(
-        redis.ask(&format!("RPUSH l{}", format!(" {}", "x".repeat(5_000)).repeat(1_000))).await,
+        redis.call(&format!("RPUSH l{}", format!(" {}", "x".repeat(5_000)).repeat(1_000))).await,
         ":1000"
     );
 
-    let hmget = redis.ask(&format!("HMGET h{}", " f".repeat(20_000))).await;
+    let hmget = redis.call(&format!("HMGET h{}", " f".repeat(20_000))).await;
     assert!(hmget.starts_with("-ERR") && hmget.contains(OVER_BUDGET), "{hmget}");
 
     send_transaction(&mut redis, &[request("SADD s y"), request("SRANDMEMBER s -1000000")].concat(), 2).await;
-    let exec = redis.answer().await;
+    let exec = redis.read_reply().await;
     assert!(exec.starts_with("[:1, -ERR") && exec.contains(OVER_BUDGET), "{exec}");
 
     let requests = [request("SET k 1"), request("LRANGE l 0 -1").repeat(1_000)].concat();
@@ -186,9 +186,9 @@ async fn huge_replies_fail_before_they_are_built() {
 
 /// Creates a stream from which `XCLAIM key g c 0 1-1` returns `value` every time.
 async fn create_pending_entry(redis: &mut Redis, key: &str, value: &str) {
-    assert_eq!(redis.ask(&format!("XADD {key} 1-1 f {value}")).await, "\"1-1\"");
-    assert_eq!(redis.ask(&format!("XGROUP CREATE {key} g 0")).await, "+OK");
-    assert_eq!(redis.ask(&format!("XCLAIM {key} g c 0 1-1 FORCE JUSTID")).await, "[\"1-1\"]");
+    assert_eq!(redis.call(&format!("XADD {key} 1-1 f {value}")).await, "\"1-1\"");
+    assert_eq!(redis.call(&format!("XGROUP CREATE {key} g 0")).await, "+OK");
+    assert_eq!(redis.call(&format!("XCLAIM {key} g c 0 1-1 FORCE JUSTID")).await, "[\"1-1\"]");
 }
 
 /// The replies exceed the budget of a log entry, of a batch and of a frame between nodes.
@@ -212,7 +212,7 @@ async fn pipelined_writes_with_large_replies_each_run_once_and_in_order() {
         for _ in keys {
             let (bytes, errors) = redis.skip_reply().await;
             assert!(bytes > large.len(), "{errors:?}");
-            assert_eq!(redis.answer().await, format!(":{count}"));
+            assert_eq!(redis.read_reply().await, format!(":{count}"));
         }
     }
     cluster.stop().await;
@@ -223,12 +223,12 @@ async fn multi_key_delete_after_large_replies_is_not_split() {
     let cluster = Cluster::single_with(|config| config.groups = 3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     create_pending_entry(&mut redis, "{a}stream", &"x".repeat(MIB)).await;
-    assert_eq!(redis.ask("MSET a 1 b 1 c 1").await, "+OK");
+    assert_eq!(redis.call("MSET a 1 b 1 c 1").await, "+OK");
     redis.send(&[request("XCLAIM {a}stream g c 0 1-1").repeat(40), request("DEL a b c")].concat()).await;
     for _ in 0..40 {
         assert_eq!(redis.skip_reply().await.1, [""; 0]);
     }
-    assert_eq!(redis.answer().await, ":3");
+    assert_eq!(redis.read_reply().await, ":3");
     cluster.stop().await;
 }
 
@@ -247,10 +247,10 @@ async fn pipeline_of_short_writes_stops_at_the_memory_limit() {
     let pipeline = (0..500).flat_map(|key| request(&format!("SETRANGE {{a}}{key} 1048575 x")));
     redis.send(&pipeline.collect::<Vec<_>>()).await;
     for _ in 0..500 {
-        let reply = redis.answer().await;
+        let reply = redis.read_reply().await;
         assert!(reply == ":1048576" || reply.starts_with("-OOM"), "{reply}");
     }
-    let stored_mib: u64 = redis.ask("DBSIZE").await[1..].parse().unwrap();
+    let stored_mib: u64 = redis.call("DBSIZE").await[1..].parse().unwrap();
     assert!(stored_mib << 20 <= 2 * MEMORY_MAX, "{stored_mib}");
     cluster.stop().await;
 }
@@ -260,21 +260,21 @@ async fn claims_count_towards_the_memory_limit() {
     let (cluster, mut redis) = small_node_without_eviction().await;
     let consumer = "c".repeat(MIB / 4);
     for seq in 1..=200 {
-        redis.ask(&format!("XADD s 1-{seq} f v")).await;
+        redis.call(&format!("XADD s 1-{seq} f v")).await;
     }
-    assert_eq!(redis.ask("XGROUP CREATE s g 0").await, "+OK");
+    assert_eq!(redis.call("XGROUP CREATE s g 0").await, "+OK");
     let mut claimed = 0;
     let refusal = loop {
-        let reply = redis.ask(&format!("XCLAIM s g {consumer} 0 1-{} FORCE JUSTID", claimed + 1)).await;
+        let reply = redis.call(&format!("XCLAIM s g {consumer} 0 1-{} FORCE JUSTID", claimed + 1)).await;
         if reply.starts_with('-') || claimed == 200 {
             break reply;
         }
         claimed += 1;
     };
     assert!(refusal.starts_with("-OOM"), "{refusal} after {claimed} claims");
-    assert_eq!(redis.ask("DEL s").await, ":1");
+    assert_eq!(redis.call("DEL s").await, ":1");
     eventually("writes resume", async || {
-        (Redis::connect(cluster.servers[0].resp).await.ask("SET k v").await == "+OK").then_some(())
+        (Redis::connect(cluster.servers[0].resp).await.call("SET k v").await == "+OK").then_some(())
     })
     .await;
     cluster.stop().await;

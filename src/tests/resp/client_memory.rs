@@ -17,7 +17,7 @@ async fn node() -> (Process, Redis) {
     let server = Process::start_with(&["--memory-max=128MiB"]);
     server.ready().await;
     let mut redis = Redis::connect(server.resp).await;
-    assert_eq!(redis.ask(&format!("SET large {}", "v".repeat(VALUE_BYTES))).await, "+OK");
+    assert_eq!(redis.call(&format!("SET large {}", "v".repeat(VALUE_BYTES))).await, "+OK");
     (server, redis)
 }
 
@@ -40,7 +40,7 @@ async fn wait_for_evictions(http: SocketAddr, count: usize) {
 }
 
 async fn assert_healthy(server: &Process, redis: &mut Redis) {
-    assert_eq!(redis.ask("STRLEN large").await, format!(":{VALUE_BYTES}"));
+    assert_eq!(redis.call("STRLEN large").await, format!(":{VALUE_BYTES}"));
     let peak = server.peak_resident_bytes();
     assert!(peak < RESIDENT_BYTES_MAX, "{} MiB resident", peak >> 20);
 }
@@ -53,7 +53,7 @@ async fn clients_that_never_read_are_evicted() {
     // At most one client with 64 MiB of replies fits.
     wait_for_evictions(server.http, 19).await;
     assert_healthy(&server, &mut redis).await;
-    assert!(redis.ask("INFO stats").await.contains("evicted_clients:19"));
+    assert!(redis.call("INFO stats").await.contains("evicted_clients:19"));
     drop(greedy);
     let is_released = async || (metric(server.http, "quorate_client_memory_bytes").await == 0).then_some(());
     eventually("all charges are released", is_released).await;
@@ -78,7 +78,7 @@ async fn stalled_subscribers_are_disconnected() {
     let mut subscribers = Vec::new();
     for _ in 0..101 {
         let mut subscriber = Redis::connect(server.resp).await;
-        subscriber.ask("SUBSCRIBE news").await;
+        subscriber.call("SUBSCRIBE news").await;
         subscribers.push(subscriber);
     }
     let mut reading = subscribers.pop().unwrap();
@@ -86,7 +86,7 @@ async fn stalled_subscribers_are_disconnected() {
     let (publish, message) = (format!("PUBLISH news {text}"), request(&format!("message news {text}")));
     let mut recipients = String::new();
     for _ in 0..50 {
-        recipients = redis.ask(&publish).await;
+        recipients = redis.call(&publish).await;
         assert!(reading.read_exact(message.len()).await == message);
     }
     assert_eq!(recipients, ":1");
@@ -97,10 +97,10 @@ async fn stalled_subscribers_are_disconnected() {
 async fn reply_does_not_interrupt_a_partly_sent_message() {
     let (server, mut redis) = node().await;
     let mut subscriber = Redis::connect(server.resp).await;
-    subscriber.ask("SUBSCRIBE news").await;
+    subscriber.call("SUBSCRIBE news").await;
     let text = "0123456789".repeat(VALUE_BYTES / 10);
     for _ in 0..12 {
-        assert_eq!(redis.ask(&format!("PUBLISH news {text}")).await, ":1");
+        assert_eq!(redis.call(&format!("PUBLISH news {text}")).await, ":1");
     }
     subscriber.send(&request("PING end")).await;
     let expected = [request(&format!("message news {text}")).repeat(12), request("pong end")].concat();
@@ -110,7 +110,7 @@ async fn reply_does_not_interrupt_a_partly_sent_message() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_open_transactions_are_evicted() {
     let (server, mut redis) = node().await;
-    assert_eq!((redis.ask("MULTI").await, redis.ask("SET a 1").await), ("+OK".into(), "+QUEUED".into()));
+    assert_eq!((redis.call("MULTI").await, redis.call("SET a 1").await), ("+OK".into(), "+QUEUED".into()));
     let set = request(&format!("SET k {}", "v".repeat(VALUE_BYTES)));
     let transaction = [request("MULTI"), set.repeat(60)].concat();
     let mut open = Vec::new();
@@ -118,7 +118,7 @@ async fn large_open_transactions_are_evicted() {
         open.push(send_only(server.resp, &transaction).await);
     }
     wait_for_evictions(server.http, 11).await;
-    assert_eq!(redis.ask("EXEC").await, "[+OK]");
+    assert_eq!(redis.call("EXEC").await, "[+OK]");
     assert_healthy(&server, &mut redis).await;
 }
 
@@ -128,7 +128,7 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
     let (resp, http) = (cluster.servers[0].resp, cluster.servers[0].http);
     let mut redis = Redis::connect(resp).await;
     let value = "v".repeat(VALUE_BYTES);
-    assert_eq!(redis.ask(&format!("SET large {value}")).await, "+OK");
+    assert_eq!(redis.call(&format!("SET large {value}")).await, "+OK");
     let many = |command: &str| -> Vec<u8> {
         let name = |number| format!("{number:01000}");
         (0..80)
@@ -176,7 +176,7 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
         let is_evicted =
             async || (metric(http, "quorate_evicted_clients_total").await > before).then_some(());
         eventually(what, is_evicted).await;
-        assert_eq!(redis.ask("PING").await, "+PONG", "{what}");
+        assert_eq!(redis.call("PING").await, "+PONG", "{what}");
         drop(open);
         let is_released = async || (metric(http, "quorate_client_memory_bytes").await == 0).then_some(());
         eventually(&format!("{what}: the charges are released"), is_released).await;
@@ -187,7 +187,7 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_large_reads_wait_for_evicted_clients() {
     let (server, mut redis) = node().await;
-    assert_eq!(redis.ask(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");
+    assert_eq!(redis.call(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");
     let hmget = request(&format!("HMGET h{}", " f".repeat(60)));
     let _greedy = join_all((0..20).map(|_| send_only(server.resp, &hmget))).await;
     wait_for_evictions(server.http, 19).await;

@@ -1,10 +1,10 @@
-//! Numbered databases, and commands on many keys: what frameworks do when they are given a URL and a cache.
+//! Numbered databases (`SELECT`) and cross-group multi-key commands, as frameworks use them.
 
 use crate::support::{Cluster, Redis};
 
 async fn expect(redis: &mut Redis, script: &[(&str, &str)]) {
-    for (command, answer) in script {
-        assert_eq!(redis.ask(command).await, *answer, "{command}");
+    for (command, reply) in script {
+        assert_eq!(redis.call(command).await, *reply, "{command}");
     }
 }
 
@@ -36,29 +36,29 @@ async fn each_database_has_its_own_keys() {
         ],
     )
     .await;
-    let info = redis.ask("INFO keyspace").await;
+    let info = redis.call("INFO keyspace").await;
     let keys = |database: u16, keys: u8| format!("db{database}:keys={keys},expires=0,avg_ttl=0");
     assert!([keys(1, 2), keys(2, 1), keys(3, 1)].iter().all(|line| info.contains(line)), "{info}");
-    assert!(!info.contains("db0:") && redis.ask("CLIENT INFO").await.contains(" db=3 "), "{info}");
+    assert!(!info.contains("db0:") && redis.call("CLIENT INFO").await.contains(" db=3 "), "{info}");
     expect(&mut other, &[("SELECT 1", "+OK"), ("FLUSHDB", "+OK"), ("DBSIZE", ":0"), ("SELECT 2", "+OK")])
         .await;
     expect(&mut other, &[("GET a", "\"zero\""), ("FLUSHALL", "+OK"), ("GET a", "nil")]).await;
     expect(&mut redis, &[("GET a", "nil"), ("RESET", "+RESET")]).await;
-    assert!(redis.ask("CLIENT INFO").await.contains(" db=0 "));
+    assert!(redis.call("CLIENT INFO").await.contains(" db=0 "));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_may_choose_its_databases() {
+async fn select_works_inside_a_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let queued = ["SET k zero", "SELECT 5", "SET k five", "GET k", "SELECT 9999", "GET k"];
-    redis.ask("MULTI").await;
+    redis.call("MULTI").await;
     for command in queued {
-        assert_eq!(redis.ask(command).await, "+QUEUED");
+        assert_eq!(redis.call(command).await, "+QUEUED");
     }
     let expected = "[+OK, +OK, +OK, \"five\", -ERR DB index is out of range, \"five\"]";
-    assert_eq!(redis.ask("EXEC").await, expected);
+    assert_eq!(redis.call("EXEC").await, expected);
     expect(&mut redis, &[("GET k", "\"five\""), ("SELECT 0", "+OK"), ("GET k", "\"zero\"")]).await;
     cluster.stop().await;
 }
@@ -77,31 +77,31 @@ async fn the_cluster_port_has_one_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_take_keys_of_any_groups() {
+async fn multi_key_commands_span_groups() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[2].resp).await;
     let keys: Vec<String> = (0..30).map(|n| format!("key:{n}")).collect();
     let pairs = |value: &str| keys.iter().map(|key| format!(" {key} {value}")).collect::<String>();
-    assert_eq!(redis.ask(&format!("MSETNX{}", pairs("1"))).await, ":1");
-    assert_eq!(redis.ask(&format!("MSETNX new x{}", pairs("2"))).await, ":0");
+    assert_eq!(redis.call(&format!("MSETNX{}", pairs("1"))).await, ":1");
+    assert_eq!(redis.call(&format!("MSETNX new x{}", pairs("2"))).await, ":0");
     let all = format!("MGET {} new", keys.join(" "));
-    assert_eq!(redis.ask(&all).await, format!("[{}nil]", "\"1\", ".repeat(30)));
-    assert_eq!(redis.ask(&format!("MSET{}", pairs("3"))).await, "+OK");
-    assert_eq!(redis.ask(&format!("EXISTS {}", keys.join(" "))).await, ":30");
-    redis.ask("WATCH key:1 key:2 none").await;
-    redis.ask("MULTI").await;
+    assert_eq!(redis.call(&all).await, format!("[{}nil]", "\"1\", ".repeat(30)));
+    assert_eq!(redis.call(&format!("MSET{}", pairs("3"))).await, "+OK");
+    assert_eq!(redis.call(&format!("EXISTS {}", keys.join(" "))).await, ":30");
+    redis.call("WATCH key:1 key:2 none").await;
+    redis.call("MULTI").await;
     for command in ["INCR key:1", "GET key:2", "RENAME key:3 none", "GET none", "EXISTS key:3 key:4"] {
-        assert_eq!(redis.ask(command).await, "+QUEUED");
+        assert_eq!(redis.call(command).await, "+QUEUED");
     }
-    assert_eq!(redis.ask("EXEC").await, "[:4, \"3\", +OK, \"3\", :1]");
-    assert_eq!(redis.ask("RENAMENX key:5 key:6").await, ":0");
-    assert_eq!(redis.ask("RENAMENX key:5 fresh").await, ":1");
-    assert_eq!(redis.ask("COPY fresh key:6 REPLACE").await, ":1");
-    assert_eq!(redis.ask("MGET key:5 fresh key:6").await, "[nil, \"3\", \"3\"]");
+    assert_eq!(redis.call("EXEC").await, "[:4, \"3\", +OK, \"3\", :1]");
+    assert_eq!(redis.call("RENAMENX key:5 key:6").await, ":0");
+    assert_eq!(redis.call("RENAMENX key:5 fresh").await, ":1");
+    assert_eq!(redis.call("COPY fresh key:6 REPLACE").await, ":1");
+    assert_eq!(redis.call("MGET key:5 fresh key:6").await, "[nil, \"3\", \"3\"]");
     cluster.stop().await;
 }
 
-/// Pipelined transactions go side by side if they share no key, and in order if they do.
+/// Pipelined transactions run concurrently if they share no key, and in order otherwise.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_of_transactions_keeps_their_order() {
     let cluster = Cluster::of(3).await;
@@ -114,11 +114,11 @@ async fn a_pipeline_of_transactions_keeps_their_order() {
     }
     redis.send(&sent).await;
     for _ in 0..120 {
-        assert_eq!(redis.answer().await, "+OK");
+        assert_eq!(redis.read_reply().await, "+OK");
     }
     let expected: Vec<String> =
         (0..7).map(|a| format!("\"last:{}\"", (0..60).rfind(|n| n % 7 == a).unwrap())).collect();
     let keys: Vec<String> = (0..7).map(|a| format!("key:{a}")).collect();
-    assert_eq!(redis.ask(&format!("MGET {}", keys.join(" "))).await, format!("[{}]", expected.join(", ")));
+    assert_eq!(redis.call(&format!("MGET {}", keys.join(" "))).await, format!("[{}]", expected.join(", ")));
     cluster.stop().await;
 }

@@ -1,20 +1,20 @@
-//! What clients of other protocols send, HTTP's above all: a web page can have any browser send it here.
+//! Cross-protocol attacks: any web page can make a browser send HTTP to a RESP port.
 
 use std::net::SocketAddr;
 
 use crate::support::{Cluster, Process, Redis};
 
-/// Told to who speaks something else.
-const BROADCAST: &str = "-ERR Protocol error: this port speaks the Redis protocol\r\n";
+/// The error sent to a client that uses another protocol.
+const WRONG_PROTOCOL: &str = "-ERR Protocol error: this port speaks the Redis protocol\r\n";
 
-async fn answer_to(addr: SocketAddr, sent: &str) -> String {
+async fn reply_to(addr: SocketAddr, sent: &str) -> String {
     let mut redis = Redis::connect(addr).await;
     redis.send(sent.as_bytes()).await;
-    String::from_utf8(redis.rest().await).unwrap()
+    String::from_utf8(redis.read_to_end().await).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_comes_with_an_http_request_is_carried_out() {
+async fn commands_inside_an_http_request_are_not_executed() {
     let cluster = Cluster::single().await;
     let host = "Host: 127.0.0.1:7270\r\n";
     let body = "Content-Type: text/plain\r\n\r\nFLUSHALL\r\nSET x 1\r\n";
@@ -27,26 +27,26 @@ async fn nothing_that_comes_with_an_http_request_is_carried_out() {
         "\x16\x03\x01\x02\0\x01\0\nSET x 1\r\n".to_owned(),
     ];
     for addr in [cluster.servers[0].resp, cluster.servers[0].resp_cluster] {
-        assert_eq!(Redis::connect(addr).await.ask("SET kept 1").await, "+OK");
+        assert_eq!(Redis::connect(addr).await.call("SET kept 1").await, "+OK");
         for sent in &sent {
-            assert_eq!(answer_to(addr, sent).await, BROADCAST, "{sent}");
+            assert_eq!(reply_to(addr, sent).await, WRONG_PROTOCOL, "{sent}");
         }
         let mut redis = Redis::connect(addr).await;
-        assert_eq!((redis.ask("GET kept").await, redis.ask("GET x").await), ("\"1\"".into(), "nil".into()));
+        assert_eq!((redis.call("GET kept").await, redis.call("GET x").await), ("\"1\"".into(), "nil".into()));
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_attack_by_way_of_a_browser_is_logged_once() {
+async fn cross_protocol_attack_is_logged_once() {
     let node = Process::start();
     for _ in 0..3 {
-        assert_eq!(answer_to(node.resp, "POST / HTTP/1.1\r\n").await, BROADCAST);
+        assert_eq!(reply_to(node.resp, "POST / HTTP/1.1\r\n").await, WRONG_PROTOCOL);
     }
-    let message = "closed a connection on which HTTP or another protocol came";
-    node.says(message).await;
-    let said = |line: &serde_json::Value| {
+    let message = "closed a Redis connection that received HTTP or another protocol";
+    node.wait_for_log(message).await;
+    let is_match = |line: &serde_json::Value| {
         line["fields"]["message"].as_str().is_some_and(|text| text.starts_with(message))
     };
-    assert_eq!(node.log().iter().filter(|line| said(line)).count(), 1);
+    assert_eq!(node.log().iter().filter(|line| is_match(line)).count(), 1);
 }

@@ -1,24 +1,24 @@
-//! Requests that are malformed, huge or half-sent, and commands that ask for more than their length shows.
+//! Hostile input: malformed, huge or incomplete requests, and short commands that are expensive.
 
-use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_QUEUED_COMMANDS_MAX, RESP_SERVER_WORDS_MAX};
+use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_QUEUED_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX};
 
 use crate::support::{Cluster, Redis, request};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_may_break_off_at_any_byte() {
+async fn truncated_command_has_no_effect() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
-    let whole = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n";
-    for end in 0..whole.len() {
+    let command = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n";
+    for end in 0..command.len() {
         let mut half = Redis::connect(addr).await;
-        half.send(&whole[..end]).await;
+        half.send(&command[..end]).await;
     }
-    assert_eq!(Redis::connect(addr).await.ask("EXISTS k").await, ":0");
+    assert_eq!(Redis::connect(addr).await.call("EXISTS k").await, ":0");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn announcements_that_are_not_kept_hold_up_nobody() {
+async fn incomplete_requests_do_not_block_other_clients() {
     let cluster = Cluster::single_with(|config| config.value_max = 1000).await;
     let addr = cluster.servers[0].resp;
     let mut silent = Vec::new();
@@ -37,85 +37,85 @@ async fn announcements_that_are_not_kept_hold_up_nobody() {
     ] {
         let mut redis = Redis::connect(addr).await;
         redis.send(bytes).await;
-        let rest = String::from_utf8(redis.rest().await).unwrap();
+        let rest = String::from_utf8(redis.read_to_end().await).unwrap();
         assert_eq!(rest, format!("-ERR Protocol error: {text}\r\n"));
     }
-    assert_eq!(Redis::connect(addr).await.ask("PING").await, "+PONG");
+    assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn as_many_arguments_as_there_may_be_are_answered() {
+async fn maximum_argument_count_gets_a_reply() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let mut bytes = format!("*{RESP_ARGUMENTS_MAX}\r\n$3\r\nDEL\r\n").into_bytes();
     bytes.extend(b"$0\r\n\r\n".repeat(RESP_ARGUMENTS_MAX - 1));
     redis.send(&bytes).await;
-    assert!(redis.answer().await.starts_with("-ERR "), "a key has at least one byte");
-    assert_eq!(redis.ask("PING").await, "+PONG");
+    assert!(redis.read_reply().await.starts_with("-ERR "), "a key must not be empty");
+    assert_eq!(redis.call("PING").await, "+PONG");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_too_large_is_refused_and_forgotten() {
+async fn oversized_transaction_is_aborted() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let refused = "-ERR too many commands are queued in this transaction";
     let all = [request("MULTI"), request("SET a 1").repeat(RESP_QUEUED_COMMANDS_MAX + 1), request("EXEC")];
     redis.send(&all.concat()).await;
-    assert_eq!(redis.answer().await, "+OK");
+    assert_eq!(redis.read_reply().await, "+OK");
     for number in 0..RESP_QUEUED_COMMANDS_MAX {
-        assert_eq!(redis.answer().await, "+QUEUED", "command {number}");
+        assert_eq!(redis.read_reply().await, "+QUEUED", "command {number}");
     }
-    assert_eq!(redis.answer().await, refused);
+    assert_eq!(redis.read_reply().await, refused);
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-    assert_eq!(redis.answer().await, aborted);
-    // Few bytes that take much: every argument is counted.
-    redis.ask("MULTI").await;
+    assert_eq!(redis.read_reply().await, aborted);
+    // Empty arguments are short on the wire, but each counts towards the limit.
+    redis.call("MULTI").await;
     let many =
         [format!("*{}\r\n$3\r\nDEL\r\n", 1 << 17).into_bytes(), b"$0\r\n\r\n".repeat((1 << 17) - 1)].concat();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     for _ in 0..9 {
         redis.send(&many).await;
-        answers.push(redis.answer().await);
+        replies.push(redis.read_reply().await);
     }
-    assert_eq!((answers[0].as_str(), answers[8].as_str()), ("+QUEUED", "+QUEUED"), "{answers:?}");
-    assert!(answers.iter().any(|answer| answer == refused), "{answers:?}");
-    assert_eq!(redis.ask("EXEC").await, aborted);
-    assert_eq!(redis.ask("EXISTS a").await, ":0");
+    assert_eq!((replies[0].as_str(), replies[8].as_str()), ("+QUEUED", "+QUEUED"), "{replies:?}");
+    assert!(replies.iter().any(|reply| reply == refused), "{replies:?}");
+    assert_eq!(redis.call("EXEC").await, aborted);
+    assert_eq!(redis.call("EXISTS a").await, ":0");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_transaction_tells_of_the_server_has_a_bound() {
+async fn server_command_replies_in_a_transaction_are_limited() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let count = 5000;
     let all = [request("MULTI"), request("COMMAND DOCS").repeat(count), request("SET a 1"), request("EXEC")];
     redis.send(&all.concat()).await;
     for _ in 0..count + 2 {
-        redis.answer().await;
+        redis.read_reply().await;
     }
-    let told = redis.answer().await;
-    assert!(told.ends_with("-ERR not carried out: the answers of this transaction are too long, +OK]"));
+    let reply = redis.read_reply().await;
+    assert!(reply.ends_with("-ERR not executed: the replies of this transaction exceed the size limit, +OK]"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_about_the_server_take_a_bounded_number_of_words() {
+async fn server_command_arguments_are_limited() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for command in ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET", "CLIENT LIST ID"] {
-        let words = 1 + command.split(' ').count();
-        let asked = format!("{command}{}", " 1".repeat(RESP_SERVER_WORDS_MAX - words + 1));
-        assert!(!redis.ask(&asked).await.starts_with('-'), "{command}");
+        let args = 1 + command.split(' ').count();
+        let request_line = format!("{command}{}", " 1".repeat(RESP_SERVER_ARGUMENTS_MAX - args + 1));
+        assert!(!redis.call(&request_line).await.starts_with('-'), "{command}");
         let name = command.split(' ').next().unwrap().to_lowercase();
         let refused = format!("-ERR too many arguments for '{name}' command");
-        assert_eq!(redis.ask(&format!("{asked} 1")).await, refused);
+        assert_eq!(redis.call(&format!("{request_line} 1")).await, refused);
     }
     let long = "n".repeat(257);
     for command in ["CLIENT SETNAME", "HELLO 2 SETNAME", "CLIENT SETINFO LIB-NAME"] {
-        let refused = redis.ask(&format!("{command} {long}")).await;
+        let refused = redis.call(&format!("{command} {long}")).await;
         assert_eq!(refused, "-ERR names are at most 256 bytes long", "{command}");
     }
     cluster.stop().await;

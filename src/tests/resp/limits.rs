@@ -1,4 +1,4 @@
-//! Clients that take more than their share.
+//! Limits on clients: output buffers, connection count, and request size.
 
 use quorate_common::limits::{RESP_ARGUMENTS_MAX, RESP_OUTPUT_BYTES_MAX};
 use tokio::io::AsyncWriteExt;
@@ -6,19 +6,19 @@ use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Redis, eventually, request};
 
-/// What is said of a value that is too long.
+/// The error for an oversized value.
 const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_never_reads_is_read_no_more() {
+async fn client_that_never_reads_gets_backpressure() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let mut other = Redis::connect(addr).await;
     let value = "v".repeat(1 << 20);
-    assert_eq!(other.ask(&format!("SET large {value}")).await, "+OK");
+    assert_eq!(other.call(&format!("SET large {value}")).await, "+OK");
     let mut greedy = TcpStream::connect(addr).await.unwrap();
     let gets = request("GET large").repeat(1000);
-    // It asks for far more than may wait for it, until nothing it sends is taken any more.
+    // The client requests far more than fits in its output buffer, until the server stops reading from it.
     let sending = tokio::spawn(async move {
         loop {
             if greedy.write_all(&gets).await.is_err() {
@@ -32,14 +32,14 @@ async fn a_client_that_never_reads_is_read_no_more() {
             metrics.lines().find(|line| line.starts_with("quorate_resp_commands_total{command=\"get\""));
         line.and_then(|line| line.rsplit(' ').next()?.parse::<usize>().ok())
     };
-    let bound = RESP_OUTPUT_BYTES_MAX / value.len();
-    eventually("the bound is reached", || async { sent().await.filter(|sent| *sent >= bound) }).await;
+    let limit = RESP_OUTPUT_BYTES_MAX / value.len();
+    eventually("the output buffer limit is reached", || async { sent().await.filter(|sent| *sent >= limit) }).await;
     for _ in 0..20 {
         // Meanwhile others are served.
-        assert_eq!(other.ask("PING").await, "+PONG");
-        // The node's own bound on one answer comes on top, and what the sockets hold.
+        assert_eq!(other.call("PING").await, "+PONG");
+        // Allow for the node's own limit on one batch of replies, and for socket buffers.
         let sent = sent().await.unwrap();
-        assert!(sent <= 4 * bound, "{sent} answers of 1 MiB wait for one client");
+        assert!(sent <= 4 * limit, "{sent} replies of 1 MiB are buffered for one client");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     sending.abort();
@@ -47,26 +47,26 @@ async fn a_client_that_never_reads_is_read_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_connection_too_many_is_told_so() {
+async fn connection_over_the_limit_gets_an_error() {
     let cluster = Cluster::single_with(|config| config.resp_connections = 2).await;
     let addr = cluster.servers[0].resp;
     let mut one = Redis::connect(addr).await;
     let mut two = Redis::connect(addr).await;
-    assert_eq!((one.ask("PING").await, two.ask("PING").await), ("+PONG".into(), "+PONG".into()));
-    let told = Redis::connect(addr).await.rest().await;
-    assert_eq!(told, b"-ERR max number of clients reached\r\n");
+    assert_eq!((one.call("PING").await, two.call("PING").await), ("+PONG".into(), "+PONG".into()));
+    let reply = Redis::connect(addr).await.read_to_end().await;
+    assert_eq!(reply, b"-ERR max number of clients reached\r\n");
     drop(one);
-    eventually("its place is free", || async {
+    eventually("a connection slot is free", || async {
         let mut next = Redis::connect(addr).await;
         next.send(&request("PING")).await;
-        next.try_answer().await.filter(|answer| answer == "+PONG").map(drop)
+        next.try_read_reply().await.filter(|reply| reply == "+PONG").map(drop)
     })
     .await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_too_large_is_refused_and_the_connection_goes_on() {
+async fn oversized_value_is_rejected_without_disconnecting() {
     let cluster = Cluster::single_with(|config| config.value_max = 1000).await;
     for addr in [cluster.servers[0].resp, cluster.servers[0].resp_cluster] {
         let mut redis = Redis::connect(addr).await;
@@ -75,31 +75,31 @@ async fn a_value_too_large_is_refused_and_the_connection_goes_on() {
             redis
                 .send(&[request("SET b 1"), request(&format!("SET a {value}")), request("GET b")].concat())
                 .await;
-            assert_eq!(redis.answer().await, "+OK");
-            assert_eq!(redis.answer().await, TOO_LONG, "{len}");
-            assert_eq!(redis.answer().await, "\"1\"", "what came behind it is answered in its turn");
+            assert_eq!(redis.read_reply().await, "+OK");
+            assert_eq!(redis.read_reply().await, TOO_LONG, "{len}");
+            assert_eq!(redis.read_reply().await, "\"1\"", "the next pipelined command gets its reply");
         }
-        assert_eq!(redis.ask("GET a").await, "nil");
+        assert_eq!(redis.call("GET a").await, "nil");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_too_long_is_refused_and_the_connection_goes_on() {
+async fn oversized_command_is_rejected_without_disconnecting() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let pairs = format!(" {{a}}k {}", "v".repeat(1 << 20)).repeat(67);
     let keys = " k".repeat(RESP_ARGUMENTS_MAX);
     for long in [format!("MSET{pairs}"), format!("DEL{keys}")] {
-        let answer = redis.ask(&long).await;
-        assert!(answer.starts_with("-ERR the command has too many arguments"), "{answer}");
+        let reply = redis.call(&long).await;
+        assert!(reply.starts_with("-ERR the command has too many arguments"), "{reply}");
     }
-    assert_eq!(redis.ask("EXISTS {a}k").await, ":0");
+    assert_eq!(redis.call("EXISTS {a}k").await, ":0");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_with_a_command_too_long_is_not_carried_out() {
+async fn oversized_command_aborts_the_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let long = format!("SET {{a}}1 {}", "v".repeat(3 << 20));
@@ -111,8 +111,8 @@ async fn a_transaction_with_a_command_too_long_is_not_carried_out() {
         ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
         ("EXISTS {a}1 {a}2 {a}3", ":0"),
     ];
-    for (command, answer) in expected {
-        assert_eq!(redis.ask(command).await, answer);
+    for (command, reply) in expected {
+        assert_eq!(redis.call(command).await, reply);
     }
     cluster.stop().await;
 }

@@ -15,13 +15,13 @@ async fn one_command_subscribes_to_many_channels() {
         redis.send(&request(&format!("{kind}subscribe{}", names(count, "")))).await;
         for number in 0..count {
             assert_eq!(
-                redis.answer().await,
+                redis.read_reply().await,
                 format!("[\"{kind}subscribe\", \"{number}:\", :{}]", number + 1)
             );
         }
         redis.send(&request(&format!("{kind}unsubscribe{}", names(count, "")))).await;
         for left in (0..count).rev() {
-            assert!(redis.answer().await.ends_with(&format!(", :{left}]")));
+            assert!(redis.read_reply().await.ends_with(&format!(", :{left}]")));
         }
     }
     cluster.stop().await;
@@ -38,10 +38,10 @@ async fn server_commands_take_long_lists() {
         ("CACHE.ONCE name RPUSH list", ""),
         ("CLIENT TRACKING ON BCAST", "PREFIX "),
     ] {
-        let reply = redis.ask(&format!("{command}{}", names(1_500, before))).await;
+        let reply = redis.call(&format!("{command}{}", names(1_500, before))).await;
         assert!(!reply.starts_with('-'), "{command}: {reply}");
     }
     let refused = "-ERR Prefix '77:a' overlaps with an existing prefix '77:'.";
-    assert!(redis.ask("CLIENT TRACKING ON BCAST PREFIX x PREFIX 77:a").await.starts_with(refused));
+    assert!(redis.call("CLIENT TRACKING ON BCAST PREFIX x PREFIX 77:a").await.starts_with(refused));
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Many connections: idle ones, and ones that come and go.
+//! Many connections: idle ones, and connection churn.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -6,31 +6,32 @@ use tokio::net::TcpStream;
 
 use crate::support::{Cluster, Process, Redis, eventually};
 
-/// Most memory of the process for one idle connection, in bytes; what the system keeps for its socket is not in it.
+/// Maximum process memory per idle connection, in bytes, excluding kernel socket buffers.
 const IDLE_BYTES_MAX: usize = 12 << 10;
-/// Files that are open besides connections, at most.
+/// File descriptors reserved for anything other than connections.
 const OTHER_FILES_MAX: usize = 1000;
 
-/// As many connections as the system allows, up to `wanted`. Raises this process's own limit as far as that goes.
-fn allowed(wanted: usize) -> usize {
+/// Raises this process's open file limit to the hard limit. Returns how many connections that allows, at most
+/// `desired`.
+fn allowed(desired: usize) -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let allowed =
-        maximum.map_or(wanted, |files| (files as usize).saturating_sub(OTHER_FILES_MAX)).min(wanted);
+        maximum.map_or(desired, |files| (files as usize).saturating_sub(OTHER_FILES_MAX)).min(desired);
     assert!(
-        allowed >= wanted / 20,
-        "the hard limit of open files leaves room for {allowed} connections only"
+        allowed >= desired / 20,
+        "the hard limit on open files allows only {allowed} connections"
     );
     allowed
 }
 
-/// Connects, asks, and from then on is idle; every other one in the middle of a command.
+/// Connects, sends `PING` and stays idle. Every other connection stops in the middle of a command.
 async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     stream.write_all(b"PING\r\n").await.unwrap();
-    let mut answer = [0; 7];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"+PONG\r\n");
+    let mut reply = [0; 7];
+    stream.read_exact(&mut reply).await.unwrap();
+    assert_eq!(&reply, b"+PONG\r\n");
     if number.is_multiple_of(2) {
         stream.write_all(b"*2\r\n$4\r\nECHO\r\n$5\r\nhal").await.unwrap();
     }
@@ -38,11 +39,11 @@ async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_idle_connections_take_little_and_disturb_nobody() {
+async fn ten_thousand_idle_connections_use_little_memory() {
     let (first, all) = (100, allowed(9_990));
     let server = Process::start();
     let mut redis = Redis::connect(server.resp).await;
-    eventually("it serves", async || (redis_ask(server.resp, "SET a 1").await == "+OK").then_some(())).await;
+    eventually("it serves", async || (query_once(server.resp, "SET a 1").await == "+OK").then_some(())).await;
     let mut streams = Vec::new();
     for number in 0..first {
         streams.push(idle(server.resp, number).await);
@@ -53,35 +54,35 @@ async fn ten_thousand_idle_connections_take_little_and_disturb_nobody() {
     }
     let each = server.resident_bytes().saturating_sub(before) / (all - first);
     assert!(each <= IDLE_BYTES_MAX, "{each} bytes for each of {all} connections");
-    assert_eq!(redis.ask("GET a").await, "\"1\"");
+    assert_eq!(redis.call("GET a").await, "\"1\"");
     for stream in streams.iter_mut().step_by(500) {
         stream.write_all(b"f!\r\n").await.unwrap();
-        let mut answer = [0; 11];
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"$5\r\nhalf!\r\n");
+        let mut reply = [0; 11];
+        stream.read_exact(&mut reply).await.unwrap();
+        assert_eq!(&reply, b"$5\r\nhalf!\r\n");
     }
 }
 
-async fn redis_ask(addr: std::net::SocketAddr, command: &str) -> String {
-    Redis::connect(addr).await.ask(command).await
+async fn query_once(addr: std::net::SocketAddr, command: &str) -> String {
+    Redis::connect(addr).await.call(command).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_that_come_and_go_leave_nothing() {
+async fn closed_connections_leak_nothing() {
     const ROUNDS: usize = 3000;
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     for number in 0..ROUNDS {
         let mut stream = TcpStream::connect(addr).await.unwrap();
-        // Some leave without a word, some within a command, some before they read the answer, some asking for an end.
-        let said: &[u8] = match number % 5 {
+        // Clients disconnect immediately, mid-command, with unread replies, inside `MULTI`, or after `QUIT`.
+        let sent: &[u8] = match number % 5 {
             0 => b"",
             1 => b"*2\r\n$3\r\nGET\r\n$1000000\r\nabc",
             2 => b"PING\r\nSET a 1\r\n",
             3 => b"MULTI\r\nSET a 1\r\n",
             _ => b"WATCH a\r\nQUIT\r\n",
         };
-        stream.write_all(said).await.unwrap();
+        stream.write_all(sent).await.unwrap();
     }
     let mut redis = Redis::connect(addr).await;
     eventually("only one is left", async || {
@@ -89,6 +90,6 @@ async fn connections_that_come_and_go_leave_nothing() {
         metrics.contains("quorate_resp_connections 1\n").then_some(())
     })
     .await;
-    assert_eq!(redis.ask("CLIENT LIST").await.matches("id=").count(), 1);
+    assert_eq!(redis.call("CLIENT LIST").await.matches("id=").count(), 1);
     cluster.stop().await;
 }

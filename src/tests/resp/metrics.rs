@@ -1,39 +1,39 @@
-//! What a node tells of itself is so: `INFO`, `CONFIG`, `COMMAND`, `ACL`.
+//! Accuracy of server introspection: `INFO`, `CONFIG`, `COMMAND` and `ACL`.
 
 use crate::support::{Cluster, Redis, eventually};
 
 /// The value of a field of `INFO`.
 async fn field(redis: &mut Redis, section: &str, name: &str) -> Option<String> {
-    let info = redis.ask(&format!("INFO {section}")).await;
+    let info = redis.call(&format!("INFO {section}")).await;
     let mut lines = info.trim_matches('"').split("\\r\\n");
     lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::to_owned))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn info_tells_of_the_keys_that_dbsize_counts_how_many_expire_and_when() {
+async fn info_keyspace_matches_dbsize_and_reports_expiry() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for key in 0..20 {
-        assert_eq!(redis.ask(&format!("SET forever{key} 1")).await, "+OK");
-        assert_eq!(redis.ask(&format!("SET {key} 1 EX 1000")).await, "+OK");
+        assert_eq!(redis.call(&format!("SET forever{key} 1")).await, "+OK");
+        assert_eq!(redis.call(&format!("SET {key} 1 EX 1000")).await, "+OK");
     }
-    let told = |line: &str| {
+    let parse_keyspace = |line: &str| {
         let numbers = line.split(',').filter_map(|part| part.split_once('=')?.1.parse().ok());
         <[u64; 3]>::try_from(numbers.collect::<Vec<_>>()).unwrap()
     };
     for server in &cluster.servers {
         let mut redis = Redis::connect(server.resp).await;
-        let [keys, expires, ttl_ms] = told(&field(&mut redis, "keyspace", "db0").await.unwrap());
+        let [keys, expires, ttl_ms] = parse_keyspace(&field(&mut redis, "keyspace", "db0").await.unwrap());
         assert_eq!((keys, expires), (40, 20));
         assert!((900_000..=1_000_000).contains(&ttl_ms), "{ttl_ms}");
     }
-    eventually("the nodes' own keys are all keys", || async {
+    eventually("the per-node key counts add up to the total", || async {
         let mut all = [0; 2];
         for server in &cluster.servers {
             let mut redis = Redis::connect(server.resp_cluster).await;
             let [keys, expires, _] =
-                field(&mut redis, "keyspace", "db0").await.map_or([0; 3], |line| told(&line));
-            (redis.ask("DBSIZE").await == format!(":{keys}")).then_some(())?;
+                field(&mut redis, "keyspace", "db0").await.map_or([0; 3], |line| parse_keyspace(&line));
+            (redis.call("DBSIZE").await == format!(":{keys}")).then_some(())?;
             all = [all[0] + keys, all[1] + expires];
         }
         (all == [40, 20]).then_some(())
@@ -43,14 +43,14 @@ async fn info_tells_of_the_keys_that_dbsize_counts_how_many_expire_and_when() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_the_others_still_answers_info_and_tells_no_number_of_keys() {
+async fn info_without_quorum_omits_key_counts() {
     let mut cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("SET a 1").await, "+OK");
+    assert_eq!(redis.call("SET a 1").await, "+OK");
     cluster.servers.drain(1..).for_each(crate::support::Server::kill);
-    eventually("it is noticed that nobody leads", || async {
-        let info = Redis::connect(cluster.servers[0].resp).await.ask("INFO").await;
-        (info.contains("role:master") && info.contains("# Not known now: ") && !info.contains("db0:"))
+    eventually("the node detects that there is no leader", || async {
+        let info = Redis::connect(cluster.servers[0].resp).await.call("INFO").await;
+        (info.contains("role:master") && info.contains("# Unavailable: ") && !info.contains("db0:"))
             .then_some(())
     })
     .await;
@@ -63,19 +63,19 @@ async fn commands_errors_and_hits_are_counted_until_they_are_reset() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let script = ["SET a 1", "GET a", "GET b", "GET b", "SET a", "INCR a", "NOSUCH", "SETEX a 0 1"];
     for command in script {
-        redis.ask(command).await;
+        redis.call(command).await;
     }
     for command in ["MULTI", "SET a 2", "SETRANGE a -1 x", "EXEC", "MULTI", "SET a 3", "DISCARD"] {
-        redis.ask(command).await;
+        redis.call(command).await;
     }
     for (command, calls, refused, failed) in
         [("set", 2, 1, 0), ("get", 3, 0, 0), ("setex", 1, 0, 1), ("setrange", 1, 0, 1), ("exec", 1, 0, 0)]
     {
-        let told = field(&mut redis, "commandstats", &format!("cmdstat_{command}")).await.unwrap();
+        let stats = field(&mut redis, "commandstats", &format!("cmdstat_{command}")).await.unwrap();
         let ends = format!(",rejected_calls={refused},failed_calls={failed}");
         assert!(
-            told.starts_with(&format!("calls={calls},usec=")) && told.ends_with(&ends),
-            "{command}: {told}"
+            stats.starts_with(&format!("calls={calls},usec=")) && stats.ends_with(&ends),
+            "{command}: {stats}"
         );
     }
     for (section, name, value) in [
@@ -86,9 +86,9 @@ async fn commands_errors_and_hits_are_counted_until_they_are_reset() {
     ] {
         assert_eq!(field(&mut redis, section, name).await.as_deref(), Some(value), "{name}");
     }
-    assert!(!redis.ask("INFO").await.contains("cmdstat_"));
-    assert!(redis.ask("INFO everything").await.contains("cmdstat_"));
-    assert_eq!(redis.ask("CONFIG RESETSTAT").await, "+OK");
+    assert!(!redis.call("INFO").await.contains("cmdstat_"));
+    assert!(redis.call("INFO everything").await.contains("cmdstat_"));
+    assert_eq!(redis.call("CONFIG RESETSTAT").await, "+OK");
     assert_eq!(field(&mut redis, "commandstats", "cmdstat_set").await, None);
     assert_eq!(field(&mut redis, "errorstats", "errorstat_ERR").await, None);
     assert_eq!(field(&mut redis, "stats", "keyspace_misses").await.as_deref(), Some("0"));
@@ -96,45 +96,45 @@ async fn commands_errors_and_hits_are_counted_until_they_are_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_setting_that_is_said_to_be_changed_is() {
+async fn config_set_takes_effect() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3").await, "+OK");
-    let told = redis.ask("CONFIG GET slowlog-*").await;
-    assert_eq!(told, "[\"slowlog-log-slower-than\", \"0\", \"slowlog-max-len\", \"3\"]");
+    assert_eq!(redis.call("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3").await, "+OK");
+    let reply = redis.call("CONFIG GET slowlog-*").await;
+    assert_eq!(reply, "[\"slowlog-log-slower-than\", \"0\", \"slowlog-max-len\", \"3\"]");
     for _ in 0..5 {
-        redis.ask("GET a").await;
+        redis.call("GET a").await;
     }
-    assert_eq!(redis.ask("SLOWLOG LEN").await, ":3");
-    assert_eq!(redis.ask("CONFIG SET slowlog-log-slower-than -1").await, "+OK");
-    assert_eq!((redis.ask("SLOWLOG RESET").await, redis.ask("GET a").await), ("+OK".into(), "nil".into()));
-    assert_eq!(redis.ask("SLOWLOG LEN").await, ":0");
-    assert_eq!(redis.ask("CONFIG SET maxmemory 10mb maxmemory-policy allkeys-lru").await, "+OK");
-    let told = redis.ask("CONFIG GET maxmemory*").await;
+    assert_eq!(redis.call("SLOWLOG LEN").await, ":3");
+    assert_eq!(redis.call("CONFIG SET slowlog-log-slower-than -1").await, "+OK");
+    assert_eq!((redis.call("SLOWLOG RESET").await, redis.call("GET a").await), ("+OK".into(), "nil".into()));
+    assert_eq!(redis.call("SLOWLOG LEN").await, ":0");
+    assert_eq!(redis.call("CONFIG SET maxmemory 10mb maxmemory-policy allkeys-lru").await, "+OK");
+    let reply = redis.call("CONFIG GET maxmemory*").await;
     assert_eq!(
-        told,
+        reply,
         r#"["maxmemory", "10485760", "maxmemory-clients", "536870912", "maxmemory-policy", "allkeys-lru"]"#
     );
     for refused in ["maxmemory x", "appendonly no", "hz 1", "maxmemory-policy allkeys-random"] {
-        assert!(redis.ask(&format!("CONFIG SET {refused}")).await.starts_with("-ERR "), "{refused}");
+        assert!(redis.call(&format!("CONFIG SET {refused}")).await.starts_with("-ERR "), "{refused}");
     }
     let port = cluster.servers[0].resp_cluster.port();
     let mut clustered = Redis::connect(cluster.servers[0].resp_cluster).await;
-    assert_eq!(clustered.ask("CONFIG GET port").await, format!("[\"port\", \"{port}\"]"));
+    assert_eq!(clustered.call("CONFIG GET port").await, format!("[\"port\", \"{port}\"]"));
     cluster.stop().await;
 }
 
-/// The answers of Redis 7.0.15.
+/// The expected replies are those of Redis 7.0.15.
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_are_described_as_redis_describes_them() {
+async fn command_metadata_matches_redis() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    let place = "[\"flags\", [+RO, +access], \"begin_search\", [\"type\", \"index\", \"spec\", [\"index\", :1]], \
+    let key_spec = "[\"flags\", [+RO, +access], \"begin_search\", [\"type\", \"index\", \"spec\", [\"index\", :1]], \
                  \"find_keys\", [\"type\", \"range\", \"spec\", [\"lastkey\", :0, \"keystep\", :1, \"limit\", :0]]]";
     let get = format!(
-        "[[\"get\", :2, [+readonly, +fast], :1, :1, :1, [+@read, +@string, +@fast], [], [{place}], []], nil]"
+        "[[\"get\", :2, [+readonly, +fast], :1, :1, :1, [+@read, +@string, +@fast], [], [{key_spec}], []], nil]"
     );
-    for (command, answer) in [
+    for (command, reply) in [
         ("COMMAND INFO get nosuch", get.as_str()),
         ("COMMAND GETKEYS MSET a 1 b 2", "[\"a\", \"b\"]"),
         ("COMMAND GETKEYS EVAL x 1 k v", "[\"k\"]"),
@@ -154,19 +154,19 @@ async fn commands_are_described_as_redis_describes_them() {
         ("OBJECT IDLETIME missing", "nil"),
         ("OBJECT FREQ missing", "nil"),
     ] {
-        assert_eq!(redis.ask(command).await, answer, "{command}");
+        assert_eq!(redis.call(command).await, reply, "{command}");
     }
-    assert!(redis.ask("ACL CAT").await.starts_with("[\"keyspace\", \"read\", \"write\""));
-    assert!(redis.ask("ACL CAT string").await.contains("\"get\""));
+    assert!(redis.call("ACL CAT").await.starts_with("[\"keyspace\", \"read\", \"write\""));
+    assert!(redis.call("ACL CAT string").await.contains("\"get\""));
     cluster.stop().await;
 }
 
-/// Whatever is listed as a subcommand is known, whether or not it is called rightly.
+/// Every listed subcommand must be recognised, even if its arguments are invalid.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_subcommand_that_is_listed_is_served() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp_cluster).await;
-    let listed = redis.ask("COMMAND LIST FILTERBY PATTERN *|*").await;
+    let listed = redis.call("COMMAND LIST FILTERBY PATTERN *|*").await;
     let names: Vec<&str> =
         listed.trim_matches(['[', ']']).split(", ").map(|name| name.trim_matches('"')).collect();
     assert!(names.len() > 40, "{names:?}");
@@ -177,10 +177,10 @@ async fn every_subcommand_that_is_listed_is_served() {
             "xinfo|stream" => "a",
             _ => "a b c d e",
         };
-        let answer = redis.ask(&format!("{} {arguments}", name.replace('|', " "))).await;
+        let reply = redis.call(&format!("{} {arguments}", name.replace('|', " "))).await;
         assert!(
-            !answer.contains("unknown subcommand") && !answer.contains("not supported"),
-            "{name}: {answer}"
+            !reply.contains("unknown subcommand") && !reply.contains("not supported"),
+            "{name}: {reply}"
         );
     }
     cluster.stop().await;
@@ -192,7 +192,7 @@ async fn commandstats_include_the_time_of_a_plain_set() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for _ in 0..50 {
-        assert_eq!(redis.ask("SET a 1").await, "+OK");
+        assert_eq!(redis.call("SET a 1").await, "+OK");
     }
     let metrics = String::from_utf8(cluster.client(0).get("/metrics").await.body.to_vec()).unwrap();
     let total = metrics.lines().find_map(|line| line.strip_prefix("quorate_resp_command_seconds_sum "));

@@ -1,4 +1,4 @@
-//! The Redis protocol over real connections: order, bounds, transactions, redirections, stop.
+//! RESP integration tests over real connections: ordering, limits, transactions, redirects and shutdown.
 
 mod amplification;
 mod limits;

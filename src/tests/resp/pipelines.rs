@@ -1,11 +1,11 @@
-//! Many commands at once, and bytes that are no commands.
+//! Pipelining and protocol errors.
 
 use bytes::Bytes;
 
 use crate::support::{Cluster, Redis, request};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_come_in_the_order_of_the_commands_whatever_they_are() {
+async fn replies_are_in_command_order() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let script = [
@@ -26,13 +26,13 @@ async fn answers_come_in_the_order_of_the_commands_whatever_they_are() {
     let bytes: Vec<u8> = script.iter().flat_map(|(command, _)| request(command)).collect();
     redis.send(&bytes).await;
     for (command, expected) in script {
-        assert_eq!(redis.answer().await, expected, "{command}");
+        assert_eq!(redis.read_reply().await, expected, "{command}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_read_of_a_pipeline_overtakes_the_write_before_it() {
+async fn pipelined_read_sees_the_preceding_write() {
     const READS: [(&str, &str); 12] = [
         ("GET a", "\"#\""),
         ("GETEX a", "\"#\""),
@@ -49,21 +49,21 @@ async fn no_read_of_a_pipeline_overtakes_the_write_before_it() {
     ];
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    // Each read once behind a plain write, once behind one that is not plain.
+    // Each read follows both a fast-path `SET` and a general one.
     let writes = ["SET a #", "SET a # GET"];
     let script = || (10..).zip(READS.iter().flat_map(|read| writes.map(|write| (write, read))));
     let command = |text: &str, value: i32| request(&text.replace('#', &value.to_string()));
     let bytes = script().flat_map(|(value, (write, read))| [command(write, value), command(read.0, value)]);
     redis.send(&bytes.collect::<Vec<_>>().concat()).await;
     for (value, (write, read)) in script() {
-        redis.answer().await;
-        assert_eq!(redis.answer().await, read.1.replace('#', &value.to_string()), "{write}, {}", read.0);
+        redis.read_reply().await;
+        assert_eq!(redis.read_reply().await, read.1.replace('#', &value.to_string()), "{write}, {}", read.0);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pipeline_of_any_depth_is_answered_though_its_client_reads_late() {
+async fn deep_pipeline_completes_when_the_client_reads_late() {
     const DEPTH: usize = 100_000;
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -71,27 +71,27 @@ async fn a_pipeline_of_any_depth_is_answered_though_its_client_reads_late() {
     // All of it is sent before anything is read.
     redis.send(&bytes).await;
     for i in 0..DEPTH {
-        assert_eq!(redis.answer().await, format!(":{}", i / 7 + 1), "command {i}");
+        assert_eq!(redis.read_reply().await, format!(":{}", i / 7 + 1), "command {i}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_that_do_not_fit_into_one_answer_of_the_node_are_all_answered() {
+async fn reads_exceeding_one_batch_all_get_replies() {
     const COUNT: usize = 80;
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let value = "v".repeat(1 << 20);
-    assert_eq!(redis.ask(&format!("SET large {value}")).await, "+OK");
+    assert_eq!(redis.call(&format!("SET large {value}")).await, "+OK");
     redis.send(&request("GET large").repeat(COUNT)).await;
     for i in 0..COUNT {
-        assert_eq!(redis.answer().await.len(), value.len() + 2, "answer {i}");
+        assert_eq!(redis.read_reply().await.len(), value.len() + 2, "reply {i}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_request_is_answered_once_and_ends_the_connection_only() {
+async fn protocol_error_closes_only_its_connection() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let long = [&b"GET "[..], &vec![b'x'; 100 << 10]].concat();
@@ -106,16 +106,16 @@ async fn what_is_no_request_is_answered_once_and_ends_the_connection_only() {
     for (bytes, text) in cases {
         let mut redis = Redis::connect(addr).await;
         redis.send(bytes).await;
-        let rest = String::from_utf8(redis.rest().await).unwrap();
+        let rest = String::from_utf8(redis.read_to_end().await).unwrap();
         let expected = format!("-ERR Protocol error: {text}\r\n");
         assert!(rest == expected || rest == format!("+PONG\r\n{expected}"), "{rest}");
     }
-    assert_eq!(Redis::connect(addr).await.ask("PING").await, "+PONG");
+    assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_sent_byte_by_byte_is_whole_and_a_half_sent_one_is_nothing() {
+async fn fragmented_command_runs_and_incomplete_one_does_not() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let mut half = Redis::connect(addr).await;
@@ -124,21 +124,21 @@ async fn a_command_sent_byte_by_byte_is_whole_and_a_half_sent_one_is_nothing() {
     for byte in request("SET b whole") {
         slow.send(&[byte]).await;
     }
-    assert_eq!(slow.answer().await, "+OK");
+    assert_eq!(slow.read_reply().await, "+OK");
     drop(half);
-    assert_eq!(slow.ask("MGET a b").await, "[nil, \"whole\"]");
+    assert_eq!(slow.call("MGET a b").await, "[nil, \"whole\"]");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_of_any_kind_go_in_and_out_unchanged() {
+async fn values_are_binary_safe() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let value: Bytes = (0..100_000u32).map(|i| (i * 7) as u8).collect();
     redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n${}\r\n", value.len()).as_bytes()).await;
     redis.send(&value).await;
     redis.send(b"\r\n").await;
-    assert_eq!(redis.answer().await, "+OK");
-    assert_eq!(redis.ask("GET b").await, format!("\"{}\"", value.escape_ascii()));
+    assert_eq!(redis.read_reply().await, "+OK");
+    assert_eq!(redis.call("GET b").await, format!("\"{}\"", value.escape_ascii()));
     cluster.stop().await;
 }

@@ -1,43 +1,43 @@
-//! `GET`s, which are answered in a way of their own: they say what every other command says.
+//! The `GET` fast path must behave like the general read path.
 
 use crate::support::{Cluster, Redis, request};
 
-/// So many that every group has some.
+/// Enough keys to cover every group.
 const KEYS: usize = 200;
 
-/// What a key holds; `None`: nothing.
+/// Returns the value of a test key, or `None` if it is absent.
 fn value(key: usize) -> Option<String> {
     match key % 4 {
         0 => None,
         1 => Some(String::new()),
         2 => Some(format!("value {key}")),
-        // More than stands in the map's leaves.
+        // Too large to be stored inline in the map's leaves.
         _ => Some("v".repeat(10_000 + key)),
     }
 }
 
-fn shown(value: Option<String>) -> String {
+fn expected_reply(value: Option<String>) -> String {
     value.map_or("nil".to_owned(), |value| format!("\"{value}\""))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_answers_what_is_there_in_order_and_as_fresh_as_asked() {
+async fn pipelined_gets_are_correct_on_every_node_and_consistency_level() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let filled = (0..KEYS).filter_map(|key| Some((key, value(key)?)));
     for (key, value) in filled {
         let set = format!("*3\r\n$3\r\nSET\r\n$5\r\nk{key:04}\r\n${}\r\n{value}\r\n", value.len());
         redis.send(set.as_bytes()).await;
-        assert_eq!(redis.answer().await, "+OK");
+        assert_eq!(redis.read_reply().await, "+OK");
     }
     let gets: Vec<u8> = (0..KEYS).flat_map(|key| request(&format!("GET k{key:04}"))).collect();
     for server in &cluster.servers {
         let mut redis = Redis::connect(server.resp).await;
         for consistency in ["linearizable", "lease"] {
-            assert_eq!(redis.ask(&format!("CLIENT CONSISTENCY {consistency}")).await, "+OK");
+            assert_eq!(redis.call(&format!("CLIENT CONSISTENCY {consistency}")).await, "+OK");
             redis.send(&gets).await;
             for key in 0..KEYS {
-                assert_eq!(redis.answer().await, shown(value(key)), "{consistency}, key {key}");
+                assert_eq!(redis.read_reply().await, expected_reply(value(key)), "{consistency}, key {key}");
             }
         }
     }
@@ -45,7 +45,7 @@ async fn every_node_answers_what_is_there_in_order_and_as_fresh_as_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_stands_between_them_has_its_effect() {
+async fn commands_between_gets_take_effect() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let long = format!("GET {}", "k".repeat(1025));
@@ -53,7 +53,7 @@ async fn whatever_stands_between_them_has_its_effect() {
         ("GET b", "nil"),
         ("SET b 2", "+OK"),
         ("get b", "\"2\""),
-        (&long, "-ERR a key has at most 1024 bytes, this one has 1025"),
+        (&long, "-ERR key of 1025 bytes exceeds the limit of 1024 bytes"),
         ("GET b", "\"2\""),
         ("CLIENT REPLY SKIP", ""),
         ("GET b", ""),
@@ -75,8 +75,8 @@ async fn whatever_stands_between_them_has_its_effect() {
     redis.send(&bytes).await;
     for (number, (command, expected)) in script.into_iter().enumerate() {
         if !expected.is_empty() {
-            let answer = redis.answer().await;
-            assert!(answer.starts_with(expected), "{number}, {command}: {answer}");
+            let reply = redis.read_reply().await;
+            assert!(reply.starts_with(expected), "{number}, {command}: {reply}");
         }
     }
     cluster.stop().await;

@@ -1,12 +1,12 @@
-//! Namespaces that acknowledge writes before they are on disk answer as all others do.
+//! The `semi-sync` and `async` replication modes, which acknowledge writes before they are durable.
 
 use crate::support::{Cluster, Redis, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_shows_what_was_acknowledged_early() {
+async fn acknowledged_writes_are_visible_on_every_node() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
-    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.refused(400, "bad-request");
+    client.put("/v1/namespaces/default", r#"{"replication":"fast"}"#).await.not_applied(400, "bad-request");
     for kind in ["semi-sync", "async"] {
         let set = client.put("/v1/namespaces/default", &format!(r#"{{"replication":"{kind}"}}"#)).await;
         assert_eq!(set.json(200)["replication"], kind);
@@ -16,29 +16,29 @@ async fn every_node_shows_what_was_acknowledged_early() {
             for (value, command) in
                 ["SET k", "SETEX k 900", "MSET {k}2 v k", "MSET a v b v c v k"].iter().enumerate()
             {
-                assert_eq!(writer.ask(&format!("{command} {value}")).await, "+OK");
-                assert_eq!(reader.ask("GET k").await, format!("\"{value}\""));
+                assert_eq!(writer.call(&format!("{command} {value}")).await, "+OK");
+                assert_eq!(reader.call("GET k").await, format!("\"{value}\""));
             }
-            assert_eq!(writer.ask("SET k 7 GET").await, "\"3\"");
-            assert_ne!(writer.ask("SET k 9 NX").await, "+OK");
-            assert_eq!(reader.ask("INCR k").await, ":8");
+            assert_eq!(writer.call("SET k 7 GET").await, "\"3\"");
+            assert_ne!(writer.call("SET k 9 NX").await, "+OK");
+            assert_eq!(reader.call("INCR k").await, ":8");
         }
         let written = client.put("/v1/kv/default/k", r#"{"value":1}"#).await.json(200);
-        assert!(written["version"].as_u64() > Some(0), "HTTP answers with a version, so it is never early");
+        assert!(written["version"].as_u64() > Some(0), "HTTP responses include the version, so they are never acknowledged asynchronously");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wait_counts_no_replica_for_an_early_answer() {
+async fn wait_counts_no_replica_for_an_async_acknowledgement() {
     let cluster = Cluster::of(3).await;
     cluster.client(0).put("/v1/namespaces/default", r#"{"replication":"async"}"#).await.json(200);
     let write_and_wait = async |redis: &mut Redis| {
         for _ in 0..5 {
-            assert_eq!(redis.ask("SET k v").await, "+OK");
+            assert_eq!(redis.call("SET k v").await, "+OK");
         }
-        redis.ask("WAIT 1 0").await
+        redis.call("WAIT 1 0").await
     };
-    let mut redis = eventually("a write is answered early", || async {
+    let mut redis = eventually("a write is acknowledged asynchronously", || async {
         let mut redis = Redis::connect(cluster.servers[0].resp).await;
         (write_and_wait(&mut redis).await == ":0").then_some(redis)
     })

@@ -1,4 +1,4 @@
-//! `SCAN` over many groups: full pages, every key once, from node to node.
+//! `SCAN` across groups: full pages, each key exactly once, and cursors that work on any node.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,15 @@ use crate::support::{Cluster, Redis};
 const KEYS: usize = 300;
 const COUNT: usize = 10;
 
-/// The keys of an answer, and the next cursor.
-fn page(answer: &str) -> (String, Vec<String>) {
-    let (cursor, keys) = answer[1..answer.len() - 1].split_once(", ").unwrap();
+/// Parses a `SCAN` reply into the next cursor and the keys.
+fn page(reply: &str) -> (String, Vec<String>) {
+    let (cursor, keys) = reply[1..reply.len() - 1].split_once(", ").unwrap();
     let keys = keys.trim_matches(['[', ']']).split(", ").filter(|key| !key.is_empty());
     (cursor.trim_matches('"').to_owned(), keys.map(str::to_owned).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_has_as_many_keys_as_asked_for_whatever_the_number_of_groups() {
+async fn pages_have_count_keys_with_any_number_of_groups() {
     for groups in [1, 16] {
         let cluster = Cluster::of_with(3, |config| config.groups = groups).await;
         let mut clients = Vec::new();
@@ -26,12 +26,12 @@ async fn a_page_has_as_many_keys_as_asked_for_whatever_the_number_of_groups() {
             clients[0].send(format!("SET key:{number} v\r\n").as_bytes()).await;
         }
         for _ in 0..KEYS {
-            assert_eq!(clients[0].answer().await, "+OK");
+            assert_eq!(clients[0].read_reply().await, "+OK");
         }
         let (mut cursor, mut sizes, mut seen) = ("0".to_owned(), Vec::new(), BTreeSet::new());
         loop {
             let client = &mut clients[sizes.len() % 3];
-            let (next, keys) = page(&client.ask(&format!("SCAN {cursor} COUNT {COUNT}")).await);
+            let (next, keys) = page(&client.call(&format!("SCAN {cursor} COUNT {COUNT}")).await);
             sizes.push(keys.len());
             seen.extend(keys);
             if next == "0" {

@@ -1,4 +1,4 @@
-//! The limits of scripts on time and memory, and what scripts must not be able to do.
+//! Time and memory limits of Lua scripts, and sandbox restrictions.
 
 use crate::support::{Cluster, Redis};
 
@@ -15,7 +15,7 @@ async fn start() -> (Cluster, Redis) {
 }
 
 async fn eval(redis: &mut Redis, script: &str) -> String {
-    redis.ask_words(&["EVAL", script, "0"]).await
+    redis.call_args(&["EVAL", script, "0"]).await
 }
 
 #[track_caller]
@@ -39,7 +39,7 @@ async fn conversions_of_shared_strings_are_limited() {
     ] {
         let script = format!("{MEGABYTE} local t = {{}} redis.call('SET', 'k', s) {script}");
         assert_error(&eval(&mut redis, &script).await, expected);
-        assert_eq!(redis.ask("DBSIZE").await, ":0", "{script}");
+        assert_eq!(redis.call("DBSIZE").await, ":0", "{script}");
     }
     let log = format!("{MEGABYTE} local t = {{}} for i = 1, 7e3 do t[i] = s end redis.log(0, unpack(t))");
     assert_eq!(eval(&mut redis, &log).await, "nil");
@@ -56,7 +56,7 @@ async fn buffered_writes_and_messages_are_limited() {
              for i = 1, 80 do redis.pcall({command}) redis.pcall('DEL', 'copy') end"
         );
         assert_error(&eval(&mut redis, &script).await, WRITES_TOO_LARGE);
-        assert_eq!(redis.ask("DBSIZE").await, ":0", "{command}");
+        assert_eq!(redis.call("DBSIZE").await, ":0", "{command}");
     }
     cluster.stop().await;
 }
@@ -64,22 +64,23 @@ async fn buffered_writes_and_messages_are_limited() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_with_scripts_has_one_reply_budget() {
     let (cluster, mut redis) = start().await;
-    assert_eq!(redis.ask("SETRANGE big 999999 x").await, ":1000000");
+    assert_eq!(redis.call("SETRANGE big 999999 x").await, ":1000000");
     let (returns, raises) = ("return redis.call('GET', 'big')", "error(redis.call('GET', 'big'), 0)");
     for command in [&["GET", "big"][..], &["EVAL", returns, "0"], &["EVAL", raises, "0"]] {
-        redis.ask("MULTI").await;
-        redis.ask_words(&["EVAL", "redis.call('SET', 'k', 1)", "0"]).await;
+        redis.call("MULTI").await;
+        redis.call_args(&["EVAL", "redis.call('SET', 'k', 1)", "0"]).await;
         for _ in 0..70 {
-            assert_eq!(redis.ask_words(command).await, "+QUEUED");
+            assert_eq!(redis.call_args(command).await, "+QUEUED");
         }
-        let reply = redis.ask("EXEC").await;
+        let reply = redis.call("EXEC").await;
         assert_error(&reply, &format!("-EXECABORT Transaction discarded: {REPLY_TOO_LARGE}"));
-        assert_eq!(redis.ask("EXISTS k").await, ":0");
+        assert_eq!(redis.call("EXISTS k").await, ":0");
     }
     cluster.stop().await;
 }
 
-/// The replies exceed the limit of one batch, so the pipeline is split. This also happens on the way to the leader.
+/// The replies exceed the limit of one batch, so the pipeline is split, also when it is forwarded to the
+/// leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_scripts_with_large_replies_each_run_once() {
     let cluster = Cluster::of(2).await;
@@ -91,7 +92,7 @@ async fn pipelined_scripts_with_large_replies_each_run_once() {
         redis.send(&pipeline).await;
         for _ in 0..12 {
             count += 1;
-            let reply = redis.answer().await;
+            let reply = redis.read_reply().await;
             assert!(reply.starts_with(&format!("[:{count}, \"xxx")), "{reply:.200}");
         }
     }
@@ -107,16 +108,16 @@ async fn no_script_text_bypasses_command_checks() {
         // With a key, one of the nodes forwards the script to the other.
         for keys in [&["0"][..], &["1", "k"]] {
             for _ in 0..4 {
-                let reply = redis.ask_words(&[&["EVAL", script], keys, &["PFMERGE"]].concat()).await;
+                let reply = redis.call_args(&[&["EVAL", script], keys, &["PFMERGE"]].concat()).await;
                 assert_eq!(reply, "-ERR Wrong number of args calling Redis command from script");
             }
             for command in [&["SET", "k", "v"][..], &["PFMERGE", "k"], &["PUBLISH", "channel", "message"]] {
-                let reply = redis.ask_words(&[&["EVAL_RO", script], keys, command].concat()).await;
+                let reply = redis.call_args(&[&["EVAL_RO", script], keys, command].concat()).await;
                 assert_eq!(reply, "-ERR Write commands are not allowed from read-only scripts.");
             }
         }
-        assert_eq!(redis.ask("EXISTS k").await, ":0");
-        assert_eq!(redis.ask("PFMERGE merged").await, "+OK");
+        assert_eq!(redis.call("EXISTS k").await, ":0");
+        assert_eq!(redis.call("PFMERGE merged").await, "+OK");
     }
     cluster.stop().await;
 }
@@ -124,12 +125,12 @@ async fn no_script_text_bypasses_command_checks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn time_limit_covers_the_whole_transaction() {
     let (cluster, mut redis) = start().await;
-    redis.ask("MULTI").await;
-    redis.ask("SET k 1").await;
+    redis.call("MULTI").await;
+    redis.call("SET k 1").await;
     for _ in 0..100 {
         assert_eq!(eval(&mut redis, "while true do end").await, "+QUEUED");
     }
-    assert_error(&redis.ask("EXEC").await, &format!("-EXECABORT Transaction discarded: {TOO_SLOW}"));
+    assert_error(&redis.call("EXEC").await, &format!("-EXECABORT Transaction discarded: {TOO_SLOW}"));
     assert_eq!(eval(&mut redis, "return redis.call('EXISTS', 'k')").await, ":0");
     cluster.stop().await;
 }
@@ -138,7 +139,7 @@ async fn time_limit_covers_the_whole_transaction() {
 async fn time_limit_covers_script_load() {
     let (cluster, mut redis) = start().await;
     let slow_to_compile = format!("local a return {}a", "a or ".repeat(200_000));
-    assert_error(&redis.ask_words(&["SCRIPT", "LOAD", &slow_to_compile]).await, TOO_SLOW);
+    assert_error(&redis.call_args(&["SCRIPT", "LOAD", &slow_to_compile]).await, TOO_SLOW);
     cluster.stop().await;
 }
 
@@ -146,7 +147,7 @@ async fn time_limit_covers_script_load() {
 async fn rolled_back_script_publishes_nothing() {
     let (cluster, mut redis) = start().await;
     let mut subscriber = Redis::connect(cluster.servers[0].resp).await;
-    subscriber.ask("SUBSCRIBE channel").await;
+    subscriber.call("SUBSCRIBE channel").await;
     let writes =
         |message: &str| format!("redis.call('SET', 'k', 1) redis.call('PUBLISH', 'channel', '{message}')");
     let too_large = format!("{MEGABYTE} local t = {{}} for i = 1, 100 do t[i] = s end return t");
@@ -154,26 +155,26 @@ async fn rolled_back_script_publishes_nothing() {
     assert_error(&eval(&mut redis, &format!("{} error('failed')", writes("raised"))).await, "failed");
     assert_error(&eval(&mut redis, &format!("{} {too_large}", writes("large"))).await, REPLY_TOO_LARGE);
 
-    redis.ask("MULTI").await;
+    redis.call("MULTI").await;
     eval(&mut redis, &writes("aborted")).await;
-    redis.ask("PUBLISH channel aborted").await;
+    redis.call("PUBLISH channel aborted").await;
     eval(&mut redis, &too_large).await;
-    assert_error(&redis.ask("EXEC").await, "EXECABORT");
+    assert_error(&redis.call("EXEC").await, "EXECABORT");
 
-    redis.ask("WATCH watched").await;
-    redis.ask("SET watched 1").await;
-    redis.ask("MULTI").await;
+    redis.call("WATCH watched").await;
+    redis.call("SET watched 1").await;
+    redis.call("MULTI").await;
     eval(&mut redis, &writes("conflict")).await;
-    assert_eq!(redis.ask("EXEC").await, "nil");
-    assert_eq!(redis.ask("EXISTS k").await, ":0");
+    assert_eq!(redis.call("EXEC").await, "nil");
+    assert_eq!(redis.call("EXISTS k").await, ":0");
 
-    redis.ask("MULTI").await;
+    redis.call("MULTI").await;
     eval(&mut redis, &writes("first")).await;
     eval(&mut redis, &format!("{} error('failed')", writes("between"))).await;
     eval(&mut redis, &writes("last")).await;
-    assert!(redis.ask("EXEC").await.starts_with("[nil, -ERR"));
+    assert!(redis.call("EXEC").await.starts_with("[nil, -ERR"));
     for message in ["first", "last"] {
-        assert_eq!(subscriber.answer().await, format!("[\"message\", \"channel\", \"{message}\"]"));
+        assert_eq!(subscriber.read_reply().await, format!("[\"message\", \"channel\", \"{message}\"]"));
     }
     cluster.stop().await;
 }
@@ -183,14 +184,14 @@ async fn scripts_handle_more_elements_than_the_lua_stack() {
     let (cluster, mut redis) = start().await;
     let fields: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
     let pairs: Vec<&str> = fields.iter().flat_map(|field| [field.as_str(), "v"]).collect();
-    assert_eq!(redis.ask_words(&[&["HSET", "h"], &pairs[..]].concat()).await, ":10000");
+    assert_eq!(redis.call_args(&[&["HSET", "h"], &pairs[..]].concat()).await, ":10000");
     assert_eq!(
-        redis.ask_words(&["EVAL", "return #redis.call('hgetall', KEYS[1])", "1", "h"]).await,
+        redis.call_args(&["EVAL", "return #redis.call('hgetall', KEYS[1])", "1", "h"]).await,
         ":20000"
     );
-    assert_eq!(redis.ask_words(&[&["EVAL", "return #ARGV", "0"], &pairs[..]].concat()).await, ":20000");
+    assert_eq!(redis.call_args(&[&["EVAL", "return #ARGV", "0"], &pairs[..]].concat()).await, ":20000");
     let push = "return redis.call('RPUSH', 'l', unpack(ARGV))";
-    assert_eq!(redis.ask_words(&[&["EVAL", push, "0"], &pairs[..7_999]].concat()).await, ":7999");
+    assert_eq!(redis.call_args(&[&["EVAL", push, "0"], &pairs[..7_999]].concat()).await, ":7999");
     let numbers =
         "redis.call('RPUSH', 'n', 1, 0.1, 1e17, -2.5e-7, 2^53) return redis.call('LRANGE', 'n', 0, -1)";
     let expected = r#"["1", "0.10000000000000001", "1e+17", "-2.4999999999999999e-07", "9007199254740992"]"#;
@@ -205,7 +206,7 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
     for number in 0..200 {
         eval(&mut redis, &format!("return {{err = 'CODE{number} text'}}")).await;
     }
-    let statistics = redis.ask("INFO errorstats").await;
+    let statistics = redis.call("INFO errorstats").await;
     assert_eq!(statistics.matches("errorstat_").count(), 128, "{statistics:.300}");
     assert!(statistics.contains("errorstat_ERR:count=74"), "{statistics:.300}");
     cluster.stop().await;
@@ -215,8 +216,8 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
 async fn scripts_read_keys_with_the_largest_ttl() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("SET k v PX 4611686018427387904").await, "+OK");
-    assert_eq!(redis.ask_words(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]).await, "\"v\"");
-    assert!(redis.ask("XREADGROUP GROUP g c STREAMS k >").await.starts_with("-WRONGTYPE"));
+    assert_eq!(redis.call("SET k v PX 4611686018427387904").await, "+OK");
+    assert_eq!(redis.call_args(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]).await, "\"v\"");
+    assert!(redis.call("XREADGROUP GROUP g c STREAMS k >").await.starts_with("-WRONGTYPE"));
     cluster.stop().await;
 }

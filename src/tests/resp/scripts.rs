@@ -1,4 +1,4 @@
-//! Scripts over real connections: what they answer, that they take effect as a whole, and that none does harm.
+//! Lua scripts over real connections: replies, atomicity and sandboxing.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use crate::support::{Cluster, Redis};
 /// Runs a script with these keys and arguments.
 async fn eval(redis: &mut Redis, script: &str, keys: &[&str], arguments: &[&str]) -> String {
     let count = keys.len().to_string();
-    redis.ask_words(&[&["EVAL", script, &count], keys, arguments].concat()).await
+    redis.call_args(&[&["EVAL", script, &count], keys, arguments].concat()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_answer_as_in_redis() {
+async fn script_replies_match_redis() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let cases = [
@@ -50,10 +50,10 @@ async fn scripts_answer_as_in_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_that_fail_say_why_and_change_nothing() {
+async fn failed_scripts_report_the_error_and_change_nothing() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("SET k before").await;
+    redis.call("SET k before").await;
     let cases = [
         ("return redis.call('CLUSTER', 'RESET')", "-ERR This Redis command is not allowed from script"),
         ("return redis.call('NOSUCH')", "-ERR Unknown Redis command called from script script: "),
@@ -80,14 +80,14 @@ async fn scripts_that_fail_say_why_and_change_nothing() {
     ];
     for (script, expected) in cases {
         let script = format!("redis.call('SET', KEYS[1], 'changed') {script}");
-        let answer = eval(&mut redis, &script, &["k"], &[]).await;
-        assert!(answer.starts_with(expected), "{script}: {answer}");
-        assert_eq!(redis.ask("GET k").await, "\"before\"", "{script}");
+        let reply = eval(&mut redis, &script, &["k"], &[]).await;
+        assert!(reply.starts_with(expected), "{script}: {reply}");
+        assert_eq!(redis.call("GET k").await, "\"before\"", "{script}");
     }
-    let returned = "redis.call('SET', KEYS[1], 'changed') return redis.error_reply('MY answer')";
-    assert_eq!(eval(&mut redis, returned, &["k"], &[]).await, "-MY answer");
-    assert_eq!(redis.ask("GET k").await, "\"changed\"", "an error that is returned is an answer");
-    let refused = redis.ask_words(&["EVAL_RO", "return redis.call('SET', 'k', 1)", "0"]).await;
+    let returned = "redis.call('SET', KEYS[1], 'changed') return redis.error_reply('MY reply')";
+    assert_eq!(eval(&mut redis, returned, &["k"], &[]).await, "-MY reply");
+    assert_eq!(redis.call("GET k").await, "\"changed\"", "a returned error is a normal reply and does not roll back");
+    let refused = redis.call_args(&["EVAL_RO", "return redis.call('SET', 'k', 1)", "0"]).await;
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
     for (command, expected) in [
         ("EVAL x", "-ERR wrong number of arguments for 'eval' command"),
@@ -97,14 +97,14 @@ async fn scripts_that_fail_say_why_and_change_nothing() {
         ("EVALSHA x 0", "-NOSCRIPT No matching script. Please use EVAL."),
         ("SCRIPT KILL", "-NOTBUSY No scripts in execution right now."),
     ] {
-        assert_eq!(redis.ask(command).await, expected, "{command}");
+        assert_eq!(redis.call(command).await, expected, "{command}");
     }
     cluster.stop().await;
 }
 
-/// A lock as redis-py's: taken at one node, given back by a script at another.
+/// Mimics redis-py's lock: acquired on one node and released by a script on another.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_loaded_script_is_known_at_every_node() {
+async fn loaded_script_is_available_on_every_node() {
     let cluster = Cluster::of(3).await;
     let mut nodes = Vec::new();
     for server in &cluster.servers {
@@ -112,24 +112,24 @@ async fn a_loaded_script_is_known_at_every_node() {
     }
     let release =
         "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
-    let sha = nodes[0].ask_words(&["SCRIPT", "LOAD", release]).await.replace('"', "");
+    let sha = nodes[0].call_args(&["SCRIPT", "LOAD", release]).await.replace('"', "");
     let call = |token: &str| format!("EVALSHA {sha} 1 lock {token}");
     for at in 0..3 {
-        assert_eq!(nodes[at].ask("SET lock mine NX PX 60000").await, "+OK");
+        assert_eq!(nodes[at].call("SET lock mine NX PX 60000").await, "+OK");
         let other = &mut nodes[(at + 1) % 3];
-        assert_eq!(other.ask(&call("theirs")).await, ":0");
-        assert_eq!(other.ask(&call("mine")).await, ":1");
-        assert_eq!(other.ask(&format!("SCRIPT EXISTS {sha} {}", "0".repeat(40))).await, "[:1, :0]");
+        assert_eq!(other.call(&call("theirs")).await, ":0");
+        assert_eq!(other.call(&call("mine")).await, ":1");
+        assert_eq!(other.call(&format!("SCRIPT EXISTS {sha} {}", "0".repeat(40))).await, "[:1, :0]");
     }
-    assert_eq!(nodes[0].ask("SCRIPT FLUSH").await, "+OK");
-    assert!(nodes[0].ask(&call("mine")).await.starts_with("-NOSCRIPT"));
+    assert_eq!(nodes[0].call("SCRIPT FLUSH").await, "+OK");
+    assert!(nodes[0].call(&call("mine")).await.starts_with("-NOSCRIPT"));
     cluster.stop().await;
 }
 
-/// Many clients of all nodes use one counter, as a rate limiter does. No count is lost, and the counter expires when
-/// it should, however often it is changed.
+/// Clients on all nodes share one counter, like a rate limiter. No increment is lost, and the counter expires
+/// on time despite frequent updates.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_counter_that_many_scripts_change_counts_all_and_expires() {
+async fn contended_script_counter_loses_no_increment_and_expires() {
     let cluster = Cluster::of(3).await;
     let limiter = "local n = redis.call('INCR', KEYS[1]) redis.call('INCR', '{limit}' .. ARGV[1]) \
                    if n == 1 then redis.call('PEXPIRE', KEYS[1], 300) end return n";
@@ -138,9 +138,9 @@ async fn a_counter_that_many_scripts_change_counts_all_and_expires() {
         tokio::spawn(async move {
             let (mut redis, mut firsts) = (Redis::connect(addr).await, 0);
             for _ in 0..60 {
-                let answer = eval(&mut redis, limiter, &["limit"], &[&(client % 5).to_string()]).await;
-                firsts += usize::from(answer == ":1");
-                assert!(answer.starts_with(':'), "{answer}");
+                let reply = eval(&mut redis, limiter, &["limit"], &[&(client % 5).to_string()]).await;
+                firsts += usize::from(reply == ":1");
+                assert!(reply.starts_with(':'), "{reply}");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             firsts
@@ -151,22 +151,23 @@ async fn a_counter_that_many_scripts_change_counts_all_and_expires() {
     for client in clients {
         windows += client.await.unwrap();
     }
-    assert!(windows >= 2, "the counter began {windows} times, although it lives for 300 ms");
+    assert!(windows >= 2, "the counter started only {windows} times, although its TTL is 300 ms");
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let sum = "local n = 0 for i = 0, 4 do n = n + redis.call('GET', '{limit}' .. i) end return n";
     assert_eq!(eval(&mut redis, sum, &[], &[]).await, ":720");
     cluster.stop().await;
 }
 
-/// Nothing is written meanwhile, so the last entry of the log gets older and older.
+/// There are no writes during the test, so the timestamp of the last log entry falls further and further
+/// behind.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_knows_how_much_time_a_key_has_left() {
+async fn script_sees_the_current_ttl() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("SET k v PX 60000").await;
-    let left = |answer: String| answer[1..].parse::<i64>().unwrap();
+    redis.call("SET k v PX 60000").await;
+    let left = |reply: String| reply[1..].parse::<i64>().unwrap();
     for _ in 0..200 {
-        let before = left(redis.ask("PTTL k").await);
+        let before = left(redis.call("PTTL k").await);
         let in_script = left(eval(&mut redis, "return redis.call('PTTL', KEYS[1])", &["k"], &[]).await);
         assert!(in_script <= before, "{in_script} ms after {before} ms");
     }
@@ -174,31 +175,31 @@ async fn a_script_knows_how_much_time_a_key_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_may_hold_scripts() {
+async fn transaction_can_contain_scripts() {
     let cluster = Cluster::of(3).await;
     let (mut one, mut two) =
         (Redis::connect(cluster.servers[0].resp).await, Redis::connect(cluster.servers[1].resp).await);
     let add = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
     for (is_disturbed, expected) in [(false, "[+OK, :3, +PONG, :4, +OK, nil]"), (true, "nil")] {
-        one.ask("WATCH w").await;
+        one.call("WATCH w").await;
         if is_disturbed {
-            two.ask("SET w 1").await;
+            two.call("SET w 1").await;
         }
-        one.ask("MULTI").await;
-        one.ask("SET a 1").await;
-        assert_eq!(one.ask_words(&["EVAL", add, "1", "a", "2"]).await, "+QUEUED");
+        one.call("MULTI").await;
+        one.call("SET a 1").await;
+        assert_eq!(one.call_args(&["EVAL", add, "1", "a", "2"]).await, "+QUEUED");
         for command in ["PING", "INCR a", "SELECT 1", "GET a"] {
-            assert_eq!(one.ask(command).await, "+QUEUED");
+            assert_eq!(one.call(command).await, "+QUEUED");
         }
-        assert_eq!(one.ask("EXEC").await, expected);
-        one.ask("SELECT 0").await;
-        assert_eq!(two.ask("GET a").await, "\"4\"");
+        assert_eq!(one.call("EXEC").await, expected);
+        one.call("SELECT 0").await;
+        assert_eq!(two.call("GET a").await, "\"4\"");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_scripts_end_and_the_node_serves_on() {
+async fn hostile_scripts_fail_without_affecting_the_node() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let endless = eval(&mut Redis::connect(addr).await, "local t = {} t[1] = t return t", &[], &[]).await;
@@ -229,25 +230,25 @@ async fn hostile_scripts_end_and_the_node_serves_on() {
     let hostile = scripts.map(|script| {
         tokio::spawn(async move {
             let mut redis = Redis::connect(addr).await;
-            // With a key of its own, it need not wait for the others.
-            let answer = eval(&mut redis, script, &[script], &[]).await;
-            assert!(answer.starts_with('-'), "{script}: {answer:.200}");
+            // Each script uses its own key, so that they run concurrently.
+            let reply = eval(&mut redis, script, &[script], &[]).await;
+            assert!(reply.starts_with('-'), "{script}: {reply:.200}");
         })
     });
     let mut redis = Redis::connect(addr).await;
     for n in 0..200 {
-        assert_eq!(redis.ask(&format!("SET plain {n}")).await, "+OK");
+        assert_eq!(redis.call(&format!("SET plain {n}")).await, "+OK");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for script in hostile {
         script.await.unwrap();
     }
-    assert_eq!(redis.ask("DBSIZE").await, ":1");
+    assert_eq!(redis.call("DBSIZE").await, ":1");
     for out in
         ["io", "os", "debug", "package", "require", "loadfile", "dofile", "module", "newproxy", "print"]
     {
-        let answer = eval(&mut redis, &format!("return {out}"), &[], &[]).await;
-        assert!(answer.contains("nonexistent global"), "{out}: {answer}");
+        let reply = eval(&mut redis, &format!("return {out}"), &[], &[]).await;
+        assert!(reply.contains("nonexistent global"), "{out}: {reply}");
     }
     cluster.stop().await;
 }

@@ -1,76 +1,76 @@
-//! What a connection can choose and see.
+//! Per-connection commands: `HELLO`, `CLIENT`, `SELECT` and `INFO`.
 
 use crate::support::{Cluster, Redis, request};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hello_chooses_the_version_and_its_shapes() {
+async fn hello_selects_the_protocol_version() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert!(redis.ask("HELLO").await.starts_with("[\"server\", \"redis\", \"version\", \"7."));
-    assert_eq!(redis.ask("GET none").await, "nil");
-    let greeted = redis.ask("HELLO 3 AUTH default any SETNAME me").await;
+    assert!(redis.call("HELLO").await.starts_with("[\"server\", \"redis\", \"version\", \"7."));
+    assert_eq!(redis.call("GET none").await, "nil");
+    let greeted = redis.call("HELLO 3 AUTH default any SETNAME me").await;
     assert!(greeted.starts_with("{\"server\" \"redis\"") && greeted.contains("\"proto\" :3"), "{greeted}");
-    assert_eq!(redis.ask("CLIENT GETNAME").await, "\"me\"");
+    assert_eq!(redis.call("CLIENT GETNAME").await, "\"me\"");
     redis.send(&request("GET none")).await;
     redis.send(&request("CONFIG GET maxclients")).await;
     assert_eq!(
-        (redis.answer().await, redis.answer().await),
+        (redis.read_reply().await, redis.read_reply().await),
         ("nil".into(), "{\"maxclients\" \"10000\"}".into())
     );
-    assert_eq!(redis.ask("HELLO 4").await, "-NOPROTO unsupported protocol version");
-    assert!(redis.ask("HELLO 2 AUTH nobody x").await.starts_with("-WRONGPASS "));
-    assert!(redis.ask("HELLO 2").await.starts_with("[\"server\""));
-    assert_eq!(redis.ask("SELECT 0").await, "+OK");
-    assert_eq!(redis.ask("SELECT 1024").await, "-ERR DB index is out of range");
-    assert!(redis.ask("AUTH secret").await.starts_with("-ERR AUTH <password> called without any password"));
+    assert_eq!(redis.call("HELLO 4").await, "-NOPROTO unsupported protocol version");
+    assert!(redis.call("HELLO 2 AUTH unknown x").await.starts_with("-WRONGPASS "));
+    assert!(redis.call("HELLO 2").await.starts_with("[\"server\""));
+    assert_eq!(redis.call("SELECT 0").await, "+OK");
+    assert_eq!(redis.call("SELECT 1024").await, "-ERR DB index is out of range");
+    assert!(redis.call("AUTH secret").await.starts_with("-ERR AUTH <password> called without any password"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_can_be_turned_off_and_one_be_skipped() {
+async fn client_reply_off_and_skip_suppress_replies() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let script = ["CLIENT REPLY OFF", "SET a 1", "CLIENT REPLY SKIP", "INCR a", "CLIENT REPLY ON", "GET a"];
     redis.send(&script.map(request).concat()).await;
-    assert_eq!((redis.answer().await, redis.answer().await), ("+OK".into(), "\"2\"".into()));
+    assert_eq!((redis.read_reply().await, redis.read_reply().await), ("+OK".into(), "\"2\"".into()));
     redis.send(&["CLIENT REPLY SKIP", "INCR a", "INCR a"].map(request).concat()).await;
-    assert_eq!(redis.answer().await, ":4");
+    assert_eq!(redis.read_reply().await, ":4");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_are_listed_and_can_be_ended() {
+async fn clients_can_be_listed_and_killed() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
-    two.ask("CLIENT SETNAME victim").await;
-    two.ask("CLIENT SETINFO LIB-NAME lib").await;
-    let id = two.ask("CLIENT ID").await;
-    let list = one.ask("CLIENT LIST").await;
+    two.call("CLIENT SETNAME victim").await;
+    two.call("CLIENT SETINFO LIB-NAME lib").await;
+    let id = two.call("CLIENT ID").await;
+    let list = one.call("CLIENT LIST").await;
     assert!(
         list.contains("name=victim") && list.contains("lib-name=lib") && list.contains("cmd=client"),
         "{list}"
     );
-    assert_eq!(one.ask(&format!("CLIENT KILL ID {}", &id[1..])).await, ":1");
-    assert_eq!(two.try_answer().await, None);
-    assert!(!one.ask("CLIENT LIST").await.contains("victim"));
-    assert_eq!(one.ask("CLIENT KILL 1.2.3.4:5").await, "-ERR No such client");
-    assert_eq!(one.ask("QUIT").await, "+OK");
-    assert_eq!(one.try_answer().await, None);
+    assert_eq!(one.call(&format!("CLIENT KILL ID {}", &id[1..])).await, ":1");
+    assert_eq!(two.try_read_reply().await, None);
+    assert!(!one.call("CLIENT LIST").await.contains("victim"));
+    assert_eq!(one.call("CLIENT KILL 1.2.3.4:5").await, "-ERR No such client");
+    assert_eq!(one.call("QUIT").await, "+OK");
+    assert_eq!(one.try_read_reply().await, None);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn freshness_is_chosen_by_connection() {
+async fn consistency_level_is_per_connection() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("SET a 1").await;
-    assert_eq!(redis.ask("CLIENT CONSISTENCY").await, "\"linearizable\"");
+    redis.call("SET a 1").await;
+    assert_eq!(redis.call("CLIENT CONSISTENCY").await, "\"linearizable\"");
     for consistency in ["lease", "local", "linearizable"] {
-        assert_eq!(redis.ask(&format!("CLIENT CONSISTENCY {consistency}")).await, "+OK");
-        assert_eq!(redis.ask("GET a").await, "\"1\"", "{consistency}");
+        assert_eq!(redis.call(&format!("CLIENT CONSISTENCY {consistency}")).await, "+OK");
+        assert_eq!(redis.call("GET a").await, "\"1\"", "{consistency}");
     }
-    assert_eq!(redis.ask("CLIENT CONSISTENCY stale").await, "-ERR it is linearizable, lease or local");
+    assert_eq!(redis.call("CLIENT CONSISTENCY stale").await, "-ERR expected linearizable, lease or local");
     cluster.stop().await;
 }
 
@@ -78,20 +78,20 @@ async fn freshness_is_chosen_by_connection() {
 async fn the_server_describes_itself() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("SET a 1").await;
-    let info = redis.ask("INFO").await;
+    redis.call("SET a 1").await;
+    let info = redis.call("INFO").await;
     for part in
         ["redis_version:7.0.", "redis_mode:standalone", "# Quorate", "cluster_enabled:0", "db0:keys=1"]
     {
         assert!(info.contains(part), "{part} is not in {info}");
     }
-    assert!(!redis.ask("INFO server").await.contains("# Keyspace"));
+    assert!(!redis.call("INFO server").await.contains("# Keyspace"));
     let mut clustered = Redis::connect(cluster.servers[0].resp_cluster).await;
-    assert!(clustered.ask("INFO").await.contains("redis_mode:cluster"));
-    assert!(redis.ask("COMMAND DOCS set").await.contains("\"summary\""));
-    assert!(redis.ask("DEBUG SLEEP 0").await.starts_with("-ERR DEBUG command not allowed"));
-    assert_eq!(redis.ask("WAIT 1 0").await, ":0");
-    assert_eq!(redis.ask("FUNCTION FLUSH").await, "+OK");
-    assert_eq!(redis.ask("OBJECT ENCODING a").await, "\"int\"");
+    assert!(clustered.call("INFO").await.contains("redis_mode:cluster"));
+    assert!(redis.call("COMMAND DOCS set").await.contains("\"summary\""));
+    assert!(redis.call("DEBUG SLEEP 0").await.starts_with("-ERR DEBUG command not allowed"));
+    assert_eq!(redis.call("WAIT 1 0").await, ":0");
+    assert_eq!(redis.call("FUNCTION FLUSH").await, "+OK");
+    assert_eq!(redis.call("OBJECT ENCODING a").await, "\"int\"");
     cluster.stop().await;
 }

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` as clients see it.
+//! Client-side caching with `CLIENT TRACKING`.
 
 use std::time::Duration;
 
@@ -6,95 +6,95 @@ use tokio::time::timeout;
 
 use crate::support::{Cluster, Redis, eventually, request};
 
-/// Longer than an invalidation needs.
-const SOON: Duration = Duration::from_secs(20);
+/// A generous timeout for an invalidation message.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection that speaks version 3 and has begun to track.
+/// Opens a RESP3 connection with tracking enabled.
 async fn tracking(cluster: &Cluster, node: usize, options: &str) -> Redis {
     let mut redis = Redis::connect(cluster.servers[node].resp).await;
-    redis.ask("hello 3").await;
-    assert_eq!(redis.ask(&format!("client tracking on{options}")).await, "+OK");
+    redis.call("hello 3").await;
+    assert_eq!(redis.call(&format!("client tracking on{options}")).await, "+OK");
     redis
 }
 
-async fn heard(redis: &mut Redis) -> String {
-    timeout(SOON, redis.answer()).await.expect("a message comes")
+async fn receive(redis: &mut Redis) -> String {
+    timeout(TIMEOUT, redis.read_reply()).await.expect("a message comes")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_hears_of_the_changes_of_others_to_what_it_has_read() {
+async fn client_receives_invalidations_for_keys_it_has_read() {
     let cluster = Cluster::of(3).await;
     let mut reader = tracking(&cluster, 0, "").await;
     let mut writer = Redis::connect(cluster.servers[1].resp).await;
     for key in ["a", "b", "c"] {
-        writer.ask(&format!("set {key} 1")).await;
+        writer.call(&format!("set {key} 1")).await;
     }
-    assert_eq!(reader.ask("get a").await, "\"1\"");
-    assert_eq!(reader.ask("mget b nosuch").await, "[\"1\", nil]");
-    writer.ask("set c 2").await;
+    assert_eq!(reader.call("get a").await, "\"1\"");
+    assert_eq!(reader.call("mget b nosuch").await, "[\"1\", nil]");
+    writer.call("set c 2").await;
     for (change, key) in [("set a 2", "a"), ("del b", "b"), ("lpush nosuch x", "nosuch")] {
-        writer.ask(change).await;
-        assert_eq!(heard(&mut reader).await, format!("push [\"invalidate\", [\"{key}\"]]"));
+        writer.call(change).await;
+        assert_eq!(receive(&mut reader).await, format!("push [\"invalidate\", [\"{key}\"]]"));
     }
-    // It has heard once, and keeps the key no more.
-    writer.ask("set a 3").await;
-    assert_eq!(reader.ask("get a").await, "\"3\"");
-    writer.ask("pexpire a 1").await;
-    assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"a\"]]");
-    reader.ask("get c").await;
-    writer.ask("flushall").await;
-    assert_eq!(heard(&mut reader).await, "push [\"invalidate\", nil]");
-    assert_eq!(reader.ask("ping").await, "+PONG");
+    // After one invalidation the key is no longer tracked.
+    writer.call("set a 3").await;
+    assert_eq!(reader.call("get a").await, "\"3\"");
+    writer.call("pexpire a 1").await;
+    assert_eq!(receive(&mut reader).await, "push [\"invalidate\", [\"a\"]]");
+    reader.call("get c").await;
+    writer.call("flushall").await;
+    assert_eq!(receive(&mut reader).await, "push [\"invalidate\", nil]");
+    assert_eq!(reader.call("ping").await, "+PONG");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_waits_hears_all_the_same() {
+async fn blocked_client_receives_invalidations() {
     let cluster = Cluster::of(1).await;
     let mut reader = tracking(&cluster, 0, "").await;
     let mut writer = Redis::connect(cluster.servers[0].resp).await;
-    reader.ask("get a").await;
+    reader.call("get a").await;
     reader.send(&request("blpop queue 0")).await;
     let blocked = async || writer_sees_blocked(&cluster).await.then_some(());
     eventually("the command waits", blocked).await;
-    writer.ask("set a 1").await;
-    assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"a\"]]");
-    writer.ask("rpush queue x").await;
-    assert_eq!(heard(&mut reader).await, "[\"queue\", \"x\"]");
+    writer.call("set a 1").await;
+    assert_eq!(receive(&mut reader).await, "push [\"invalidate\", [\"a\"]]");
+    writer.call("rpush queue x").await;
+    assert_eq!(receive(&mut reader).await, "[\"queue\", \"x\"]");
 }
 
 async fn writer_sees_blocked(cluster: &Cluster) -> bool {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("info clients").await.contains("blocked_clients:1")
+    redis.call("info clients").await.contains("blocked_clients:1")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_changes_are_told_unless_the_client_does_not_want_that() {
+async fn own_writes_invalidate_unless_noloop() {
     let cluster = Cluster::of(3).await;
     let mut writer = Redis::connect(cluster.servers[1].resp).await;
     for options in ["", " noloop", " bcast noloop"] {
         let mut reader = tracking(&cluster, 0, options).await;
-        reader.ask("get own").await;
-        reader.ask("get other").await;
+        reader.call("get own").await;
+        reader.call("get other").await;
         reader.send(&request("set own 1")).await;
         if options.is_empty() {
-            assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"own\"]]");
+            assert_eq!(receive(&mut reader).await, "push [\"invalidate\", [\"own\"]]");
         }
-        assert_eq!(reader.answer().await, "+OK");
-        writer.ask("set other 1").await;
-        assert_eq!(heard(&mut reader).await, "push [\"invalidate\", [\"other\"]]", "{options}");
-        assert_eq!(reader.ask("client tracking off").await, "+OK");
+        assert_eq!(reader.read_reply().await, "+OK");
+        writer.call("set other 1").await;
+        assert_eq!(receive(&mut reader).await, "push [\"invalidate\", [\"other\"]]", "{options}");
+        assert_eq!(reader.call("client tracking off").await, "+OK");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_does_not_know_what_changes_ends_the_connections_that_rely_on_it() {
+async fn tracking_clients_are_disconnected_when_quorum_is_lost() {
     let mut cluster = Cluster::of(3).await;
     let mut reader = tracking(&cluster, 0, "").await;
-    reader.ask("get a").await;
+    reader.call("get a").await;
     for server in cluster.servers.drain(1..) {
         server.stop().await;
     }
-    let ended = timeout(SOON, reader.try_answer()).await.expect("the connection ends");
+    let ended = timeout(TIMEOUT, reader.try_read_reply()).await.expect("the connection ends");
     assert_eq!(ended, None);
 }
 
@@ -103,7 +103,7 @@ async fn invalidations_before_reply(redis: &mut Redis, commands: &[&str]) -> Vec
     redis.send(&commands.iter().flat_map(|command| request(command)).collect::<Vec<u8>>()).await;
     let (mut invalidations, mut replies) = (Vec::new(), 0);
     while replies < commands.len() {
-        let received = heard(redis).await;
+        let received = receive(redis).await;
         assert!(!received.starts_with('-'), "{commands:?}: {received}");
         if received.starts_with("push") {
             invalidations.push(received);
@@ -158,7 +158,7 @@ async fn stale_value_in_a_transaction_reply_is_invalidated_after_it() {
     for options in ["", " bcast"] {
         let mut redis = tracking(&cluster, 0, options).await;
         invalidations_before_reply(&mut redis, &["multi", "ping", "get a", "set a new", "exec"]).await;
-        assert_eq!(redis.ask("ping").await, "push [\"invalidate\", [\"a\"]]", "{options}");
+        assert_eq!(redis.call("ping").await, "push [\"invalidate\", [\"a\"]]", "{options}");
     }
 }
 

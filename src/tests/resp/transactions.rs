@@ -1,17 +1,17 @@
-//! `MULTI`, `EXEC`, `WATCH` between connections.
+//! `MULTI`, `EXEC` and `WATCH` with concurrent connections.
 
 use crate::support::{Cluster, Redis};
 
 #[track_caller]
-fn queued(answer: String) {
-    assert_eq!(answer, "+QUEUED");
+fn queued(reply: String) {
+    assert_eq!(reply, "+QUEUED");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_of_every_kind_are_answered_at_their_place() {
+async fn exec_returns_replies_in_command_order() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("MULTI").await, "+OK");
+    assert_eq!(redis.call("MULTI").await, "+OK");
     for command in [
         "SET {t}a 1",
         "INCR {t}a",
@@ -24,20 +24,20 @@ async fn commands_of_every_kind_are_answered_at_their_place() {
         "APPEND {t}a x",
         "INCR {t}a",
     ] {
-        queued(redis.ask(command).await);
+        queued(redis.call(command).await);
     }
     let expected = "[+OK, :2, \"2\", \"2\", :0, +PONG, :1, [\"9\", nil], :2, -ERR value is not an integer or out of range]";
-    assert_eq!(redis.ask("EXEC").await, expected);
-    assert_eq!(redis.ask("EXEC").await, "-ERR EXEC without MULTI");
+    assert_eq!(redis.call("EXEC").await, expected);
+    assert_eq!(redis.call("EXEC").await, "-ERR EXEC without MULTI");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_key_that_changes_stops_the_transaction_whoever_changed_it() {
+async fn change_to_a_watched_key_aborts_the_transaction() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
-    // What happens to the key, and whether the transaction may go on.
+    // The other client's command, and whether the transaction should commit.
     let cases = [
         ("PING", true),
         ("GET {w}k", true),
@@ -49,47 +49,47 @@ async fn a_watched_key_that_changes_stops_the_transaction_whoever_changed_it() {
         ("EXPIRE {w}k 100", false),
         ("APPEND {w}k 2", false),
     ];
-    for (between, goes_on) in cases {
-        assert_eq!(one.ask("SET {w}k 1").await, "+OK");
-        assert_eq!(one.ask("WATCH {w}k").await, "+OK");
-        two.ask(between).await;
-        one.ask("MULTI").await;
-        queued(one.ask("SET {w}k mine").await);
-        let expected = if goes_on { "[+OK]" } else { "nil" };
-        assert_eq!(one.ask("EXEC").await, expected, "{between}");
-        assert_eq!(one.ask("GET {w}k").await == "\"mine\"", goes_on, "{between}");
+    for (between, commits) in cases {
+        assert_eq!(one.call("SET {w}k 1").await, "+OK");
+        assert_eq!(one.call("WATCH {w}k").await, "+OK");
+        two.call(between).await;
+        one.call("MULTI").await;
+        queued(one.call("SET {w}k mine").await);
+        let expected = if commits { "[+OK]" } else { "nil" };
+        assert_eq!(one.call("EXEC").await, expected, "{between}");
+        assert_eq!(one.call("GET {w}k").await == "\"mine\"", commits, "{between}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_absent_key_must_stay_absent_and_a_watch_lasts_for_one_transaction() {
+async fn watch_covers_absent_keys_and_ends_with_unwatch_or_reset() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;
     let (mut one, mut two) = (Redis::connect(addr).await, Redis::connect(addr).await);
-    one.ask("WATCH {w}new").await;
-    two.ask("SET {w}new 1").await;
-    one.ask("MULTI").await;
-    one.ask("SET {w}new 2").await;
-    assert_eq!(one.ask("EXEC").await, "nil");
+    one.call("WATCH {w}new").await;
+    two.call("SET {w}new 1").await;
+    one.call("MULTI").await;
+    one.call("SET {w}new 2").await;
+    assert_eq!(one.call("EXEC").await, "nil");
     for ends in ["UNWATCH", "RESET"] {
-        one.ask("WATCH {w}new").await;
-        two.ask("SET {w}new 3").await;
-        one.ask(ends).await;
-        one.ask("MULTI").await;
-        one.ask("SET {w}new 4").await;
-        assert_eq!(one.ask("EXEC").await, "[+OK]", "{ends}");
+        one.call("WATCH {w}new").await;
+        two.call("SET {w}new 3").await;
+        one.call(ends).await;
+        one.call("MULTI").await;
+        one.call("SET {w}new 4").await;
+        assert_eq!(one.call("EXEC").await, "[+OK]", "{ends}");
     }
     cluster.stop().await;
 }
 
-/// The key is absent again, and yet somebody had it in between.
+/// The ABA case: the key is absent again, but existed in between.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_absent_key_that_came_and_went_stops_the_transaction() {
+async fn watched_key_created_and_deleted_aborts_the_transaction() {
     let cluster = Cluster::of(3).await;
     let mut one = Redis::connect(cluster.servers[0].resp).await;
     let mut two = Redis::connect(cluster.servers[1].resp).await;
-    // What happens in between, and whether the transaction may go on.
+    // The other client's commands, and whether the transaction should commit.
     let cases: [(&[&str], bool); 7] = [
         (&["DEL w"], true),
         (&["SET {w}other 1"], true),
@@ -99,21 +99,21 @@ async fn a_watched_absent_key_that_came_and_went_stops_the_transaction() {
         (&["SET w 1", "PEXPIRE w 0"], false),
         (&["SET w 1", "FLUSHALL"], false),
     ];
-    for (between, goes_on) in cases {
-        assert_eq!(one.ask("WATCH w").await, "+OK");
+    for (between, commits) in cases {
+        assert_eq!(one.call("WATCH w").await, "+OK");
         for command in between {
-            assert!(!two.ask(command).await.starts_with('-'), "{command}");
+            assert!(!two.call(command).await.starts_with('-'), "{command}");
         }
-        one.ask("MULTI").await;
-        queued(one.ask("SET w mine").await);
-        let expected = if goes_on { "[+OK]" } else { "nil" };
-        assert_eq!(one.ask("EXEC").await, expected, "{between:?}");
-        two.ask("DEL w").await;
+        one.call("MULTI").await;
+        queued(one.call("SET w mine").await);
+        let expected = if commits { "[+OK]" } else { "nil" };
+        assert_eq!(one.call("EXEC").await, expected, "{between:?}");
+        two.call("DEL w").await;
     }
     cluster.stop().await;
 }
 
-/// Two connections add to one counter by read, compute, write: none of the additions may be lost.
+/// Concurrent read-modify-write increments of one counter must all take effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn optimistic_locks_lose_no_update() {
     const ADDED: usize = 30;
@@ -123,7 +123,7 @@ async fn optimistic_locks_lose_no_update() {
         adder.await.unwrap();
     }
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("GET {c}n").await, format!("\"{}\"", 3 * ADDED));
+    assert_eq!(redis.call("GET {c}n").await, format!("\"{}\"", 3 * ADDED));
     cluster.stop().await;
 }
 
@@ -131,49 +131,49 @@ async fn add(addr: std::net::SocketAddr, times: usize) {
     let mut redis = Redis::connect(addr).await;
     let mut done = 0;
     while done < times {
-        redis.ask("WATCH {c}n").await;
-        let seen = redis.ask("GET {c}n").await;
+        redis.call("WATCH {c}n").await;
+        let seen = redis.call("GET {c}n").await;
         let next = seen.trim_matches('"').parse::<u64>().unwrap_or(0) + 1;
-        redis.ask("MULTI").await;
-        redis.ask(&format!("SET {{c}}n {next}")).await;
-        done += usize::from(redis.ask("EXEC").await == "[+OK]");
+        redis.call("MULTI").await;
+        redis.call(&format!("SET {{c}}n {next}")).await;
+        done += usize::from(redis.call("EXEC").await == "[+OK]");
     }
 }
 
-/// `EXEC` is due one answer that holds one for each command.
+/// `EXEC` must return one reply that contains a reply for each command.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_transaction_turns_answers_off_in_its_midst() {
+async fn client_reply_is_rejected_inside_a_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for how in ["OFF", "SKIP", "ON"] {
-        redis.ask("MULTI").await;
-        let refused = redis.ask(&format!("CLIENT REPLY {how}")).await;
+        redis.call("MULTI").await;
+        let refused = redis.call(&format!("CLIENT REPLY {how}")).await;
         assert_eq!(refused, "-ERR Command not allowed inside a transaction");
-        assert_eq!(redis.ask("GET a").await, "+QUEUED");
-        assert!(redis.ask("EXEC").await.starts_with("-EXECABORT"));
-        assert_eq!(redis.ask("PING").await, "+PONG");
+        assert_eq!(redis.call("GET a").await, "+QUEUED");
+        assert!(redis.call("EXEC").await.starts_with("-EXECABORT"));
+        assert_eq!(redis.call("PING").await, "+PONG");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_command_spoils_the_transaction_and_discard_forgets_it() {
+async fn rejected_command_aborts_and_discard_clears_the_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for refused in ["NOSUCH", "GET", "FLUSHALL"] {
-        redis.ask("MULTI").await;
-        queued(redis.ask("SET {t}a 1").await);
-        assert!(redis.ask(refused).await.starts_with("-ERR "), "{refused}");
+        redis.call("MULTI").await;
+        queued(redis.call("SET {t}a 1").await);
+        assert!(redis.call(refused).await.starts_with("-ERR "), "{refused}");
         let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-        assert_eq!(redis.ask("EXEC").await, aborted, "{refused}");
+        assert_eq!(redis.call("EXEC").await, aborted, "{refused}");
     }
-    redis.ask("MULTI").await;
-    assert_eq!(redis.ask("MULTI").await, "-ERR MULTI calls can not be nested");
-    assert_eq!(redis.ask("WATCH a").await, "-ERR WATCH inside MULTI is not allowed");
-    queued(redis.ask("SET {t}a 1").await);
-    assert_eq!(redis.ask("DISCARD").await, "+OK");
-    assert_eq!(redis.ask("GET {t}a").await, "nil");
-    assert_eq!(redis.ask("DISCARD").await, "-ERR DISCARD without MULTI");
+    redis.call("MULTI").await;
+    assert_eq!(redis.call("MULTI").await, "-ERR MULTI calls can not be nested");
+    assert_eq!(redis.call("WATCH a").await, "-ERR WATCH inside MULTI is not allowed");
+    queued(redis.call("SET {t}a 1").await);
+    assert_eq!(redis.call("DISCARD").await, "+OK");
+    assert_eq!(redis.call("GET {t}a").await, "nil");
+    assert_eq!(redis.call("DISCARD").await, "-ERR DISCARD without MULTI");
     cluster.stop().await;
 }
 
@@ -193,11 +193,11 @@ async fn invalid_subcommand_aborts_the_transaction() {
         ("XGROUP x", unknown("XGROUP")),
         ("SCRIPT x", unknown("SCRIPT")),
     ] {
-        assert_eq!(redis.ask("MULTI").await, "+OK");
-        queued(redis.ask("SET k 1").await);
-        assert_eq!(redis.ask(command).await, error);
-        assert_eq!(redis.ask("EXEC").await, "-EXECABORT Transaction discarded because of previous errors.");
-        assert_eq!(redis.ask("EXISTS k").await, ":0", "{command}");
+        assert_eq!(redis.call("MULTI").await, "+OK");
+        queued(redis.call("SET k 1").await);
+        assert_eq!(redis.call(command).await, error);
+        assert_eq!(redis.call("EXEC").await, "-EXECABORT Transaction discarded because of previous errors.");
+        assert_eq!(redis.call("EXISTS k").await, ":0", "{command}");
     }
     cluster.stop().await;
 }
@@ -206,11 +206,11 @@ async fn invalid_subcommand_aborts_the_transaction() {
 async fn exec_with_arguments_ends_the_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    assert_eq!(redis.ask("MULTI").await, "+OK");
-    queued(redis.ask("SET k 1").await);
+    assert_eq!(redis.call("MULTI").await, "+OK");
+    queued(redis.call("SET k 1").await);
     let aborted = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
-    assert_eq!(redis.ask("EXEC x").await, aborted);
-    assert_eq!(redis.ask("EXISTS k").await, ":0");
+    assert_eq!(redis.call("EXEC x").await, aborted);
+    assert_eq!(redis.call("EXISTS k").await, ":0");
     cluster.stop().await;
 }
 
@@ -218,11 +218,11 @@ async fn exec_with_arguments_ends_the_transaction() {
 async fn reads_do_not_count_towards_the_size_of_a_transaction() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
-    redis.ask("MULTI").await;
+    redis.call("MULTI").await;
     for _ in 0..100 {
-        queued(redis.ask("GET missing").await);
+        queued(redis.call("GET missing").await);
     }
-    assert_eq!(redis.ask("EXEC").await, format!("[{}]", ["nil"; 100].join(", ")));
+    assert_eq!(redis.call("EXEC").await, format!("[{}]", ["nil"; 100].join(", ")));
     cluster.stop().await;
 }
 
@@ -231,13 +231,13 @@ async fn queued_select_applies_to_server_commands() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for command in ["SELECT 1", "SET k 1", "SELECT 0", "SET k 0", "MULTI"] {
-        assert_eq!(redis.ask(command).await, "+OK");
+        assert_eq!(redis.call(command).await, "+OK");
     }
-    queued(redis.ask("SELECT 1").await);
-    queued(redis.ask("CACHE.INVALIDATE PREFIX k").await);
-    assert_eq!(redis.ask("EXEC").await, "[+OK, +OK]");
-    assert_eq!(redis.ask("GET k").await, "nil");
-    assert_eq!(redis.ask("SELECT 0").await, "+OK");
-    assert_eq!(redis.ask("GET k").await, "\"0\"");
+    queued(redis.call("SELECT 1").await);
+    queued(redis.call("CACHE.INVALIDATE PREFIX k").await);
+    assert_eq!(redis.call("EXEC").await, "[+OK, +OK]");
+    assert_eq!(redis.call("GET k").await, "nil");
+    assert_eq!(redis.call("SELECT 0").await, "+OK");
+    assert_eq!(redis.call("GET k").await, "\"0\"");
     cluster.stop().await;
 }

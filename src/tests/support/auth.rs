@@ -1,4 +1,4 @@
-//! Clusters that ask for tokens.
+//! In-process test clusters with authentication enabled.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -6,72 +6,72 @@ use quorate_common::config::Config;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::{Cluster, Redis, Reply};
+use super::{Cluster, Redis, HttpResponse};
 
 /// The root token of every such cluster.
 const ROOT: &str = "root-token-of-the-tests-0123456789abcdef";
 
-/// Nodes that ask for tokens.
-pub(crate) struct Guarded {
+/// A cluster that requires tokens.
+pub(crate) struct AuthCluster {
     pub(crate) cluster: Cluster,
     _root: NamedTempFile,
 }
 
-impl Guarded {
-    /// One node that is a cluster of its own.
+impl AuthCluster {
+    /// Starts a single-node cluster.
     pub(crate) async fn single() -> Self {
         let root = root_file();
-        let cluster = Cluster::single_with(|config| ask_for_tokens(config, &root)).await;
+        let cluster = Cluster::single_with(|config| enable_auth(config, &root)).await;
         Self { cluster, _root: root }
     }
 
     /// A cluster of `nodes` nodes.
     pub(crate) async fn of(nodes: u64) -> Self {
         let root = root_file();
-        let cluster = Cluster::of_with(nodes, |config| ask_for_tokens(config, &root)).await;
+        let cluster = Cluster::of_with(nodes, |config| enable_auth(config, &root)).await;
         Self { cluster, _root: root }
     }
 
-    /// Calls the first node with a token; `None`: without.
-    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> Reply {
+    /// Sends a request to the first node, with an optional token.
+    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> HttpResponse {
         self.call_at(0, token, method, path, body).await
     }
 
-    /// Calls a node, by place.
+    /// Sends a request to the node at `index`.
     pub(crate) async fn call_at(
         &self,
-        place: usize,
+        index: usize,
         token: Option<&str>,
         method: &str,
         path: &str,
         body: &str,
-    ) -> Reply {
+    ) -> HttpResponse {
         let bearer = token.map(|token| format!("Bearer {token}"));
         let headers: Vec<(&str, &str)> = bearer.iter().map(|b| ("authorization", b.as_str())).collect();
-        self.cluster.client(place).send(method, path, &headers, body.to_owned()).await
+        self.cluster.client(index).send(method, path, &headers, body.to_owned()).await
     }
 
-    /// Calls the first node as root.
-    pub(crate) async fn as_root(&self, method: &str, path: &str, body: &str) -> Reply {
+    /// Sends a request to the first node with the root token.
+    pub(crate) async fn as_root(&self, method: &str, path: &str, body: &str) -> HttpResponse {
         self.call(Some(ROOT), method, path, body).await
     }
 
-    /// Makes a token: its id and its text.
+    /// Creates a token with these rules. Returns its id and the token.
     pub(crate) async fn token(&self, name: &str, allow: &[&str]) -> (String, String) {
-        self.made(&json!({"name": name, "allow": allow})).await
+        self.create_token(&json!({"name": name, "allow": allow})).await
     }
 
-    /// Makes a token as the body says.
-    pub(crate) async fn made(&self, body: &Value) -> (String, String) {
-        let made = self.as_root("POST", "/v1/tokens", &body.to_string()).await.json(201);
-        let text = |name: &str| made[name].as_str().unwrap().to_owned();
+    /// Creates a token from a request body. Returns its id and the token.
+    pub(crate) async fn create_token(&self, body: &Value) -> (String, String) {
+        let created = self.as_root("POST", "/v1/tokens", &body.to_string()).await.json(201);
+        let text = |name: &str| created[name].as_str().unwrap().to_owned();
         (text("id"), text("token"))
     }
 
-    /// A connection of the Redis protocol that showed a token.
+    /// Opens a RESP connection authenticated with `token`.
     pub(crate) async fn redis(&self, token: &str) -> Redis {
         let mut redis = Redis::connect(self.cluster.servers[0].resp).await;
-        assert_eq!(redis.ask(&format!("AUTH {token}")).await, "+OK");
+        assert_eq!(redis.call(&format!("AUTH {token}")).await, "+OK");
         redis
     }
 
@@ -93,7 +93,7 @@ fn root_file() -> NamedTempFile {
     file
 }
 
-fn ask_for_tokens(config: &mut Config, root: &NamedTempFile) {
+fn enable_auth(config: &mut Config, root: &NamedTempFile) {
     config.auth = true;
     config.root_token_file = Some(root.path().to_owned());
 }

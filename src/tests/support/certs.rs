@@ -1,48 +1,48 @@
-//! A folder with an authority of its own, and what it signed.
+//! A temporary CA and the certificates it has issued.
 
 use std::path::PathBuf;
 
 use quorate_util::clock::wall_ms;
 use quorate_common::config::Config;
 use quorate_net::tls::Dialer;
-use quorate_net::tls::ca::{Authority, Purpose, Validity};
+use quorate_net::tls::ca::{CertificateAuthority, Purpose, Validity};
 use tempfile::TempDir;
 
-/// Holds now, and for a day.
+/// Returns a validity period from an hour ago until a day from now.
 pub(crate) fn today() -> Validity {
     let now_s = wall_ms() / 1000;
     Validity { not_before_s: now_s - 3600, not_after_s: now_s + 86_400 }
 }
 
-/// Held until an hour ago.
+/// Returns a validity period that ended an hour ago.
 pub(crate) fn yesterday() -> Validity {
     let now_s = wall_ms() / 1000;
     Validity { not_before_s: now_s - 86_400, not_after_s: now_s - 3600 }
 }
 
-/// The folder.
+/// A temporary directory with a CA and its certificates.
 pub(crate) struct Certs {
     dir: TempDir,
-    authority: Authority,
+    ca: CertificateAuthority,
 }
 
 impl Certs {
-    /// With an authority, the certificate `node` for this machine, and the certificate `client`.
+    /// Creates a CA, a `node` certificate for localhost, and a `client` certificate.
     pub(crate) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Two authorities of one name would be told apart by their signatures only.
-        let authority = Authority::new(&dir.path().display().to_string(), today()).unwrap();
-        let certs = Self { dir, authority };
-        std::fs::write(certs.file("ca.pem"), certs.authority.certificate()).unwrap();
+        // Use a unique name, or two CAs would differ only in their signatures.
+        let ca = CertificateAuthority::new(&dir.path().display().to_string(), today()).unwrap();
+        let certs = Self { dir, ca };
+        std::fs::write(certs.file("ca.pem"), certs.ca.certificate()).unwrap();
         certs.issue("node", Purpose::Node, today());
         certs.issue("client", Purpose::Client, today());
         certs
     }
 
-    /// Signs one more, or one in the place of another.
+    /// Issues a certificate, replacing any with the same name.
     pub(crate) fn issue(&self, name: &str, purpose: Purpose, validity: Validity) {
         let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-        let issued = self.authority.issue(name, &hosts, purpose, validity).unwrap();
+        let issued = self.ca.issue(name, &hosts, purpose, validity).unwrap();
         std::fs::write(self.file(&format!("{name}.key")), issued.key).unwrap();
         std::fs::write(self.file(&format!("{name}.pem")), issued.certificate).unwrap();
     }
@@ -51,21 +51,21 @@ impl Certs {
         self.dir.path().join(name)
     }
 
-    /// Has a node show the certificate of this name, to clients and peers.
+    /// Configures a node to present the named certificate to clients and peers.
     pub(crate) fn configure(&self, config: &mut Config, name: &str) {
         config.tls_cert = Some(self.file(&format!("{name}.pem")));
         config.tls_key = Some(self.file(&format!("{name}.key")));
         config.tls_ca = Some(self.file("ca.pem"));
     }
 
-    /// A client that believes this authority and shows nothing.
+    /// Returns a TLS client that trusts this CA and has no client certificate.
     pub(crate) fn dialer(&self) -> Dialer {
         Dialer::from_files(&self.file("ca.pem"), None).unwrap()
     }
 
-    /// The same, showing the certificate of this name.
+    /// Returns a TLS client that trusts this CA and presents the named certificate.
     pub(crate) fn dialer_as(&self, name: &str) -> Dialer {
-        let [cert, key] = ["pem", "key"].map(|ending| self.file(&format!("{name}.{ending}")));
+        let [cert, key] = ["pem", "key"].map(|extension| self.file(&format!("{name}.{extension}")));
         Dialer::from_files(&self.file("ca.pem"), Some((&cert, &key))).unwrap()
     }
 }

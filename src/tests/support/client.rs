@@ -1,4 +1,4 @@
-//! A small HTTP client: every reply whole, with the checks contract tests make again and again.
+//! A small HTTP client that buffers responses, with assertions for the contract tests.
 
 use std::net::SocketAddr;
 
@@ -12,16 +12,16 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Speaks to one node.
+/// An HTTP client for one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     addr: SocketAddr,
     http: hyper_util::client::legacy::Client<HttpConnector, Body>,
 }
 
-/// A whole reply.
+/// A fully buffered response.
 #[derive(Debug)]
-pub(crate) struct Reply {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -33,14 +33,14 @@ impl Client {
         Self { addr, http }
     }
 
-    /// Sends one request and reads its whole reply.
+    /// Sends a request and reads the whole response.
     pub(crate) async fn send(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Body>,
-    ) -> Reply {
+    ) -> HttpResponse {
         let mut request = Request::builder()
             .method(Method::from_bytes(method.as_bytes()).unwrap())
             .uri(format!("http://{}{path}", self.addr));
@@ -50,30 +50,30 @@ impl Client {
         let response = self.http.request(request.body(body.into()).unwrap()).await.unwrap();
         let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Reply { status: parts.status.as_u16(), headers: parts.headers, body }
+        HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body }
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Reply {
+    pub(crate) async fn get(&self, path: &str) -> HttpResponse {
         self.send("GET", path, &[], "").await
     }
 
-    pub(crate) async fn put(&self, path: &str, body: &str) -> Reply {
+    pub(crate) async fn put(&self, path: &str, body: &str) -> HttpResponse {
         self.send("PUT", path, &[], body.to_owned()).await
     }
 
-    pub(crate) async fn patch(&self, path: &str, body: &str) -> Reply {
+    pub(crate) async fn patch(&self, path: &str, body: &str) -> HttpResponse {
         self.send("PATCH", path, &[], body.to_owned()).await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &str) -> Reply {
+    pub(crate) async fn post(&self, path: &str, body: &str) -> HttpResponse {
         self.send("POST", path, &[], body.to_owned()).await
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Reply {
+    pub(crate) async fn delete(&self, path: &str) -> HttpResponse {
         self.send("DELETE", path, &[], "").await
     }
 
-    /// Sends bytes as they are and returns what comes back until the server closes.
+    /// Sends raw bytes and returns everything received until the server closes the connection.
     pub(crate) async fn raw(&self, bytes: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.addr).await.unwrap();
         stream.write_all(bytes).await.unwrap();
@@ -83,8 +83,8 @@ impl Client {
     }
 }
 
-impl Reply {
-    /// The JSON body of a reply with this status.
+impl HttpResponse {
+    /// Asserts the status and returns the JSON body.
     #[track_caller]
     pub(crate) fn json(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{self:?}");
@@ -92,7 +92,7 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap()
     }
 
-    /// The body of a problem, whose form is checked; `name` ends its type.
+    /// Asserts that the response is a well-formed problem with this status and type name, and returns it.
     #[track_caller]
     pub(crate) fn problem(&self, status: u16, name: &str) -> Value {
         assert_eq!(self.status, status, "{self:?}");
@@ -105,15 +105,15 @@ impl Reply {
         problem
     }
 
-    /// A problem of a write of which it is certain that it changed nothing.
+    /// Like `problem`, but also asserts that the outcome is `not_applied`.
     #[track_caller]
-    pub(crate) fn refused(&self, status: u16, name: &str) -> Value {
+    pub(crate) fn not_applied(&self, status: u16, name: &str) -> Value {
         let problem = self.problem(status, name);
         assert_eq!(problem["outcome"], "not_applied", "{problem}");
         problem
     }
 
-    /// A header that must be there.
+    /// Returns a header, which must be present.
     #[track_caller]
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).unwrap_or_else(|| panic!("no {name} in {self:?}")).to_str().unwrap()

@@ -1,11 +1,11 @@
-//! Nodes in this process: each with a runtime of its own, its folder, its listeners, and two ways to end it:
-//! gracefully, or all at once as by kill -9.
+//! In-process test clusters. Each node has its own runtime, data directory and listeners, and can be stopped
+//! gracefully or killed as if by `kill -9`.
 
 use std::net::SocketAddr;
 
 use quorate_common::config::Config;
 use quorate_node::{Node, Starting};
-use quorate_resp::{Face, Resp};
+use quorate_resp::{ListenerKind, Resp};
 use quorate_net::tls::{ClientListener, Security};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::{Client, eventually};
 
-/// How often a cluster is tried when another process took one of its ports in between.
+/// Number of attempts to start a cluster, in case another process takes a reserved port.
 const ATTEMPTS: usize = 5;
 
 /// One running node.
@@ -30,19 +30,20 @@ pub(crate) struct Server {
     _dir: TempDir,
 }
 
-/// What ends with the node.
+/// The runtime and tasks of a running node.
 struct Running {
     runtime: Runtime,
     stop: watch::Sender<bool>,
     served: JoinSet<std::io::Result<()>>,
 }
 
-/// Some running nodes; node `i` has id `i + 1`.
+/// A test cluster. The node at index `i` has id `i + 1`.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
 }
 
-/// A node that knows no other and waits to be told; small segments, so that tests are quick.
+/// Returns the configuration of a node that has no seeds and waits to be bootstrapped. Small log segments
+/// keep tests fast.
 pub(crate) fn fresh_config(id: u64) -> Config {
     let (resp, resp_cluster) = (Some(loopback()), Some(loopback()));
     // Leaders stay where a test puts them.
@@ -64,7 +65,7 @@ fn loopback() -> SocketAddr {
 }
 
 impl Server {
-    /// Starts a node in a new folder, and its listeners.
+    /// Starts a node and its listeners in a new data directory.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let (http_listener, http) = bind(config.http).await?;
@@ -80,17 +81,17 @@ impl Server {
             let starting = Starting::secured(certificates.clone());
             let node = starting.start(config.clone(), http).await?;
             let redis = Resp::new(config, node.clone());
-            redis.join(&node);
+            redis.register(&node);
             // A socket belongs to the runtime it was made in.
             let listener = TcpListener::from_std(http_listener)?;
             let listener = ClientListener::new(listener, certificates.clients());
             let mut served = JoinSet::new();
             served.spawn(quorate_http::serve(listener, node.clone(), stopped(stopping.clone())));
-            for (face, listener) in [(Face::Plain, resp_listener), (Face::Cluster, cluster_listener)] {
+            for (port_kind, listener) in [(ListenerKind::Standalone, resp_listener), (ListenerKind::Cluster, cluster_listener)] {
                 let (redis, listener) = (redis.clone(), TcpListener::from_std(listener)?);
                 let listener = ClientListener::new(listener, certificates.clients());
                 let stopping = stopping.clone();
-                served.spawn(async move { redis.serve(listener, face, stopped(stopping)).await });
+                served.spawn(async move { redis.serve(listener, port_kind, stopped(stopping)).await });
             }
             anyhow::Ok((node, served))
         });
@@ -107,7 +108,7 @@ impl Server {
         }
     }
 
-    /// Waits until it says it is ready.
+    /// Waits until the node is ready.
     pub(crate) async fn ready(&self) {
         eventually("the node is ready", async || self.node.ready().ready.then_some(())).await;
     }
@@ -125,14 +126,14 @@ impl Server {
         runtime.shutdown_background();
     }
 
-    /// Ends it between two steps, wherever it is: nothing is handed over, nothing is flushed.
+    /// Kills the node at an arbitrary await point, without transferring leadership or flushing.
     pub(crate) fn kill(self) {
         drop(self);
     }
 }
 
 impl Drop for Server {
-    /// A runtime may not be dropped inside another; a failing test ends its servers here.
+    /// Shuts the runtime down in the background, because it cannot be dropped inside another runtime.
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
@@ -141,12 +142,12 @@ impl Drop for Server {
 }
 
 impl Cluster {
-    /// One node that is a cluster of its own.
+    /// Starts a single-node cluster.
     pub(crate) async fn single() -> Self {
         Self::single_with(|_| {}).await
     }
 
-    /// The same, configured.
+    /// Starts a single-node cluster with a custom configuration.
     pub(crate) async fn single_with(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config { bootstrap_expect: 1, groups: 2, ..fresh_config(1) };
         configure(&mut config);
@@ -160,7 +161,7 @@ impl Cluster {
         Self::of_with(nodes, |_| {}).await
     }
 
-    /// The same, each node configured.
+    /// Starts a cluster of `nodes` nodes with a custom configuration.
     pub(crate) async fn of_with(nodes: u64, configure: impl Fn(&mut Config)) -> Self {
         for _ in 1..ATTEMPTS {
             if let Ok(cluster) = Self::try_start(nodes, &configure).await {
@@ -202,9 +203,9 @@ impl Cluster {
         &self.servers[self.servers.len() - 1]
     }
 
-    /// The client of a node, by place.
-    pub(crate) fn client(&self, place: usize) -> &Client {
-        &self.servers[place].client
+    /// Returns the HTTP client of the node at `index`.
+    pub(crate) fn client(&self, index: usize) -> &Client {
+        &self.servers[index].client
     }
 
     /// Stops every node.
@@ -215,7 +216,7 @@ impl Cluster {
     }
 }
 
-/// A listener, not yet of any runtime, and where it listens.
+/// Binds a listener that is not yet registered with a runtime. Also returns its address.
 async fn bind(address: SocketAddr) -> anyhow::Result<(std::net::TcpListener, SocketAddr)> {
     let listener = TcpListener::bind(address).await?.into_std()?;
     let address = listener.local_addr()?;
@@ -227,7 +228,7 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stop| *stop).await;
 }
 
-/// Ports that are free now: bound all at once, so that they differ, and let go.
+/// Returns distinct free ports, by binding them all and then releasing them.
 async fn reserve(count: u64) -> std::io::Result<Vec<SocketAddr>> {
     let mut bound = Vec::new();
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! What the tests share: nodes that run in this process, and a client for each protocol they speak.
+//! Shared test support: in-process and subprocess nodes, and HTTP and RESP clients.
 
 mod certs;
 mod client;
@@ -13,29 +13,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) use certs::{Certs, today, yesterday};
-pub(crate) use client::{Client, Reply};
+pub(crate) use client::{Client, HttpResponse};
 pub(crate) use cluster::{Cluster, Server, fresh_config};
-pub(crate) use auth::Guarded;
+pub(crate) use auth::AuthCluster;
 pub(crate) use process::Process;
 pub(crate) use redis::{Redis, request};
-pub(crate) use served::Served;
+pub(crate) use served::AuthProcess;
 
-/// Longest a test waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How often it looks.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Maximum time to wait for a condition.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Looks again and again until `look` finds something; panics with `what` when it never does.
+/// Polls until `poll` returns `Some`. Panics with `what` on timeout.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
-    mut look: impl FnMut() -> F,
+    mut poll: impl FnMut() -> F,
 ) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain: {what}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        assert!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A node in a process of its own: its memory can be looked at, its log read, signals sent to it.
+//! A node in a subprocess, for tests that inspect its memory or log, or send it signals.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -25,12 +25,12 @@ pub(crate) struct Process {
 type Log = Arc<Mutex<Vec<Value>>>;
 
 impl Process {
-    /// Starts a node that is a cluster of its own, and waits until it listens.
+    /// Starts a single-node cluster and waits until it listens.
     pub(crate) fn start() -> Self {
         Self::start_with::<&str>(&[])
     }
 
-    /// The same, with more flags.
+    /// Like `start`, with additional flags.
     pub(crate) fn start_with<S: AsRef<str>>(flags: &[S]) -> Self {
         let own = ["--id=1", "--bootstrap-expect=1", "--groups=1"].into_iter();
         Self::run(&own.chain(flags.iter().map(AsRef::as_ref)).collect::<Vec<_>>())
@@ -58,11 +58,11 @@ impl Process {
             .spawn()
             .unwrap();
         let log = Log::default();
-        let (resp, http) = listens(child.stderr.take().unwrap(), log.clone());
+        let (resp, http) = listen_addresses(child.stderr.take().unwrap(), log.clone());
         Self { http, resp, child, log, _dir: dir }
     }
 
-    /// Waits until it says that it is ready; a client of it.
+    /// Waits until the node is ready, and returns an HTTP client for it.
     pub(crate) async fn ready(&self) -> Client {
         let client = Client::new(self.http);
         eventually("the node is ready", async || (client.get("/readyz").await.status == 200).then_some(()))
@@ -75,7 +75,7 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// What it has in memory, in bytes.
+    /// Returns the resident set size, in bytes.
     pub(crate) fn resident_bytes(&self) -> usize {
         self.status_bytes("VmRSS:")
     }
@@ -91,21 +91,21 @@ impl Process {
         line.split_whitespace().next().unwrap().parse::<usize>().unwrap() * 1024
     }
 
-    /// SIGTERM.
-    pub(crate) fn ask_to_end(&self) {
+    /// Sends SIGTERM.
+    pub(crate) fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until the process exits.
     pub(crate) async fn exited(&mut self) -> ExitStatus {
         let child = Mutex::new(&mut self.child);
         eventually("the process ends", async || child.lock().unwrap().try_wait().unwrap()).await
     }
 
-    /// Waits for a line of its log with this message; the line.
-    pub(crate) async fn says(&self, message: &str) -> Value {
-        let said = |line: &&Value| line["fields"]["message"].as_str().is_some_and(|m| m.contains(message));
-        eventually(message, async || self.log.lock().unwrap().iter().find(said).cloned()).await
+    /// Waits for a log line whose message contains `message`, and returns it.
+    pub(crate) async fn wait_for_log(&self, message: &str) -> Value {
+        let is_match = |line: &&Value| line["fields"]["message"].as_str().is_some_and(|m| m.contains(message));
+        eventually(message, async || self.log.lock().unwrap().iter().find(is_match).cloned()).await
     }
 
     /// Every line of its log so far.
@@ -121,8 +121,8 @@ impl Drop for Process {
     }
 }
 
-/// Where the Redis protocol and HTTP are spoken, as the log says. The log is kept.
-fn listens(stderr: ChildStderr, log: Log) -> (SocketAddr, SocketAddr) {
+/// Collects the log in the background, and returns the RESP and HTTP addresses that it reports.
+fn listen_addresses(stderr: ChildStderr, log: Log) -> (SocketAddr, SocketAddr) {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(stderr).lines().map_while(Result::ok) {
@@ -130,12 +130,12 @@ fn listens(stderr: ChildStderr, log: Log) -> (SocketAddr, SocketAddr) {
             for name in ["resp", "http"] {
                 let addr: Option<SocketAddr> =
                     line["fields"][name].as_str().and_then(|addr| addr.parse().ok());
-                // Once both are known nobody listens any more.
+                // The receiver is dropped once both addresses are known.
                 addr.map(|addr| sender.send((name, addr)));
             }
             log.lock().unwrap().push(line);
         }
     });
-    let next = |wanted| receiver.iter().find_map(|(name, addr)| (name == wanted).then_some(addr)).unwrap();
+    let next = |field| receiver.iter().find_map(|(name, addr)| (name == field).then_some(addr)).unwrap();
     (next("resp"), next("http"))
 }

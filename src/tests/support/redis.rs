@@ -1,5 +1,5 @@
-//! A small client of the Redis protocol that shows answers as text: `+OK`, `:1`, `"bulk"`, `nil`, `[a, b]`, `{k: v}`,
-//! `-ERR …`.
+//! A small RESP client that renders replies as text: `+OK`, `:1`, `"bulk"`, `nil`, `[a, b]`, `{k: v}`, `-ERR
+//! …`.
 
 use std::net::SocketAddr;
 
@@ -17,30 +17,30 @@ impl Redis {
         Self { stream: BufReader::new(TcpStream::connect(addr).await.unwrap()) }
     }
 
-    /// Sends a command given as words and reads its answer.
-    pub(crate) async fn ask(&mut self, command: &str) -> String {
+    /// Sends a command with space-separated arguments and reads its reply.
+    pub(crate) async fn call(&mut self, command: &str) -> String {
         self.send(&request(command)).await;
-        self.answer().await
+        self.read_reply().await
     }
 
-    /// Sends a command whose words may hold spaces, and reads its answer.
-    pub(crate) async fn ask_words(&mut self, words: &[&str]) -> String {
-        self.send(&encoded(words)).await;
-        self.answer().await
+    /// Sends a command whose arguments may contain spaces, and reads its reply.
+    pub(crate) async fn call_args(&mut self, args: &[&str]) -> String {
+        self.send(&encoded(args)).await;
+        self.read_reply().await
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         self.stream.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// The next answer.
-    pub(crate) async fn answer(&mut self) -> String {
-        self.try_answer().await.expect("the connection is open")
+    /// Reads the next reply.
+    pub(crate) async fn read_reply(&mut self) -> String {
+        self.try_read_reply().await.expect("the connection is open")
     }
 
-    /// The next answer; `None`: the server closed.
-    pub(crate) async fn try_answer(&mut self) -> Option<String> {
+    /// Reads the next reply, or returns `None` if the server closed the connection.
+    pub(crate) async fn try_read_reply(&mut self) -> Option<String> {
         let mut line = String::new();
         if self.stream.read_line(&mut line).await.unwrap_or(0) == 0 {
             return None;
@@ -53,9 +53,9 @@ impl Redis {
                 self.stream.read_exact(&mut bytes).await.unwrap();
                 format!("\"{}\"", bytes[..bytes.len() - 2].escape_ascii())
             }
-            "*" | "~" if count() >= 0 => format!("[{}]", self.many(count(), ", ").await),
-            ">" => format!("push [{}]", self.many(count(), ", ").await),
-            "%" => format!("{{{}}}", self.many(2 * count(), " ").await),
+            "*" | "~" if count() >= 0 => format!("[{}]", self.read_elements(count(), ", ").await),
+            ">" => format!("push [{}]", self.read_elements(count(), ", ").await),
+            "%" => format!("{{{}}}", self.read_elements(2 * count(), " ").await),
             "$" | "*" | "_" => "nil".to_owned(),
             _ => line.to_owned(),
         })
@@ -79,10 +79,10 @@ impl Redis {
         (bytes, errors)
     }
 
-    async fn many(&mut self, count: i64, between: &str) -> String {
+    async fn read_elements(&mut self, count: i64, between: &str) -> String {
         let mut parts = Vec::new();
         for _ in 0..count {
-            parts.push(Box::pin(self.answer()).await);
+            parts.push(Box::pin(self.read_reply()).await);
         }
         parts.join(between)
     }
@@ -94,24 +94,24 @@ impl Redis {
         bytes
     }
 
-    /// Whatever still comes until the server closes.
-    pub(crate) async fn rest(mut self) -> Vec<u8> {
+    /// Reads everything until the server closes the connection.
+    pub(crate) async fn read_to_end(mut self) -> Vec<u8> {
         let mut rest = Vec::new();
-        // A reset ends it as well.
+        // A connection reset also counts as closing.
         let _ = self.stream.read_to_end(&mut rest).await;
         rest
     }
 }
 
-/// Words as an array of bulk strings.
+/// Encodes a command with space-separated arguments as an array of bulk strings.
 pub(crate) fn request(command: &str) -> Vec<u8> {
     encoded(&command.split(' ').collect::<Vec<_>>())
 }
 
-fn encoded(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n{word}\r\n", word.len()).into_bytes());
+fn encoded(args: &[&str]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend(format!("${}\r\n{arg}\r\n", arg.len()).into_bytes());
     }
     bytes
 }

@@ -1,5 +1,5 @@
-//! A node in a process of its own that asks for tokens: its log, its end by kill -9 and its next life, and the command line
-//! that speaks to it.
+//! A node in a subprocess with authentication enabled, for tests that read its log, kill and restart it, or
+//! run the CLI against it.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use std::process::{Child, Command, Output, Stdio};
 
 use tempfile::TempDir;
 
-use super::{Client, Reply, eventually};
+use super::{Client, HttpResponse, eventually};
 
-/// A running node that is a cluster of its own; killed when this is dropped.
-pub(crate) struct Served {
+/// A running single-node cluster. The process is killed on drop.
+pub(crate) struct AuthProcess {
     pub(crate) resp: SocketAddr,
     http: SocketAddr,
     filter: &'static str,
@@ -20,11 +20,11 @@ pub(crate) struct Served {
     dir: TempDir,
 }
 
-impl Served {
+impl AuthProcess {
     /// Its root token.
     pub(crate) const ROOT: &str = "root-secret-0123456789-0123456789-0123456789";
 
-    /// Starts a node that logs by this filter, and waits until it is ready.
+    /// Starts a node with this log filter and waits until it is ready.
     pub(crate) async fn start(filter: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("root");
@@ -32,39 +32,39 @@ impl Served {
         fs::set_permissions(&root, PermissionsExt::from_mode(0o600)).unwrap();
         let child = spawn(dir.path(), filter);
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut served = Self { resp: nowhere, http: nowhere, filter, child, dir };
-        served.listens().await;
-        served
+        let mut node = Self { resp: nowhere, http: nowhere, filter, child, dir };
+        node.wait_until_ready().await;
+        node
     }
 
-    /// Ends it by kill -9 and starts it again in its folder.
+    /// Kills the node with `kill -9` and restarts it on the same data directory.
     pub(crate) async fn kill_and_start(&mut self) {
-        self.end();
+        self.kill();
         self.child = spawn(self.dir.path(), self.filter);
-        self.listens().await;
+        self.wait_until_ready().await;
     }
 
-    /// All it logged since it was started last.
+    /// Returns everything logged since the last start.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.dir.path().join("log")).unwrap()).into_owned()
     }
 
-    /// Calls it with a token; `None`: without.
-    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> Reply {
+    /// Sends an HTTP request, with an optional token.
+    pub(crate) async fn call(&self, token: Option<&str>, method: &str, path: &str, body: &str) -> HttpResponse {
         let bearer = token.map(|token| format!("Bearer {token}"));
         let headers: Vec<(&str, &str)> = bearer.iter().map(|b| ("authorization", b.as_str())).collect();
         Client::new(self.http).send(method, path, &headers, body.to_owned()).await
     }
 
-    /// Runs the command line with the root token; it succeeds.
+    /// Runs the CLI with the root token and asserts that it succeeds.
     pub(crate) fn cli(&self, arguments: &[&str]) -> Output {
         let output = self.command(arguments).env("QUORATE_TOKEN_FILE", self.root()).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         output
     }
 
-    /// Runs it without a token.
-    pub(crate) fn stranger_cli(&self, arguments: &[&str]) -> Output {
+    /// Runs the CLI without a token.
+    pub(crate) fn cli_without_token(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().unwrap()
     }
 
@@ -78,20 +78,20 @@ impl Served {
         self.dir.path().join("root")
     }
 
-    fn end(&mut self) {
+    fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Waits until it is ready, and notes where it listens.
-    async fn listens(&mut self) {
+    /// Reads the listen addresses from the log and waits until the node is ready.
+    async fn wait_until_ready(&mut self) {
         self.http = self.address("serving", "http").await;
-        self.resp = self.address("speaking the Redis protocol", "resp").await;
+        self.resp = self.address("serving the Redis protocol", "resp").await;
         let ready = async || (self.call(None, "GET", "/readyz", "").await.status == 200).then_some(());
         eventually("the node is ready", ready).await;
     }
 
-    /// An address the log tells.
+    /// Waits for a log message and returns the address in its `field`.
     async fn address(&self, message: &str, field: &str) -> SocketAddr {
         eventually("the node listens", async || {
             let log = self.log();
@@ -104,9 +104,9 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for AuthProcess {
     fn drop(&mut self) {
-        self.end();
+        self.kill();
     }
 }
 

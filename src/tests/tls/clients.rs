@@ -1,10 +1,10 @@
-//! HTTP and the Redis protocol over TLS serve as without.
+//! HTTP and RESP clients over TLS.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{dial, exchange, figure, http, single};
+use super::{dial, exchange, metric, http, single};
 use crate::support::{Certs, Cluster, request};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,20 +15,20 @@ async fn both_protocols_serve_over_tls() {
     let put = http(&dialer, server.http, "PUT", "/v1/kv/default/a", r#"{"value":"over TLS"}"#).await.unwrap();
     assert!(put.starts_with("HTTP/1.1 201 "), "{put}");
     for resp in [server.resp, server.resp_cluster] {
-        let asked = [request("GET a"), request("QUIT")].concat();
-        let answer = exchange(&dialer, resp, &asked).await.unwrap();
-        assert_eq!(answer, "$8\r\nover TLS\r\n+OK\r\n");
+        let commands = [request("GET a"), request("QUIT")].concat();
+        let reply = exchange(&dialer, resp, &commands).await.unwrap();
+        assert_eq!(reply, "$8\r\nover TLS\r\n+OK\r\n");
     }
     for (listener, least) in [("http", 2), ("resp", 2)] {
         let name = format!("quorate_tls_handshakes_total{{listener=\"{listener}\"}}");
-        assert!(figure(&dialer, server.http, &name).await >= least);
+        assert!(metric(&dialer, server.http, &name).await >= least);
     }
     cluster.stop().await;
 }
 
-/// Far more than a session holds back: whatever waits inside it has to leave once the client reads.
+/// The replies far exceed the TLS session's buffer, which must be flushed once the client reads.
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_are_read_late_all_come() {
+async fn buffered_replies_are_flushed_to_a_slow_reader() {
     const TIMES: usize = 60;
     let certs = Certs::new();
     let cluster = single(&certs).await;
@@ -38,16 +38,16 @@ async fn answers_that_are_read_late_all_come() {
     stream.write_all(&request("GET big").repeat(TIMES)).await.unwrap();
     stream.flush().await.unwrap();
     let one = format!("$1000000\r\n{value}\r\n");
-    let mut answers = vec![0; "+OK\r\n".len() + one.len() * TIMES];
-    // The connection stays open: nothing but the answers' own way out may send the last of them.
-    let read = tokio::time::timeout(Duration::from_secs(30), stream.read_exact(&mut answers)).await;
-    read.expect("the last answers never came").unwrap();
-    assert!(answers.starts_with(b"+OK\r\n") && answers.ends_with(one.as_bytes()));
+    let mut replies = vec![0; "+OK\r\n".len() + one.len() * TIMES];
+    // The connection stays open, so closing it cannot be what flushes the last replies.
+    let read = tokio::time::timeout(Duration::from_secs(30), stream.read_exact(&mut replies)).await;
+    read.expect("timed out waiting for the last replies").unwrap();
+    assert!(replies.starts_with(b"+OK\r\n") && replies.ends_with(one.as_bytes()));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_in_small_pieces_are_answered_one_by_one() {
+async fn fragmented_requests_each_get_a_reply() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
     let mut stream = dial(&certs.dialer(), cluster.servers[0].resp).await.unwrap();
@@ -56,9 +56,9 @@ async fn requests_in_small_pieces_are_answered_one_by_one() {
             stream.write_all(&[*byte]).await.unwrap();
             stream.flush().await.unwrap();
         }
-        let mut answer = [0; 7];
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"+PONG\r\n");
+        let mut reply = [0; 7];
+        stream.read_exact(&mut reply).await.unwrap();
+        assert_eq!(&reply, b"+PONG\r\n");
     }
     cluster.stop().await;
 }
@@ -87,7 +87,7 @@ async fn stopping_ends_connections_over_tls_too() {
     let mut cluster = single(&certs).await;
     let server = cluster.servers.remove(0);
     let mut idle = dial(&certs.dialer(), server.resp).await.unwrap();
-    // One that has not even begun its handshake.
+    // A connection that has not started its handshake.
     let mut silent = tokio::net::TcpStream::connect(server.http).await.unwrap();
     server.stop().await;
     assert_eq!(idle.read(&mut [0; 1]).await.unwrap_or(0), 0);

@@ -1,4 +1,4 @@
-//! Servers with certificates: what clients and peers get, and what those get who should get nothing.
+//! TLS for clients and peers: handshakes, rejections and certificate reloads.
 
 mod clients;
 mod peers;
@@ -16,7 +16,7 @@ use crate::support::{Certs, Cluster};
 
 type Stream = Box<tokio_rustls::TlsStream<TcpStream>>;
 
-/// One node that shows the certificate `node` of these.
+/// Starts a single-node cluster that presents the `node` certificate.
 async fn single(certs: &Certs) -> Cluster {
     Cluster::single_with(|config| certs.configure(config, "node")).await
 }
@@ -35,7 +35,7 @@ async fn exchange(dialer: &Dialer, to: SocketAddr, bytes: &[u8]) -> io::Result<S
     Ok(String::from_utf8_lossy(&reply).into_owned())
 }
 
-/// One HTTP request over TLS: the whole reply, head and body.
+/// Sends one HTTP request over TLS and returns the raw response.
 async fn http(dialer: &Dialer, to: SocketAddr, method: &str, path: &str, body: &str) -> io::Result<String> {
     let length = body.len();
     let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
@@ -43,8 +43,8 @@ async fn http(dialer: &Dialer, to: SocketAddr, method: &str, path: &str, body: &
     exchange(dialer, to, request.as_bytes()).await
 }
 
-/// A figure of `/metrics`, by the whole of its name and labels.
-async fn figure(dialer: &Dialer, to: SocketAddr, name: &str) -> u64 {
+/// Returns the value of a metric. `name` includes the labels.
+async fn metric(dialer: &Dialer, to: SocketAddr, name: &str) -> u64 {
     let text = http(dialer, to, "GET", "/metrics", "").await.unwrap();
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {name} in\n{text}")).parse().unwrap()

@@ -1,4 +1,4 @@
-//! Certificates change while servers run.
+//! Certificate reloading at runtime.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,11 +8,11 @@ use quorate_net::tls::ca::Purpose;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{dial, figure, single};
+use super::{dial, metric, single};
 use crate::support::{Certs, Process, eventually, today, yesterday};
 
-/// The certificate a server shows.
-async fn shown(dialer: &Dialer, to: SocketAddr) -> Vec<u8> {
+/// Returns the certificate that a server presents.
+async fn server_certificate(dialer: &Dialer, to: SocketAddr) -> Vec<u8> {
     let stream = dial(dialer, to).await.unwrap();
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
@@ -20,9 +20,9 @@ async fn shown(dialer: &Dialer, to: SocketAddr) -> Vec<u8> {
 async fn ping(stream: &mut super::Stream) {
     stream.write_all(b"PING\r\n").await.unwrap();
     stream.flush().await.unwrap();
-    let mut answer = [0; 7];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"+PONG\r\n");
+    let mut reply = [0; 7];
+    stream.read_exact(&mut reply).await.unwrap();
+    assert_eq!(&reply, b"+PONG\r\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,32 +30,32 @@ async fn new_handshakes_use_the_new_certificate_and_connections_stay() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
     let (server, dialer) = (&cluster.servers[0], certs.dialer());
-    let mut standing = dial(&dialer, server.resp).await.unwrap();
-    ping(&mut standing).await;
-    let before = shown(&dialer, server.http).await;
+    let mut existing = dial(&dialer, server.resp).await.unwrap();
+    ping(&mut existing).await;
+    let before = server_certificate(&dialer, server.http).await;
     server.security.reload();
-    assert_eq!(shown(&dialer, server.http).await, before, "nothing changed");
+    assert_eq!(server_certificate(&dialer, server.http).await, before, "nothing changed");
     certs.issue("node", Purpose::Node, today());
     server.security.reload();
     for listener in [server.http, server.resp, server.resp_cluster] {
-        assert_ne!(shown(&dialer, listener).await, before);
+        assert_ne!(server_certificate(&dialer, listener).await, before);
     }
-    ping(&mut standing).await;
+    ping(&mut existing).await;
     for certificate in ["client", "peer"] {
         let name = format!("quorate_tls_reloads_total{{certificate=\"{certificate}\",outcome=\"used\"}}");
-        assert_eq!(figure(&dialer, server.http, &name).await, 1, "{name}");
+        assert_eq!(metric(&dialer, server.http, &name).await, 1, "{name}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_cannot_be_used_change_nothing_and_count_once() {
+async fn invalid_files_are_ignored_and_counted_once() {
     let certs = Certs::new();
     let cluster = single(&certs).await;
     let (server, dialer) = (&cluster.servers[0], certs.dialer());
-    let before = shown(&dialer, server.http).await;
+    let before = server_certificate(&dialer, server.http).await;
     let refused = "quorate_tls_reloads_total{certificate=\"client\",outcome=\"refused\"}";
-    let spoil: [&dyn Fn(); 4] = [
+    let corrupt: [&dyn Fn(); 4] = [
         &|| std::fs::write(certs.file("node.pem"), "nonsense").unwrap(),
         &|| {
             // The key of another certificate.
@@ -65,21 +65,21 @@ async fn files_that_cannot_be_used_change_nothing_and_count_once() {
         &|| certs.issue("node", Purpose::Node, yesterday()),
         &|| std::fs::remove_file(certs.file("node.key")).unwrap(),
     ];
-    for (so_far, spoil) in (1..).zip(spoil) {
-        spoil();
+    for (failures, corrupt) in (1..).zip(corrupt) {
+        corrupt();
         server.security.reload();
         server.security.reload();
-        assert_eq!(shown(&dialer, server.http).await, before);
-        assert_eq!(figure(&dialer, server.http, refused).await, so_far);
+        assert_eq!(server_certificate(&dialer, server.http).await, before);
+        assert_eq!(metric(&dialer, server.http, refused).await, failures);
     }
     certs.issue("node", Purpose::Node, today());
     server.security.reload();
-    assert_ne!(shown(&dialer, server.http).await, before);
+    assert_ne!(server_certificate(&dialer, server.http).await, before);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_authority_decides_about_new_peers_and_clients() {
+async fn reloaded_ca_applies_to_new_connections() {
     let (certs, next) = (Certs::new(), Certs::new());
     let cluster = crate::support::Cluster::single_with(|config| {
         certs.configure(config, "node");
@@ -102,7 +102,7 @@ async fn a_new_authority_decides_about_new_peers_and_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hangup_has_a_process_look_at_its_files() {
+async fn sighup_reloads_certificates() {
     let certs = Certs::new();
     let flags = [("--tls-cert", "node.pem"), ("--tls-key", "node.key"), ("--tls-ca", "ca.pem")];
     let arguments: Vec<String> = flags
@@ -111,9 +111,9 @@ async fn a_hangup_has_a_process_look_at_its_files() {
         .collect();
     let process = Process::start_with(&arguments);
     let dialer = certs.dialer();
-    let before = shown(&dialer, process.resp).await;
+    let before = server_certificate(&dialer, process.resp).await;
     certs.issue("node", Purpose::Node, today());
     process.signal(Signal::HUP);
-    let changed = async || (shown(&dialer, process.resp).await != before).then_some(());
-    eventually("the new certificate is shown", changed).await;
+    let changed = async || (server_certificate(&dialer, process.resp).await != before).then_some(());
+    eventually("the new certificate is presented", changed).await;
 }

@@ -1,4 +1,4 @@
-//! The two clocks that a node may read. In a simulation, the simulated world provides both.
+//! The node's two clocks: boot time and wall time. In a simulation, the simulated world provides both.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

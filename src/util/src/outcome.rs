@@ -1,14 +1,14 @@
-//! What became of a write that did not succeed. The server says it, and clients act on it.
+//! The outcome of a failed write. The server reports it, and clients use it to decide whether to retry.
 
 use serde::{Deserialize, Serialize};
 
-/// What became of a write that did not succeed.
+/// Whether a failed write may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It never happened and never will: it was refused before it was proposed, or rejected when applied.
+    /// The write was not applied and never will be: it was rejected before it was proposed, or during apply.
     NotApplied,
-    /// It may have happened, or may still happen, once.
+    /// The write may have been applied, or may still be applied, at most once.
     Unknown,
 }

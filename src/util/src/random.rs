@@ -18,10 +18,10 @@ pub fn bits128() -> u128 {
     (u128::from(bits64()) << 64) | u128::from(bits64())
 }
 
-/// Returns a random number below `bound`, or 0 if `bound` is 0. For large bounds, lower numbers are slightly
+/// Returns a random number below `limit`, or 0 if `limit` is 0. For large limits, lower numbers are slightly
 /// more likely.
-pub fn below(bound: usize) -> usize {
-    (bits64() % (bound as u64).max(1)) as usize
+pub fn below(limit: usize) -> usize {
+    (bits64() % (limit as u64).max(1)) as usize
 }
 
 #[cfg(test)]
@@ -29,10 +29,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_differ_and_keep_their_bound() {
+    fn numbers_vary_and_stay_below_limit() {
         assert_ne!(bits128(), bits128());
         assert_eq!((below(0), below(1)), (0, 0));
-        let drawn: std::collections::BTreeSet<usize> = (0..1000).map(|_| below(3)).collect();
-        assert_eq!(drawn.into_iter().collect::<Vec<_>>(), [0, 1, 2]);
+        let samples: std::collections::BTreeSet<usize> = (0..1000).map(|_| below(3)).collect();
+        assert_eq!(samples.into_iter().collect::<Vec<_>>(), [0, 1, 2]);
     }
 }

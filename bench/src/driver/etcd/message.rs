@@ -1,12 +1,12 @@
-//! The messages of etcd's `rpc.proto` that are needed, in Protocol Buffers' wire format, each in a gRPC frame.
+//! Hand-written Protocol Buffers encoding of the required messages of etcd's `rpc.proto`, with gRPC framing.
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
-/// Bytes before a message: whether it is compressed, and its length.
+/// The size of the gRPC frame header: a compression flag and the length.
 const FRAME_BYTES: usize = 5;
 
-/// Kinds of fields, as the wire format numbers them.
+/// Protobuf wire types.
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
 const LENGTH: u64 = 2;
@@ -32,7 +32,7 @@ pub(super) fn get(key: &[u8], serializable: bool) -> Bytes {
 pub(super) fn scan(from: &[u8], keys: u32, serializable: bool) -> Bytes {
     framed(|out| {
         bytes(1, from, out);
-        // A single zero means: without an end.
+        // A single zero byte means no upper bound.
         bytes(2, &[0], out);
         number(3, keys.into(), out);
         number(7, serializable.into(), out);
@@ -57,7 +57,7 @@ pub(super) fn range_count(message: &[u8]) -> anyhow::Result<u64> {
                 let length = take_varint(&mut rest)?;
                 skip(&mut rest, usize::try_from(length)?)?;
             }
-            kind => bail!("a field of kind {kind}"),
+            kind => bail!("unsupported protobuf wire type {kind}"),
         }
     }
     Ok(count)
@@ -65,10 +65,10 @@ pub(super) fn range_count(message: &[u8]) -> anyhow::Result<u64> {
 
 /// The one message in a gRPC body.
 pub(super) fn unframe(body: &[u8]) -> anyhow::Result<&[u8]> {
-    let (head, message) = body.split_at_checked(FRAME_BYTES).context("an answer without a message")?;
-    ensure!(head[0] == 0, "a compressed message");
+    let (head, message) = body.split_at_checked(FRAME_BYTES).context("the response has no gRPC message")?;
+    ensure!(head[0] == 0, "compressed gRPC messages are not supported");
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-    ensure!(length == message.len(), "a message of {} bytes that says {length}", message.len());
+    ensure!(length == message.len(), "the gRPC message has {} bytes, but its header says {length}", message.len());
     Ok(message)
 }
 
@@ -87,7 +87,7 @@ fn bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Zero is what a field that is left out means.
+/// Zero is the default value, and is omitted.
 fn number(field: u64, value: u64, out: &mut Vec<u8>) {
     if value != 0 {
         push_varint(field << 3 | VARINT, out);
@@ -106,18 +106,18 @@ fn push_varint(mut value: u64, out: &mut Vec<u8>) {
 fn take_varint(input: &mut &[u8]) -> anyhow::Result<u64> {
     let mut value = 0;
     for shift in (0..u64::BITS).step_by(7) {
-        let (byte, rest) = input.split_first().context("a message that ends in a number")?;
+        let (byte, rest) = input.split_first().context("truncated varint")?;
         *input = rest;
         value |= u64::from(byte & 0x7F) << shift;
         if byte & 0x80 == 0 {
             return Ok(value);
         }
     }
-    bail!("a number of more than ten bytes")
+    bail!("varint exceeds ten bytes")
 }
 
 fn skip(input: &mut &[u8], count: usize) -> anyhow::Result<()> {
-    *input = input.get(count..).context("a message that ends in a field")?;
+    *input = input.get(count..).context("truncated protobuf field")?;
     Ok(())
 }
 
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_must_be_whole_and_plain() {
+    fn frames_must_be_complete_and_uncompressed() {
         assert_eq!(unframe(b"\0\0\0\0\x02ab").unwrap(), b"ab");
         for body in [&b""[..], b"\0\0\0\0\x03ab", b"\0\0\0\0\x01ab", b"\x01\0\0\0\x02ab"] {
             assert!(unframe(body).is_err());

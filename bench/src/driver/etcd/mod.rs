@@ -1,5 +1,5 @@
-//! etcd's API, version 3: gRPC over HTTP/2 (`h2`), with the few messages it takes written by hand. Each connection
-//! is one HTTP/2 connection, each request of a batch one stream of it, as etcd's own client has it.
+//! The etcd v3 driver: gRPC over HTTP/2 (`h2`), with hand-written messages. As in etcd's own client, each
+//! connection is one HTTP/2 connection and each request is one stream.
 
 mod message;
 
@@ -16,24 +16,24 @@ use http::{HeaderMap, Method, Uri};
 
 use self::message::{get, put, range_count, scan, unframe};
 use super::target::Endpoints;
-use super::{Answer, Answered, Connection, Driver, Request};
+use super::{Reply, TimedReply, Connection, Driver, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
 /// etcd's port for clients.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:2379";
-/// Bytes a server may send before it hears that they were read, on a stream and on a connection.
+/// The HTTP/2 flow control windows of a stream and of a connection, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Longest answer, bytes: a scan of the largest values.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+/// The maximum response size in bytes, enough for a scan of the largest values.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// Opens connections.
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdDriver {
     endpoints: Endpoints,
     shape: Shape,
-    /// Whether the asked node answers reads by itself.
+    /// Whether reads are served locally by the contacted node (etcd's serializable reads).
     serializable: bool,
 }
 
@@ -44,7 +44,7 @@ impl EtcdDriver {
         shape: Shape,
         consistency: Option<Consistency>,
     ) -> anyhow::Result<Self> {
-        ensure!(consistency != Some(Consistency::Lease), "etcd has no reads by lease");
+        ensure!(consistency != Some(Consistency::Lease), "etcd does not support --consistency lease");
         Ok(Self { endpoints, shape, serializable: consistency == Some(Consistency::Local) })
     }
 }
@@ -58,7 +58,7 @@ impl Driver for EtcdDriver {
         let stream = endpoint.connect().await?;
         let mut builder = Builder::new();
         builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-        let (sender, connection) = builder.handshake(stream).await.context("greet in HTTP/2")?;
+        let (sender, connection) = builder.handshake(stream).await.context("HTTP/2 handshake")?;
         // Its errors reach the sender.
         tokio::spawn(connection);
         let uri = |method| Uri::try_from(format!("http://{}/etcdserverpb.KV/{method}", endpoint.authority()));
@@ -82,14 +82,14 @@ pub(crate) struct EtcdConnection {
 }
 
 impl Connection for EtcdConnection {
-    async fn carry_out(&mut self, requests: &[Request], answers: &mut Vec<Answered>) -> anyhow::Result<()> {
-        let mut under_way = FuturesUnordered::new();
+    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
+        let mut in_flight = FuturesUnordered::new();
         for (index, request) in requests.iter().enumerate() {
             let response = self.send(*request).await?;
-            under_way.push(receive(index, *request, response));
+            in_flight.push(receive(index, *request, response));
         }
-        while let Some(answered) = under_way.next().await {
-            answers.push(answered?);
+        while let Some(timed_reply) = in_flight.next().await {
+            replies.push(timed_reply?);
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl EtcdConnection {
             Request::Get(number) => (&self.uris.range, get(&shape.key(number), *serializable)),
             Request::Scan(number, keys) => (&self.uris.range, scan(&shape.key(number), keys, *serializable)),
         };
-        // Waits while the server takes no more streams.
+        // Waits while the server's limit on concurrent streams is reached.
         let mut sender = self.sender.clone().ready().await?;
         let mut head = http::Request::new(());
         *head.method_mut() = Method::POST;
@@ -117,15 +117,15 @@ impl EtcdConnection {
     }
 }
 
-async fn receive(index: usize, request: Request, response: ResponseFuture) -> anyhow::Result<Answered> {
+async fn receive(index: usize, request: Request, response: ResponseFuture) -> anyhow::Result<TimedReply> {
     let response = response.await?;
-    ensure!(response.status().is_success(), "{} in place of gRPC", response.status());
+    ensure!(response.status().is_success(), "expected a gRPC response, got HTTP status {}", response.status());
     let (head, mut stream) = response.into_parts();
     let body = read_body(&mut stream).await?;
-    // A call that fails at once has its status in the head.
+    // A call that fails immediately has its status in the headers.
     let trailers = stream.trailers().await?.unwrap_or(head.headers);
-    let answer = judge(request, &trailers, &body)?;
-    Ok(Answered { index, answer, at: Instant::now() })
+    let reply = classify(request, &trailers, &body)?;
+    Ok(TimedReply { index, reply, at: Instant::now() })
 }
 
 async fn read_body(stream: &mut RecvStream) -> anyhow::Result<Vec<u8>> {
@@ -134,22 +134,22 @@ async fn read_body(stream: &mut RecvStream) -> anyhow::Result<Vec<u8>> {
         let chunk = chunk?;
         stream.flow_control().release_capacity(chunk.len())?;
         body.extend_from_slice(&chunk);
-        ensure!(body.len() <= ANSWER_BYTES_MAX, "an answer is longer than {ANSWER_BYTES_MAX} bytes");
+        ensure!(body.len() <= RESPONSE_BYTES_MAX, "response exceeds {RESPONSE_BYTES_MAX} bytes");
     }
     Ok(body)
 }
 
-/// What a call came to, by its status and its message.
-fn judge(request: Request, trailers: &HeaderMap, body: &[u8]) -> anyhow::Result<Answer> {
+/// Classifies a response by its gRPC status and message.
+fn classify(request: Request, trailers: &HeaderMap, body: &[u8]) -> anyhow::Result<Reply> {
     let text = |name| trailers.get(name).map_or("", |value| value.to_str().unwrap_or("?"));
     let status = text("grpc-status");
     if status != "0" {
-        return Ok(Answer::Refused(format!("gRPC status {status} {}", text("grpc-message"))));
+        return Ok(Reply::Refused(format!("gRPC status {status} {}", text("grpc-message"))));
     }
     let message = unframe(body)?;
     Ok(match request {
-        Request::Get(_) | Request::Scan(..) if range_count(message)? == 0 => Answer::Miss,
-        _ => Answer::Done,
+        Request::Get(_) | Request::Scan(..) if range_count(message)? == 0 => Reply::Miss,
+        _ => Reply::Done,
     })
 }
 
@@ -167,15 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_judged_by_its_status_and_what_it_found() {
+    fn response_is_classified_by_status_and_count() {
         let empty = [0, 0, 0, 0, 0];
         // count = 1
         let found = [0, 0, 0, 0, 2, 0x20, 1];
-        let judge = |request, status, body: &[u8]| judge(request, &trailers(status), body).unwrap();
-        assert_eq!(judge(Request::Set(1), "0", &empty), Answer::Done);
-        assert_eq!(judge(Request::Get(1), "0", &empty), Answer::Miss);
-        assert_eq!(judge(Request::Get(1), "0", &found), Answer::Done);
-        let refused = judge(Request::Set(1), "14", &[]);
-        assert_eq!(refused, Answer::Refused("gRPC status 14 etcdserver: no leader".into()));
+        let outcome = |request, status, body: &[u8]| classify(request, &trailers(status), body).unwrap();
+        assert_eq!(outcome(Request::Set(1), "0", &empty), Reply::Done);
+        assert_eq!(outcome(Request::Get(1), "0", &empty), Reply::Miss);
+        assert_eq!(outcome(Request::Get(1), "0", &found), Reply::Done);
+        let refused = outcome(Request::Set(1), "14", &[]);
+        assert_eq!(refused, Reply::Refused("gRPC status 14 etcdserver: no leader".into()));
     }
 }

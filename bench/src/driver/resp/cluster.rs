@@ -1,5 +1,5 @@
-//! A client of a Redis Cluster, Quorate's or another: each request goes to the node that has its slot, and again to
-//! the one a `MOVED` names. One connection of the load is one to each node.
+//! The Redis Cluster driver. Each request goes to the node that owns its slot, following `MOVED` redirects.
+//! Each logical connection consists of one TCP connection per node.
 
 use std::sync::Arc;
 
@@ -9,42 +9,42 @@ use parking_lot::Mutex;
 use quorate_base::slot::slot_of;
 
 use super::slots::{Slots, moved};
-use super::{Resp, ask};
+use super::{Resp, call};
 use crate::driver::stream::StreamConnection;
 use crate::driver::target::{Endpoint, Endpoints};
-use crate::driver::{Answer, Answered, Connection, Driver, Request};
+use crate::driver::{Reply, TimedReply, Connection, Driver, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
 /// Where a node of `quorate demo` listens for clients of a cluster.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7370";
-/// How often a request is sent on before its last `MOVED` counts as a refusal.
-const MOVES_MAX: usize = 5;
+/// The number of redirects after which a `MOVED` counts as an error.
+const REDIRECTS_MAX: usize = 5;
 
 /// Opens connections to a cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterDriver {
     endpoints: Endpoints,
     protocol: Resp,
-    /// Asked for once, and corrected by all.
+    /// The slot map, fetched once and updated by all connections.
     slots: Arc<Mutex<Option<Slots>>>,
 }
 
 impl ClusterDriver {
-    /// A driver that asks one of these endpoints for all others.
+    /// Creates a driver that discovers the cluster from one of these endpoints.
     pub(crate) fn new(endpoints: Endpoints, shape: Shape, consistency: Option<Consistency>) -> Self {
         Self { endpoints, protocol: Resp { shape, consistency }, slots: Arc::default() }
     }
 
-    /// The slots as they are known, asked for by the first who wants to know.
+    /// Fetches the slot map, unless it is already known.
     async fn learn_slots(&self, index: u64) -> anyhow::Result<()> {
         if self.slots.lock().is_some() {
             return Ok(());
         }
         let endpoint = self.endpoints.of(index);
         let mut stream = endpoint.connect().await?;
-        let answer = ask(&mut stream, &[b"CLUSTER", b"SLOTS"]).await.context("ask for the slots")?;
-        let slots = Slots::read(&answer, endpoint.authority())?;
+        let reply = call(&mut stream, &[b"CLUSTER", b"SLOTS"]).await.context("send CLUSTER SLOTS")?;
+        let slots = Slots::read(&reply, endpoint.authority())?;
         self.slots.lock().get_or_insert(slots);
         Ok(())
     }
@@ -69,29 +69,29 @@ impl Driver for ClusterDriver {
 pub(crate) struct ClusterConnection {
     driver: ClusterDriver,
     /// By the node's number.
-    nodes: Vec<NodePart>,
+    nodes: Vec<NodeBatch>,
 }
 
-/// One node's connection, and its part of the batch.
+/// One node's connection, and its share of the batch.
 #[derive(Debug, Default)]
-struct NodePart {
+struct NodeBatch {
     connection: Option<StreamConnection<Resp>>,
     requests: Vec<Request>,
-    /// Where they stand in the batch.
-    of: Vec<usize>,
-    answers: Vec<Answered>,
+    /// The index of each request in the whole batch.
+    indexes: Vec<usize>,
+    replies: Vec<TimedReply>,
 }
 
 impl Connection for ClusterConnection {
-    async fn carry_out(&mut self, requests: &[Request], answers: &mut Vec<Answered>) -> anyhow::Result<()> {
+    async fn execute(&mut self, requests: &[Request], replies: &mut Vec<TimedReply>) -> anyhow::Result<()> {
         for (index, request) in requests.iter().enumerate() {
             let node = self.node_of(*request)?;
-            self.give(node, index, *request);
+            self.assign(node, index, *request);
         }
         let mut moves = 0;
         loop {
             self.exchange().await?;
-            if !self.collect(answers, moves < MOVES_MAX)? {
+            if !self.collect(replies, moves < REDIRECTS_MAX)? {
                 return Ok(());
             }
             moves += 1;
@@ -106,15 +106,15 @@ impl ClusterConnection {
         self.driver.slots(|slots| slots.node(slot))
     }
 
-    fn give(&mut self, node: usize, index: usize, request: Request) {
+    fn assign(&mut self, node: usize, index: usize, request: Request) {
         if self.nodes.len() <= node {
-            self.nodes.resize_with(node + 1, NodePart::default);
+            self.nodes.resize_with(node + 1, NodeBatch::default);
         }
         self.nodes[node].requests.push(request);
-        self.nodes[node].of.push(index);
+        self.nodes[node].indexes.push(index);
     }
 
-    /// Sends each node its part, all at the same time.
+    /// Sends each node its requests, concurrently.
     async fn exchange(&mut self) -> anyhow::Result<()> {
         let driver = &self.driver;
         let parts = self.nodes.iter_mut().enumerate().filter(|(_, part)| !part.requests.is_empty());
@@ -122,33 +122,33 @@ impl ClusterConnection {
         Ok(())
     }
 
-    /// Hands the answers on, but gives requests whose slot is elsewhere to the node that has it, if they `may` move:
-    /// whether there are such.
-    fn collect(&mut self, answers: &mut Vec<Answered>, may: bool) -> anyhow::Result<bool> {
-        let mut elsewhere = Vec::new();
+    /// Collects the replies. If `may_redirect` is set, requests that got `MOVED` are reassigned instead.
+    /// Returns whether any were.
+    fn collect(&mut self, replies: &mut Vec<TimedReply>, may_redirect: bool) -> anyhow::Result<bool> {
+        let mut redirected = Vec::new();
         for (node, part) in self.nodes.iter_mut().enumerate() {
-            for answered in part.answers.drain(..) {
-                let (index, request) = (part.of[answered.index], part.requests[answered.index]);
-                let to = match &answered.answer {
-                    Answer::Refused(text) if may => self.driver.follow(text, node)?,
+            for timed_reply in part.replies.drain(..) {
+                let (index, request) = (part.indexes[timed_reply.index], part.requests[timed_reply.index]);
+                let to = match &timed_reply.reply {
+                    Reply::Refused(text) if may_redirect => self.driver.follow(text, node)?,
                     _ => None,
                 };
                 match to {
-                    Some(to) => elsewhere.push((to, index, request)),
-                    None => answers.push(Answered { index, ..answered }),
+                    Some(to) => redirected.push((to, index, request)),
+                    None => replies.push(TimedReply { index, ..timed_reply }),
                 }
             }
             part.requests.clear();
-            part.of.clear();
+            part.indexes.clear();
         }
-        let any = !elsewhere.is_empty();
-        elsewhere.into_iter().for_each(|(node, index, request)| self.give(node, index, request));
+        let any = !redirected.is_empty();
+        redirected.into_iter().for_each(|(node, index, request)| self.assign(node, index, request));
         Ok(any)
     }
 }
 
 impl ClusterDriver {
-    /// The node a refusal by `node` names, if it names one.
+    /// If the error from `node` is a `MOVED`, updates the slot map and returns the target node.
     fn follow(&self, text: &str, node: usize) -> anyhow::Result<Option<usize>> {
         self.slots(|slots| {
             let (slot, to) = moved(text, slots.address(node))?;
@@ -157,7 +157,7 @@ impl ClusterDriver {
     }
 }
 
-impl NodePart {
+impl NodeBatch {
     async fn exchange(&mut self, driver: &ClusterDriver, node: usize) -> anyhow::Result<()> {
         if self.connection.is_none() {
             let address = driver.slots(|slots| slots.address(node).to_owned())?;
@@ -165,7 +165,7 @@ impl NodePart {
             self.connection = Some(driver.protocol.connect(&endpoint).await?);
         }
         let connection = self.connection.as_mut().context("no connection")?;
-        connection.carry_out(&self.requests, &mut self.answers).await
+        connection.execute(&self.requests, &mut self.replies).await
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
     use super::super::value::Value;
     use super::*;
 
-    /// A node that has every slot but that of key 1, which it says is at `other`; it answers gets with their key.
+    /// Starts a fake node that owns every slot except that of key 1, which it redirects to `other`.
     async fn node(other: Option<String>) -> String {
         serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), other).await
     }
@@ -190,10 +190,10 @@ mod tests {
                 tokio::spawn(async move {
                     let mut input = Vec::new();
                     while stream.read_buf(&mut input).await.unwrap_or(0) > 0 {
-                        while let Some((Value::Array(words), used)) = Value::read(&input).unwrap() {
+                        while let Some((Value::Array(args), used)) = Value::read(&input).unwrap() {
                             input.drain(..used);
-                            let answer = answer(&words, address.port(), other.as_deref());
-                            stream.write_all(&answer).await.unwrap();
+                            let reply = reply_to(&args, address.port(), other.as_deref());
+                            stream.write_all(&reply).await.unwrap();
                         }
                     }
                 });
@@ -202,13 +202,13 @@ mod tests {
         address.to_string()
     }
 
-    fn answer(words: &[Value], port: u16, other: Option<&str>) -> Vec<u8> {
+    fn reply_to(args: &[Value], port: u16, other: Option<&str>) -> Vec<u8> {
         let key_one = Value::Bulk(b"0001".to_vec());
-        match (&words[0], other) {
+        match (&args[0], other) {
             (Value::Bulk(name), _) if name == b"CLUSTER" => {
                 format!("*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$0\r\n\r\n:{port}\r\n").into_bytes()
             }
-            (_, Some(other)) if words[1] == key_one => {
+            (_, Some(other)) if args[1] == key_one => {
                 format!("-MOVED {} {other}\r\n", slot_of(b"0001")).into_bytes()
             }
             _ => b"$1\r\nx\r\n".to_vec(),
@@ -229,25 +229,25 @@ mod tests {
         let (driver, mut connection) = connected(&seed).await;
         let requests = [Request::Get(1), Request::Get(2)];
         for _ in 0..2 {
-            let mut answers = Vec::new();
-            connection.carry_out(&requests, &mut answers).await.unwrap();
-            answers.sort_by_key(|answered| answered.index);
-            let all: Vec<_> = answers.iter().map(|answered| (answered.index, &answered.answer)).collect();
-            assert_eq!(all, [(0, &Answer::Done), (1, &Answer::Done)]);
+            let mut replies = Vec::new();
+            connection.execute(&requests, &mut replies).await.unwrap();
+            replies.sort_by_key(|timed_reply| timed_reply.index);
+            let all: Vec<_> = replies.iter().map(|timed_reply| (timed_reply.index, &timed_reply.reply)).collect();
+            assert_eq!(all, [(0, &Reply::Done), (1, &Reply::Done)]);
         }
         let slot = slot_of(b"0001");
         assert_eq!(driver.slots(|slots| slots.address(slots.node(slot)).to_owned()).unwrap(), other);
     }
 
     #[tokio::test]
-    async fn a_slot_that_is_sent_round_for_ever_is_refused_in_the_end() {
+    async fn endless_redirects_become_an_error() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own = listener.local_addr().unwrap().to_string();
         let refusal = format!("-MOVED {} {own}\r\n", slot_of(b"0001"));
         let seed = serve(listener, Some(own)).await;
         let (_, mut connection) = connected(&seed).await;
-        let mut answers = Vec::new();
-        connection.carry_out(&[Request::Get(1)], &mut answers).await.unwrap();
-        assert_eq!(answers[0].answer, Answer::Refused(refusal[1..].trim_end().into()));
+        let mut replies = Vec::new();
+        connection.execute(&[Request::Get(1)], &mut replies).await.unwrap();
+        assert_eq!(replies[0].reply, Reply::Refused(refusal[1..].trim_end().into()));
     }
 }

@@ -1,4 +1,4 @@
-//! Redis's protocol: any server, Quorate and Redis alike. [`cluster`] follows the slots of a cluster.
+//! The RESP driver, for Quorate, Redis and compatible servers. [`cluster`] adds slot routing.
 
 pub(crate) mod cluster;
 mod slots;
@@ -10,17 +10,17 @@ use tokio::net::TcpStream;
 
 use super::stream::{Protocol, StreamConnection};
 use super::target::{Endpoint, Endpoints};
-use super::{Answer, Driver, Request};
+use super::{Reply, Driver, Request};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 use value::{Value, command};
 
 /// Where a node of `quorate demo` listens.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7270";
-/// Longest answer to what is sent when a connection is opened, bytes.
-const GREETING_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a reply during connection setup, in bytes.
+const SETUP_REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// Opens connections to servers that answer for every key.
+/// Opens connections to servers that serve every key.
 #[derive(Debug, Clone)]
 pub(crate) struct RespDriver {
     endpoints: Endpoints,
@@ -28,7 +28,7 @@ pub(crate) struct RespDriver {
 }
 
 impl RespDriver {
-    /// A driver for these endpoints. A `consistency` is for Quorate; Redis knows none.
+    /// Creates a driver for these endpoints. Only Quorate supports a `consistency`.
     pub(crate) fn new(endpoints: Endpoints, shape: Shape, consistency: Option<Consistency>) -> Self {
         Self { endpoints, protocol: Resp { shape, consistency } }
     }
@@ -42,7 +42,7 @@ impl Driver for RespDriver {
     }
 }
 
-/// The codec, and what is said first on a connection.
+/// The codec, and the connection setup.
 #[derive(Debug, Clone)]
 pub(crate) struct Resp {
     pub(crate) shape: Shape,
@@ -50,24 +50,24 @@ pub(crate) struct Resp {
 }
 
 impl Resp {
-    /// Connects, and asks for the wanted consistency.
+    /// Connects and sets the consistency level.
     pub(crate) async fn connect(&self, endpoint: &Endpoint) -> anyhow::Result<StreamConnection<Self>> {
         let mut stream = endpoint.connect().await?;
         if let Some(consistency) = self.consistency {
-            let words: [&[u8]; 3] = [b"CLIENT", b"CONSISTENCY", consistency.name().as_bytes()];
-            ask(&mut stream, &words).await.context("the server takes no --consistency")?;
+            let args: [&[u8]; 3] = [b"CLIENT", b"CONSISTENCY", consistency.name().as_bytes()];
+            call(&mut stream, &args).await.context("the server does not support --consistency")?;
         }
         Ok(StreamConnection::over(stream, self.clone()))
     }
 }
 
-/// Sends one command on a connection that has nothing under way; an error reply is an error.
-pub(crate) async fn ask(stream: &mut TcpStream, words: &[&[u8]]) -> anyhow::Result<Value> {
+/// Sends one command on an idle connection. An error reply is returned as an error.
+pub(crate) async fn call(stream: &mut TcpStream, args: &[&[u8]]) -> anyhow::Result<Value> {
     let mut out = Vec::new();
-    command(words, &mut out);
+    command(args, &mut out);
     stream.write_all(&out).await?;
     let mut input = Vec::new();
-    while input.len() <= GREETING_BYTES_MAX {
+    while input.len() <= SETUP_REPLY_BYTES_MAX {
         if stream.read_buf(&mut input).await? == 0 {
             bail!("the server closed the connection");
         }
@@ -77,7 +77,7 @@ pub(crate) async fn ask(stream: &mut TcpStream, words: &[&[u8]]) -> anyhow::Resu
             None => {}
         }
     }
-    bail!("an answer is longer than {GREETING_BYTES_MAX} bytes")
+    bail!("reply exceeds {SETUP_REPLY_BYTES_MAX} bytes")
 }
 
 impl Protocol for Resp {
@@ -95,20 +95,20 @@ impl Protocol for Resp {
         }
     }
 
-    fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
-        // The commonest answers without a copy.
-        if let Some(answered) = value::quick(input) {
-            return Ok(Some(answered));
+    fn decode(&self, request: Request, input: &[u8]) -> anyhow::Result<Option<(Reply, usize)>> {
+        // Decode the most common replies without copying.
+        if let Some(timed_reply) = value::decode_fast(input) {
+            return Ok(Some(timed_reply));
         }
         let Some((value, used)) = Value::read(input)? else { return Ok(None) };
-        let answer = match (request, value) {
-            (_, Value::Error(text)) => Answer::Refused(text),
-            (Request::Set(_), Value::Simple(text)) if text == "OK" => Answer::Done,
-            (Request::Get(_), Value::Bulk(_)) => Answer::Done,
-            (Request::Get(_), Value::Null) => Answer::Miss,
-            (request, value) => bail!("{value:?} is no answer to {request:?}"),
+        let reply = match (request, value) {
+            (_, Value::Error(text)) => Reply::Refused(text),
+            (Request::Set(_), Value::Simple(text)) if text == "OK" => Reply::Done,
+            (Request::Get(_), Value::Bulk(_)) => Reply::Done,
+            (Request::Get(_), Value::Null) => Reply::Miss,
+            (request, value) => bail!("unexpected reply {value:?} to {request:?}"),
         };
-        Ok(Some((answer, used)))
+        Ok(Some((reply, used)))
     }
 }
 
@@ -122,33 +122,33 @@ mod tests {
 
     #[test]
     fn requests_are_commands() {
-        let (resp, mut out, mut due) = (resp(), Vec::new(), Vec::new());
+        let (resp, mut out, mut expected) = (resp(), Vec::new(), Vec::new());
         resp.encode(Request::Get(7), &mut out);
         resp.encode(Request::Set(12_345), &mut out);
-        command(&[b"GET", b"0007"], &mut due);
-        command(&[b"SET", b"12345", resp.shape.value(12_345)], &mut due);
-        assert_eq!(out, due);
+        command(&[b"GET", b"0007"], &mut expected);
+        command(&[b"SET", b"12345", resp.shape.value(12_345)], &mut expected);
+        assert_eq!(out, expected);
     }
 
     #[test]
-    fn answers_are_cut_where_they_end() {
-        let cases: [(Request, &[u8], Answer); 5] = [
-            (Request::Set(1), b"+OK\r\n", Answer::Done),
-            (Request::Get(1), b"$5\r\na\r\nbc\r\n", Answer::Done),
-            (Request::Get(1), b"$-1\r\n", Answer::Miss),
-            (Request::Get(1), b"_\r\n", Answer::Miss),
-            (Request::Set(1), b"-MOVED 7 a:1\r\n", Answer::Refused("MOVED 7 a:1".into())),
+    fn replies_are_split_at_their_end() {
+        let cases: [(Request, &[u8], Reply); 5] = [
+            (Request::Set(1), b"+OK\r\n", Reply::Done),
+            (Request::Get(1), b"$5\r\na\r\nbc\r\n", Reply::Done),
+            (Request::Get(1), b"$-1\r\n", Reply::Miss),
+            (Request::Get(1), b"_\r\n", Reply::Miss),
+            (Request::Set(1), b"-MOVED 7 a:1\r\n", Reply::Refused("MOVED 7 a:1".into())),
         ];
-        for (request, bytes, answer) in cases {
+        for (request, bytes, reply) in cases {
             let next = [bytes, b"+OK\r\n"].concat();
             let decode = |input: &[u8]| resp().decode(request, input).unwrap();
-            assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_none()), "{answer:?}");
-            assert_eq!(decode(&next), Some((answer, bytes.len())));
+            assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_none()), "{reply:?}");
+            assert_eq!(decode(&next), Some((reply, bytes.len())));
         }
     }
 
     #[test]
-    fn an_answer_to_something_else_is_refused() {
+    fn unexpected_replies_are_rejected() {
         for (request, input) in [
             (Request::Set(1), &b":1\r\n"[..]),
             (Request::Get(1), b"+PONG\r\n"),

@@ -1,4 +1,4 @@
-//! Which node has which slot: what `CLUSTER SLOTS` says, corrected by what servers answer.
+//! The client-side slot map: built from `CLUSTER SLOTS`, and updated by `MOVED` replies.
 
 use anyhow::{bail, ensure};
 use quorate_base::slot::SLOTS;
@@ -8,29 +8,29 @@ use super::value::Value;
 /// Which node has each slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Slots {
-    /// `host:port` of each node heard of.
+    /// The `host:port` of each known node.
     nodes: Vec<String>,
-    /// Of each slot, its node; one past the last of them if nobody has it.
-    of: Vec<usize>,
+    /// The node of each slot, or `usize::MAX` if it is unassigned.
+    owners: Vec<usize>,
 }
 
 impl Slots {
-    /// Reads the answer to `CLUSTER SLOTS` of a node at `asked`; where it names no host it means its own.
-    pub(crate) fn read(answer: &Value, asked: &str) -> anyhow::Result<Self> {
-        let mut slots = Self { nodes: Vec::new(), of: vec![usize::MAX; SLOTS.into()] };
-        let Value::Array(ranges) = answer else { bail!("{answer:?} is no answer to CLUSTER SLOTS") };
+    /// Parses the `CLUSTER SLOTS` reply of the node at `queried`. An empty host means that node's own.
+    pub(crate) fn read(reply: &Value, queried: &str) -> anyhow::Result<Self> {
+        let mut slots = Self { nodes: Vec::new(), owners: vec![usize::MAX; SLOTS.into()] };
+        let Value::Array(ranges) = reply else { bail!("unexpected reply {reply:?} to CLUSTER SLOTS") };
         for range in ranges {
-            let (first, last, node) = one_range(range, asked)?;
+            let (first, last, node) = one_range(range, queried)?;
             let node = slots.number(node);
-            slots.of[first..=last].fill(node);
+            slots.owners[first..=last].fill(node);
         }
-        ensure!(!slots.of.contains(&usize::MAX), "some slots have no node: the cluster is not complete");
+        ensure!(!slots.owners.contains(&usize::MAX), "some slots have no node: the cluster is not complete");
         Ok(slots)
     }
 
     /// The node of a slot.
     pub(crate) fn node(&self, slot: u16) -> usize {
-        self.of[usize::from(slot)]
+        self.owners[usize::from(slot)]
     }
 
     /// `host:port` of a node.
@@ -38,10 +38,10 @@ impl Slots {
         &self.nodes[node]
     }
 
-    /// Notes that a slot is elsewhere; that node.
+    /// Records that a slot has moved to `address`, and returns that node.
     pub(crate) fn move_to(&mut self, slot: u16, address: String) -> usize {
         let node = self.number(address);
-        self.of[usize::from(slot)] = node;
+        self.owners[usize::from(slot)] = node;
         node
     }
 
@@ -54,7 +54,7 @@ impl Slots {
 }
 
 /// First slot, last slot and master of `[first, last, [host, port, …], …]`.
-fn one_range(range: &Value, asked: &str) -> anyhow::Result<(usize, usize, String)> {
+fn one_range(range: &Value, queried: &str) -> anyhow::Result<(usize, usize, String)> {
     if let Value::Array(range) = range
         && let [Value::Integer(first), Value::Integer(last), Value::Array(master), ..] = &range[..]
         && let [host, Value::Integer(port), ..] = &master[..]
@@ -65,23 +65,24 @@ fn one_range(range: &Value, asked: &str) -> anyhow::Result<(usize, usize, String
             Value::Bulk(host) => String::from_utf8(host.clone())?,
             _ => String::new(),
         };
-        return Ok((*first as usize, *last as usize, address(&host, *port, asked)));
+        return Ok((*first as usize, *last as usize, address(&host, *port, queried)));
     }
-    bail!("{range:?} is no range of slots")
+    bail!("{range:?} is not a slot range")
 }
 
-/// `host:port`, with the asked node's host where none is named.
-fn address(host: &str, port: impl std::fmt::Display, asked: &str) -> String {
-    let own = asked.rsplit_once(':').map_or(asked, |(host, _)| host);
+/// Returns `host:port`, using the queried node's host if `host` is empty.
+fn address(host: &str, port: impl std::fmt::Display, queried: &str) -> String {
+    let own = queried.rsplit_once(':').map_or(queried, |(host, _)| host);
     format!("{}:{port}", if host.is_empty() { own } else { host })
 }
 
-/// Slot and address of `MOVED 3999 127.0.0.1:6381`, as the node at `asked` says it; none if it says something else.
-pub(crate) fn moved(text: &str, asked: &str) -> Option<(u16, String)> {
+/// Parses the slot and address of an error like `MOVED 3999 127.0.0.1:6381` from the node at `queried`.
+/// Returns `None` for other errors.
+pub(crate) fn moved(text: &str, queried: &str) -> Option<(u16, String)> {
     let (slot, to) = text.strip_prefix("MOVED ")?.split_once(' ')?;
     let (host, port) = to.rsplit_once(':')?;
     let slot = slot.parse().ok().filter(|slot| *slot < SLOTS)?;
-    Some((slot, address(host, port, asked)))
+    Some((slot, address(host, port, queried)))
 }
 
 #[cfg(test)]
@@ -100,8 +101,8 @@ mod tests {
 
     #[test]
     fn slots_belong_to_masters_and_move() {
-        let answer = Value::Array(vec![range(0, 99, "a", 1), range(100, 16_383, "", 2)]);
-        let mut slots = Slots::read(&answer, "seed:9").unwrap();
+        let reply = Value::Array(vec![range(0, 99, "a", 1), range(100, 16_383, "", 2)]);
+        let mut slots = Slots::read(&reply, "seed:9").unwrap();
         assert_eq!((slots.address(slots.node(99)), slots.address(slots.node(100))), ("a:1", "seed:2"));
         let (slot, to) = moved("MOVED 100 c:3", "a:1").unwrap();
         let node = slots.move_to(slot, to);
@@ -114,15 +115,15 @@ mod tests {
     fn an_incomplete_cluster_is_refused() {
         let gap = Value::Array(vec![range(0, 99, "a", 1)]);
         assert!(Slots::read(&gap, "a:1").unwrap_err().to_string().contains("not complete"));
-        for answer in
+        for reply in
             [Value::Null, Value::Array(vec![Value::Null]), Value::Array(vec![range(0, 16_384, "a", 1)])]
         {
-            assert!(Slots::read(&answer, "a:1").is_err());
+            assert!(Slots::read(&reply, "a:1").is_err());
         }
     }
 
     #[test]
-    fn only_moved_moves() {
+    fn only_valid_moved_errors_redirect() {
         assert_eq!(moved("MOVED 5 :7", "own:1"), Some((5, "own:7".into())));
         for text in ["ASK 5 a:7", "MOVED 5", "MOVED 16384 a:1", "MOVED x a:1", "CLUSTERDOWN"] {
             assert_eq!(moved(text, "own:1"), None, "{text}");

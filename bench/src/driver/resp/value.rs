@@ -1,18 +1,18 @@
-//! RESP2 as servers speak it before `HELLO 3`, and RESP3's null: values and commands.
+//! Parsing and encoding of RESP2 values and commands, plus RESP3's null.
 
 use anyhow::{Context, bail, ensure};
 
-use crate::driver::Answer;
+use crate::driver::Reply;
 use crate::driver::http::find;
 
 /// Longest line, bytes.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Arrays in arrays.
+/// The maximum nesting depth of arrays.
 const DEPTH_MAX: usize = 8;
 /// Most elements of an array.
 const ELEMENTS_MAX: usize = 1 << 20;
 
-/// What a server says.
+/// A RESP value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Simple(String),
@@ -24,7 +24,8 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    /// The value `input` begins with and how many bytes it takes; none while it is not whole.
+    /// Parses the value at the start of `input`, and returns it with its length. Returns `None` if it is
+    /// incomplete.
     pub(crate) fn read(input: &[u8]) -> anyhow::Result<Option<(Self, usize)>> {
         Self::read_within(input, DEPTH_MAX)
     }
@@ -34,8 +35,8 @@ impl Value {
             ensure!(input.len() < LINE_BYTES_MAX, "a line is longer than {LINE_BYTES_MAX} bytes");
             return Ok(None);
         };
-        let Some((kind, line)) = input[..end].split_first() else { bail!("an empty line is no answer") };
-        let text = std::str::from_utf8(line).context("a line that is no text")?;
+        let Some((kind, line)) = input[..end].split_first() else { bail!("empty RESP line") };
+        let text = std::str::from_utf8(line).context("RESP line is not UTF-8")?;
         let value = match kind {
             b'+' => Self::Simple(text.to_owned()),
             b'-' => Self::Error(text.to_owned()),
@@ -43,7 +44,7 @@ impl Value {
             b'_' => Self::Null,
             b'$' => return Self::bulk(length(text)?, input, end + 2),
             b'*' => return Self::array(length(text)?, input, end + 2, depth),
-            _ => bail!("{:?} is no answer in RESP", String::from_utf8_lossy(&input[..end])),
+            _ => bail!("{:?} is not a RESP value", String::from_utf8_lossy(&input[..end])),
         };
         Ok(Some((value, end + 2)))
     }
@@ -52,7 +53,7 @@ impl Value {
         let Some(length) = length else { return Ok(Some((Self::Null, begin))) };
         let end = begin.saturating_add(length);
         let Some(tail) = input.get(end..end.saturating_add(2)) else { return Ok(None) };
-        ensure!(tail == b"\r\n", "a string does not end where it should");
+        ensure!(tail == b"\r\n", "bulk string is not followed by CRLF");
         Ok(Some((Self::Bulk(input[begin..end].to_vec()), end + 2)))
     }
 
@@ -63,8 +64,8 @@ impl Value {
         depth: usize,
     ) -> anyhow::Result<Option<(Self, usize)>> {
         let Some(length) = length else { return Ok(Some((Self::Null, begin))) };
-        ensure!(depth > 0, "more than {DEPTH_MAX} arrays in each other");
-        ensure!(length <= ELEMENTS_MAX, "an array of {length}");
+        ensure!(depth > 0, "arrays are nested more than {DEPTH_MAX} deep");
+        ensure!(length <= ELEMENTS_MAX, "array of {length} elements is too long");
         let (mut elements, mut at) = (Vec::new(), begin);
         for _ in 0..length {
             let Some((element, used)) = Self::read_within(&input[at..], depth - 1)? else { return Ok(None) };
@@ -83,22 +84,23 @@ fn length(text: &str) -> anyhow::Result<Option<usize>> {
     text.parse().map(Some).with_context(|| format!("the length {text:?}"))
 }
 
-/// `+OK`, or a whole string: what nearly every answer is. None for everything else.
-pub(crate) fn quick(input: &[u8]) -> Option<(Answer, usize)> {
+/// The fast path for `+OK` and complete bulk strings, which are nearly all replies. Returns `None` for
+/// anything else.
+pub(crate) fn decode_fast(input: &[u8]) -> Option<(Reply, usize)> {
     if input.starts_with(b"+OK\r\n") {
-        return Some((Answer::Done, 5));
+        return Some((Reply::Done, 5));
     }
     let digits = input.strip_prefix(b"$")?;
     let line = find(&digits[..digits.len().min(12)], b"\r\n")?;
     let length: usize = std::str::from_utf8(&digits[..line]).ok()?.parse().ok()?;
     let end = line + 3 + length;
-    (input.get(end..end + 2)? == b"\r\n").then_some((Answer::Done, end + 2))
+    (input.get(end..end + 2)? == b"\r\n").then_some((Reply::Done, end + 2))
 }
 
 /// Appends a command as an array of strings.
-pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
-    push_length(b'*', words.len(), out);
-    words.iter().for_each(|word| push_bulk(word, out));
+pub(crate) fn command(args: &[&[u8]], out: &mut Vec<u8>) {
+    push_length(b'*', args.len(), out);
+    args.iter().for_each(|arg| push_bulk(arg, out));
 }
 
 /// Appends a string with its length.
@@ -123,12 +125,12 @@ mod tests {
     fn commands_read_back_as_arrays_of_strings() {
         let mut bytes = Vec::new();
         command(&[b"SET", b"a\r\nb", b""], &mut bytes);
-        let words = ["SET", "a\r\nb", ""].map(|word| Value::Bulk(word.as_bytes().to_vec()));
-        assert_eq!(Value::read(&bytes).unwrap(), Some((Value::Array(words.to_vec()), bytes.len())));
+        let args = ["SET", "a\r\nb", ""].map(|arg| Value::Bulk(arg.as_bytes().to_vec()));
+        assert_eq!(Value::read(&bytes).unwrap(), Some((Value::Array(args.to_vec()), bytes.len())));
     }
 
     #[test]
-    fn every_kind_is_read_and_waits_until_it_is_whole() {
+    fn every_type_is_parsed_once_complete() {
         let nested = Value::Array(vec![
             Value::Integer(-5),
             Value::Array(vec![Value::Null, Value::Simple("x".into())]),
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_the_protocol_is_refused() {
+    fn protocol_violations_are_rejected() {
         let deep = b"*1\r\n".repeat(DEPTH_MAX + 2);
         let long = vec![b'+'; LINE_BYTES_MAX + 1];
         for input in
@@ -163,12 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_way_agrees_with_the_thorough_one() {
+    fn fast_path_agrees_with_the_full_parser() {
         for input in [&b"+OK\r\n"[..], b"$3\r\nabc\r\n", b"$0\r\n\r\n+OK\r\n"] {
-            assert_eq!(quick(input).unwrap().1, Value::read(input).unwrap().unwrap().1);
+            assert_eq!(decode_fast(input).unwrap().1, Value::read(input).unwrap().unwrap().1);
         }
         for input in [&b"$-1\r\n"[..], b"+QUEUED\r\n", b"-ERR\r\n", b"$3\r\nab", b"$3\r\nabcde", b""] {
-            assert_eq!(quick(input), None);
+            assert_eq!(decode_fast(input), None);
         }
     }
 }

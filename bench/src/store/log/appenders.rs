@@ -1,4 +1,4 @@
-//! The appenders of `store log`: tasks that hand entries to the log, and the clock that releases what comes due.
+//! The appender tasks of `store log`, and the pacer that releases their scheduled entries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,17 +15,17 @@ use crate::schedule::Schedule;
 use crate::store::fill;
 use crate::store::latency::{histogram, record};
 
-/// Entries a group keeps behind its last one.
-const KEPT: u64 = 10_000;
+/// The number of entries that a group retains when it purges.
+const RETAINED_ENTRIES: u64 = 10_000;
 /// Entries appended between two purges of a group.
 const PURGE_EVERY: u64 = 1_000;
 /// How often entries that came due are released.
 const RELEASE_INTERVAL: Duration = Duration::from_micros(200);
 
-/// One group's writers' place in its log.
+/// A group and its next log index.
 struct Group {
     id: GroupId,
-    /// Held while entries are handed over, so that they come in order.
+    /// Locked while an entry is enqueued, so that entries are in order.
     next: Mutex<u64>,
 }
 
@@ -35,46 +35,47 @@ struct Shared {
     groups: Vec<Group>,
     payload: bytes::Bytes,
     over: AtomicBool,
-    /// In an open loop: pieces that came due, and the next one to be taken.
+    /// In an open loop: the schedule, and one permit for each released operation.
     due: Option<(Schedule, Semaphore)>,
     taken: AtomicU64,
 }
 
-/// Hands an entry over; what is returned tells when it is durable. `held` is the group's place, let go of when the
-/// entry is in the queue.
+/// Enqueues an entry, and returns a receiver that resolves when it is durable. `next_index` is incremented
+/// and unlocked once the entry is queued.
 pub(super) async fn append(
     log: &SharedLog,
     group: GroupId,
     index: u64,
     payload: bytes::Bytes,
-    held: Option<MutexGuard<'_, u64>>,
+    next_index: Option<MutexGuard<'_, u64>>,
 ) -> anyhow::Result<oneshot::Receiver<std::io::Result<()>>> {
     let (done, durable) = oneshot::channel();
     let entry = LogEntry { id: EntryId { term: 1, node: 1, index }, kind: 1, payload };
-    // Nobody hears it when the appenders have ended early, by an error they tell themselves.
-    let tell = Box::new(move |result| drop(done.send(result)));
-    log.append(group, vec![entry], tell).await?;
-    if let Some(mut next) = held {
+    // The receiver is gone only if an appender has failed, which reports its own error.
+    let callback = Box::new(move |result| drop(done.send(result)));
+    log.append(group, vec![entry], callback).await?;
+    if let Some(mut next) = next_index {
         *next += 1;
     }
     Ok(durable)
 }
 
-/// Runs all appenders for the time wanted, calling `look` now and then; their latencies, and how long it took.
+/// Runs all appenders for the configured duration, calling `sample` periodically. Returns their latencies and
+/// the elapsed time.
 pub(super) async fn run(
     arguments: &LogArguments,
     log: &SharedLog,
-    mut look: impl FnMut() -> anyhow::Result<()>,
+    mut sample: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<(Histogram<u64>, Duration)> {
-    let began = Instant::now();
-    let shared = Arc::new(Shared::new(arguments, log, began));
+    let start = Instant::now();
+    let shared = Arc::new(Shared::new(arguments, log, start));
     let appenders: Vec<JoinHandle<_>> =
         (0..arguments.appenders).map(|nth| tokio::spawn(shared.clone().appender(nth))).collect();
-    let mut released = Schedule::new(began, arguments.rate.unwrap_or(1));
-    while began.elapsed() < arguments.duration {
+    let mut released = Schedule::new(start, arguments.rate.unwrap_or(1));
+    while start.elapsed() < arguments.duration {
         std::thread::sleep(RELEASE_INTERVAL);
         shared.release(&mut released);
-        look()?;
+        sample()?;
     }
     shared.release(&mut released);
     shared.over.store(true, Ordering::Relaxed);
@@ -91,17 +92,17 @@ pub(super) async fn run(
     for appender in appenders {
         all.add(&appender.await??)?;
     }
-    Ok((all, began.elapsed()))
+    Ok((all, start.elapsed()))
 }
 
 impl Shared {
-    fn new(arguments: &LogArguments, log: &SharedLog, began: Instant) -> Self {
+    fn new(arguments: &LogArguments, log: &SharedLog, start: Instant) -> Self {
         Self {
             log: log.clone(),
             groups: (0..arguments.groups).map(|id| Group { id, next: Mutex::new(0) }).collect(),
             payload: fill::value(1, arguments.payload),
             over: AtomicBool::new(false),
-            due: arguments.rate.map(|rate| (Schedule::new(began, rate), Semaphore::new(0))),
+            due: arguments.rate.map(|rate| (Schedule::new(start, rate), Semaphore::new(0))),
             taken: AtomicU64::new(0),
         }
     }
@@ -118,21 +119,21 @@ impl Shared {
     async fn appender(self: Arc<Self>, nth: u32) -> anyhow::Result<Histogram<u64>> {
         let mut latencies = histogram()?;
         let group = &self.groups[nth as usize % self.groups.len()];
-        while let Some(began) = self.next_piece().await {
+        while let Some(start) = self.next_operation().await {
             let next = group.next.lock().await;
             let index = *next;
             let durable = append(&self.log, group.id, index, self.payload.clone(), Some(next)).await?;
             durable.await??;
-            record(&mut latencies, began.elapsed());
-            if index % PURGE_EVERY == 0 && index > KEPT {
-                self.log.purge(group.id, EntryId { term: 1, node: 1, index: index - KEPT }).await?;
+            record(&mut latencies, start.elapsed());
+            if index % PURGE_EVERY == 0 && index > RETAINED_ENTRIES {
+                self.log.purge(group.id, EntryId { term: 1, node: 1, index: index - RETAINED_ENTRIES }).await?;
             }
         }
         Ok(latencies)
     }
 
-    /// When the next piece of work began or came due; `None` when it is over.
-    async fn next_piece(&self) -> Option<Instant> {
+    /// Returns the start or scheduled time of the next operation, or `None` when the run is over.
+    async fn next_operation(&self) -> Option<Instant> {
         let Some((schedule, due)) = &self.due else {
             return (!self.over.load(Ordering::Relaxed)).then(Instant::now);
         };

@@ -1,8 +1,8 @@
-//! `store log`: appends to the shared log, each waiting until it is durable.
+//! The `store log` benchmark: durable appends to the write-ahead log.
 //!
-//! Closed loop by default: every appender sends its next entry when the last one is on disk. With `--rate` entries come
-//! due at that rate over all appenders, and a latency counts from then. Groups purge as they go; `--lagging` adds one
-//! that wrote at the beginning and never purges, so that its entries have to be moved.
+//! By default it is a closed loop: each appender sends its next entry when the previous one is durable. With
+//! `--rate`, entries are scheduled at that total rate and latency is measured from the scheduled time. Groups
+//! purge continuously. `--lagging` adds a group that writes once and never purges, which forces compaction.
 
 mod appenders;
 
@@ -23,7 +23,7 @@ use super::size::{bytes, mib};
 use super::table::{QUANTILES, Table, quantiles};
 use super::timed_disk::{Syncs, TimedDisk};
 
-/// How often the disk is looked at.
+/// How often disk usage is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `store log`.
@@ -32,10 +32,10 @@ pub(crate) struct LogArguments {
     /// Groups that share the log.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) groups: GroupId,
-    /// Appenders, each with one entry under way.
+    /// Number of appenders, each with one entry in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) appenders: u32,
-    /// Bytes of an entry.
+    /// Entry size in bytes.
     #[arg(long, default_value_t = 116)]
     pub(crate) payload: usize,
     /// How long to measure.
@@ -47,10 +47,10 @@ pub(crate) struct LogArguments {
     /// Bytes of entries of one more group, written first and never purged.
     #[arg(long, value_parser = bytes)]
     pub(crate) lagging: Option<u64>,
-    /// Bytes of a segment.
+    /// Segment size in bytes.
     #[arg(long, default_value = "64m", value_parser = bytes)]
     pub(crate) segment_bytes: u64,
-    /// Where to write, on a real disk.
+    /// Directory for the data, on a real disk.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -68,50 +68,50 @@ pub(crate) fn run(arguments: &LogArguments) -> anyhow::Result<Vec<Table>> {
         let before = log.stats();
         // The lagging group's are not counted.
         disk.take_syncs()?;
-        let mut space = Space::new(&log, dir.path(), bound_title(&options, arguments.lagging));
-        let (latencies, elapsed) = appenders::run(arguments, &log, || space.look()).await?;
+        let mut space = DiskUsage::new(&log, dir.path(), disk_usage_title(&options, arguments.lagging));
+        let (latencies, elapsed) = appenders::run(arguments, &log, || space.sample()).await?;
         let (after, syncs) = (log.stats(), disk.take_syncs()?);
         log.close()?;
         Ok(vec![summary(arguments, &latencies, elapsed, (&before, &after), &syncs), space.table])
     })
 }
 
-/// The log's disk, second by second.
-struct Space<'a> {
+/// The log's disk usage, sampled every second.
+struct DiskUsage<'a> {
     log: &'a SharedLog,
     dir: &'a Path,
     before: WalStats,
-    began: Instant,
-    looked: u32,
+    start: Instant,
+    sample_count: u32,
     table: Table,
 }
 
-impl<'a> Space<'a> {
+impl<'a> DiskUsage<'a> {
     fn new(log: &'a SharedLog, dir: &'a Path, title: String) -> Self {
         let columns = ["second", "segments", "disk_mib", "live_mib", "moved_mib", "written_mib"];
         let table = Table::new(title, columns);
-        Self { log, dir, before: log.stats(), began: Instant::now(), looked: 0, table }
+        Self { log, dir, before: log.stats(), start: Instant::now(), sample_count: 0, table }
     }
 
     /// Adds a row when the next is due.
-    fn look(&mut self) -> anyhow::Result<()> {
-        if self.began.elapsed() < SAMPLE_INTERVAL * self.looked {
+    fn sample(&mut self) -> anyhow::Result<()> {
+        if self.start.elapsed() < SAMPLE_INTERVAL * self.sample_count {
             return Ok(());
         }
         let now = self.log.stats();
         let moved = now.relocated_bytes - self.before.relocated_bytes;
         let written = now.written_bytes - self.before.written_bytes;
-        let mut cells = vec![json!(self.looked), json!(now.segments), json!(mib(disk_bytes(self.dir)?))];
+        let mut cells = vec![json!(self.sample_count), json!(now.segments), json!(mib(disk_bytes(self.dir)?))];
         cells.extend([now.live_bytes, moved, written].map(|bytes| json!(mib(bytes))));
         self.table.row(cells);
-        self.looked += 1;
+        self.sample_count += 1;
         Ok(())
     }
 }
 
-fn bound_title(options: &WalOptions, lagging: Option<u64>) -> String {
+fn disk_usage_title(options: &WalOptions, lagging: Option<u64>) -> String {
     format!(
-        "the log's disk; entries are moved from {} segments of {:.0} MiB on; lagging group: {:.0} MiB",
+        "log disk usage; compaction starts above {} segments of {:.0} MiB; lagging group: {:.0} MiB",
         options.segments_max,
         mib(options.segment_bytes),
         mib(lagging.unwrap_or(0))

@@ -1,4 +1,5 @@
-//! The search against the plainest one there is, on thousands of small random histories, right and wrong.
+//! Compares the linearizability search with brute force on thousands of small random histories, valid and
+//! invalid.
 
 mod times;
 
@@ -8,16 +9,16 @@ use rand::{Rng, SeedableRng};
 
 use crate::model::{Interval, Model};
 use crate::register::{Register, State};
-use crate::search::{Answer, search};
+use crate::search::{SearchResult, search};
 use crate::{STEPS_MAX, describe, interval};
 use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
 const HISTORIES: u64 = 20_000;
 const OPERATIONS_MAX: usize = 7;
-/// Bounds on steps that let attempts end in the middle.
-const STEPS_FEW: [u64; 3] = [20, 300, 3000];
+/// Step limits low enough to interrupt search attempts.
+const LOW_STEP_LIMITS: [u64; 3] = [20, 300, 3000];
 
-/// Whether the operations left can be put in order from `state`: tries everything, remembers nothing.
+/// Whether the remaining operations can be linearized from `state`. Tries every order, without memoisation.
 fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], state: &State) -> bool {
     let returns = |i: &usize| intervals[*i].return_ns;
     let Some(first_return) = left.iter().filter_map(returns).min() else { return true };
@@ -68,7 +69,7 @@ fn random_operation(random: &mut StdRng) -> Operation {
 }
 
 #[test]
-fn search_agrees_with_trying_every_order() {
+fn search_agrees_with_brute_force() {
     let mut verdicts = [0, 0];
     for seed in 0..HISTORIES {
         let mut random = StdRng::seed_from_u64(seed);
@@ -77,15 +78,15 @@ fn search_agrees_with_trying_every_order() {
         let intervals: Vec<_> = history.iter().filter_map(interval).collect();
         let all: Vec<usize> = (0..intervals.len()).collect();
         let expected = any_order(&intervals, &all, &Register::default().initial());
-        let found = search(&Register::default(), &intervals, STEPS_MAX) == Answer::Linearizable;
+        let found = search(&Register::default(), &intervals, STEPS_MAX) == SearchResult::Linearizable;
         let lines: Vec<String> = history.iter().map(describe).collect();
         assert_eq!(found, expected, "seed {seed}:\n{}", lines.join("\n"));
         verdicts[usize::from(found)] += 1;
-        for steps_max in STEPS_FEW {
-            let answer = search(&Register::default(), &intervals, steps_max);
-            let right = answer == Answer::Undecided || (answer == Answer::Linearizable) == expected;
-            assert!(right, "seed {seed}, {steps_max} steps: {answer:?}\n{}", lines.join("\n"));
+        for steps_max in LOW_STEP_LIMITS {
+            let result = search(&Register::default(), &intervals, steps_max);
+            let agrees = result == SearchResult::Undecided || (result == SearchResult::Linearizable) == expected;
+            assert!(agrees, "seed {seed}, {steps_max} steps: {result:?}\n{}", lines.join("\n"));
         }
     }
-    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "few of one kind: {verdicts:?}");
+    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "too few valid or too few invalid histories: {verdicts:?}");
 }

@@ -1,7 +1,8 @@
-//! The search and its model against a plain store that is tried in every order and at every group time.
+//! Compares the search and its model with a reference store that is run in every order and at every group
+//! time.
 //!
-//! The store is the one that histories are generated with: one map with deadlines, written without the checker's
-//! model in mind. A history is made by it, then some answers are falsified.
+//! The store is the one that generates histories: a map with deadlines, written independently of the
+//! checker's model. It produces a history, and then some results are falsified.
 
 use proptest::prelude::*;
 
@@ -9,14 +10,14 @@ use crate::generate::Store;
 use crate::model::Interval;
 use crate::register::Register;
 use crate::sample::op;
-use crate::search::{Answer, search};
+use crate::search::{SearchResult, search};
 use crate::{STEPS_MAX, describe, interval};
 use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output, Seen};
 
-/// Latest group time that an operation can have taken effect at, ms; past every deadline there can be.
+/// The latest group time at which an operation can take effect, in ms. Later than every possible deadline.
 const TIME_MS_MAX: u64 = 24;
 
-/// What one operation is made from.
+/// The parameters from which one operation is generated.
 #[derive(Debug, Clone)]
 struct Draft {
     call: u64,
@@ -24,7 +25,7 @@ struct Draft {
     effect: u64,
     input: Input,
     known: bool,
-    tells_time: bool,
+    reports_time: bool,
     time_step: u64,
     falsified: u8,
 }
@@ -49,20 +50,20 @@ fn draft() -> impl Strategy<Value = Draft> {
     let times = (0..14u64, 1..9u64, 0..9u64, 0..3u64);
     let flags = (prop::bool::weighted(0.75), prop::bool::weighted(0.8), 0..24u8);
     (times, input(), flags).prop_map(
-        |((call, took, effect, time_step), input, (known, tells_time, falsified))| Draft {
+        |((call, took, effect, time_step), input, (known, reports_time, falsified))| Draft {
             call,
             took,
             effect: call + effect % took,
             input,
             known,
-            tells_time,
+            reports_time,
             time_step,
             falsified,
         },
     )
 }
 
-/// The history that a right store would give, with the answers falsified that are to be.
+/// The history that a correct store would produce, with the selected results falsified.
 fn history(mut drafts: Vec<Draft>) -> Vec<Operation> {
     drafts.sort_by_key(|draft| draft.effect);
     let mut store = Store::default();
@@ -72,9 +73,9 @@ fn history(mut drafts: Vec<Draft>) -> Vec<Operation> {
         now_ms += draft.time_step;
         let (output, expires) = store.apply(now_ms, "k", &draft.input);
         let outcome = if draft.known { Outcome::Ok } else { Outcome::Unknown };
-        let output = draft.known.then(|| untold_version(output));
+        let output = draft.known.then(|| without_version(output));
         let mut operation = op(draft.call, draft.call + draft.took, draft.input, output, outcome);
-        if draft.known && draft.tells_time {
+        if draft.known && draft.reports_time {
             (operation.time_ms, operation.expires) = (Some(now_ms), expires);
         }
         falsify(&mut operation, draft.falsified);
@@ -83,7 +84,7 @@ fn history(mut drafts: Vec<Draft>) -> Vec<Operation> {
     history
 }
 
-fn untold_version(output: Output) -> Output {
+fn without_version(output: Output) -> Output {
     match output {
         Output::Read(Some(seen)) => Output::Read(Some(Seen { version: None, ..seen })),
         Output::Written { created, value, .. } => Output::Written { version: None, created, value },
@@ -97,17 +98,17 @@ fn falsify(op: &mut Operation, how: u8) {
     match (how, &mut op.output, &mut op.time_ms) {
         (0, _, Some(time_ms)) => *time_ms += 1,
         (1, _, Some(time_ms)) => *time_ms = time_ms.saturating_sub(1),
-        (2, Some(Output::Read(seen)), _) => (*seen, op.expires) = (None, Expires::Untold),
+        (2, Some(Output::Read(seen)), _) => (*seen, op.expires) = (None, Expires::Unreported),
         (3, Some(Output::Read(seen)), _) => *seen = Some(Seen { value: "1".into(), version: None }),
         (4, Some(Output::Written { created: Some(created), .. }), _) => *created = !*created,
         (5, Some(Output::Deleted { deleted, .. }), _) => *deleted = !*deleted,
         (6, Some(Output::Written { value: Some(value), .. }), _) => value.push('1'),
-        (7, ..) if op.expires != Expires::Untold => op.expires = Expires::In(2),
+        (7, ..) if op.expires != Expires::Unreported => op.expires = Expires::In(2),
         _ => {}
     }
 }
 
-/// Whether the operations left can be put in order from here: tries every order and every time.
+/// Whether the remaining operations can be linearized from this state. Tries every order and every time.
 fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], store: &Store, now_ms: u64) -> bool {
     let returns = |i: &usize| intervals[*i].return_ns;
     let Some(first_return) = left.iter().filter_map(returns).min() else { return true };
@@ -120,22 +121,22 @@ fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], store: &Stor
     })
 }
 
-/// Carries the operation out at this group time: whether it then answers what it answered.
+/// Applies the operation at this group time and returns whether the result matches the recorded one.
 fn takes_effect(store: &mut Store, op: &Operation, at_ms: u64) -> bool {
-    let told = op.time_ms.filter(|_| op.outcome == Outcome::Ok);
+    let reported = op.time_ms.filter(|_| op.outcome == Outcome::Ok);
     let is_read = matches!(op.input, Input::Get(_));
-    let in_time = told.is_none_or(|told| if is_read { at_ms <= told } else { at_ms == told });
+    let in_time = reported.is_none_or(|reported| if is_read { at_ms <= reported } else { at_ms == reported });
     if !in_time {
         return false;
     }
     let agrees = |store: &mut Store, at_ms| {
         let (output, expires) = store.apply(at_ms, "k", &op.input);
-        op.output.as_ref().is_none_or(|told| *told == untold_version(output))
-            && (op.expires == Expires::Untold || told != Some(at_ms) || op.expires == expires)
+        op.output.as_ref().is_none_or(|reported| *reported == without_version(output))
+            && (op.expires == Expires::Unreported || reported != Some(at_ms) || op.expires == expires)
     };
-    // What a read shows is still there at the time it carries.
+    // The value that a read returns must still exist at the time the read reports.
     let alive = !matches!(op.output, Some(Output::Read(Some(_))))
-        || agrees(&mut store.clone(), told.unwrap_or(at_ms));
+        || agrees(&mut store.clone(), reported.unwrap_or(at_ms));
     agrees(store, at_ms) && alive
 }
 
@@ -143,12 +144,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn search_agrees_with_every_order_at_every_time(drafts in proptest::collection::vec(draft(), 1..6)) {
+    fn search_agrees_with_brute_force_over_orders_and_times(drafts in proptest::collection::vec(draft(), 1..6)) {
         let history = history(drafts);
         let intervals: Vec<_> = history.iter().filter_map(interval).collect();
         let all: Vec<usize> = (0..intervals.len()).collect();
         let expected = any_order(&intervals, &all, &Store::default(), 0);
-        let found = search(&Register::default(), &intervals, STEPS_MAX) == Answer::Linearizable;
+        let found = search(&Register::default(), &intervals, STEPS_MAX) == SearchResult::Linearizable;
         let lines: Vec<String> = history.iter().map(|op| format!("{} @{:?} {:?}", describe(op), op.time_ms, op.expires)).collect();
         prop_assert_eq!(found, expected, "\n{}", lines.join("\n"));
     }

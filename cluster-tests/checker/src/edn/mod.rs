@@ -1,4 +1,5 @@
-//! Histories of Jepsen and Knossos: EDN maps of `:invoke`, and `:ok`, `:fail` or `:info`, read and written.
+//! Reads and writes histories in the EDN format of Jepsen and Knossos: maps of `:invoke`, and of `:ok`,
+//! `:fail` or `:info`.
 //!
 //! | Input | `:f` and `:value` |
 //! |---|---|
@@ -8,10 +9,10 @@
 //! | compare-and-set by version, on absence, on presence | `:cas-version [version new]`, `:create v`, `:replace v` |
 //! | delete, touch, persist | `:delete`, `:touch ms`, `:persist` |
 //!
-//! Values of several keys are `[key value]`, as `jepsen.independent` makes them. What Jepsen has no word for stands
-//! under keys of its own (`:version`, `:group-time`, `:ttl` …) which other checkers ignore, so that a history reads
-//! back as it was. A condition that did not hold is a `:fail`. Local reads are marked `:consistency :local`; leave
-//! them out before another checker judges.
+//! In a multi-key history, values are `[key value]`, as `jepsen.independent` produces them. Data that
+//! Jepsen's format lacks is stored under extra keys (`:version`, `:group-time`, `:ttl` …), which other
+//! checkers ignore, so that a history round-trips. A failed condition is a `:fail`. Stale reads are marked
+//! `:consistency :local`; remove them before running another checker.
 
 mod read;
 #[cfg(test)]
@@ -30,7 +31,7 @@ pub use self::transactions::{parse_balances, parse_transactions, transactions_to
 pub use self::value::EdnError;
 use crate::history::Operation;
 
-/// What an EDN history is about.
+/// The data type that an EDN history operates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Subject {
     /// A register: `:read`, `:write`, `:cas`.
@@ -55,7 +56,7 @@ pub fn parse(text: &str, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     read::history(value::parse(text)?, subject)
 }
 
-/// A history as EDN, one map a line, by time.
+/// Formats a history as EDN, one map per line, in time order.
 pub fn to_text(history: &[Operation]) -> String {
     let lines: Vec<String> = write::maps(history).iter().map(|map| format!("{map}\n")).collect();
     lines.concat()

@@ -1,4 +1,4 @@
-//! Operations from the maps of Jepsen: calls are paired with what became of them.
+//! Converts Jepsen's operation maps to a history, by pairing each invocation with its completion.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use super::value::Value;
 use crate::unique_set::SEPARATOR;
 use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output, Seen};
 
-/// The key of a history that has but one.
+/// The key used for a single-key history.
 const ONLY_KEY: &str = "r";
 
 /// A history is one vector of maps, or the maps alone.
@@ -29,7 +29,8 @@ fn is_clients(map: &Value) -> bool {
     map.get("process").as_u64().is_some()
 }
 
-/// Whether every value is `[key value]`. A compare-and-set without key has two values, but not two in one.
+/// Returns whether every value is `[key value]`. An unkeyed compare-and-set is also a pair, but its second
+/// element is not a pair.
 fn is_keyed(maps: &[Value]) -> bool {
     let mut clients = maps.iter().filter(|map| is_clients(map)).peekable();
     clients.peek().is_some()
@@ -54,17 +55,17 @@ impl Reader {
         for (index, map) in maps.iter().enumerate().filter(|(_, map)| is_clients(map)) {
             let process = map.get("process").as_u64().unwrap_or_default();
             let at_ns = map.get("time").as_u64().unwrap_or(index as u64);
-            let place = || format!("map {index}: {map}");
+            let context = || format!("map {index}: {map}");
             if map.get("type").as_name() == "invoke" {
-                let operation = self.invoked(map, process, at_ns).with_context(place)?;
+                let operation = self.invoked(map, process, at_ns).with_context(context)?;
                 if running.insert(process, history.len()).is_some() {
-                    bail!("process {process} calls twice: {}", place());
+                    bail!("process {process} calls twice: {}", context());
                 }
                 history.push(operation);
             } else {
                 let called =
-                    running.remove(&process).context("an answer without a call").with_context(place)?;
-                self.answered(&mut history[called], map, at_ns).with_context(place)?;
+                    running.remove(&process).context("a completion without an invocation").with_context(context)?;
+                self.complete(&mut history[called], map, at_ns).with_context(context)?;
             }
         }
         let end_ns = history.iter().map(|op| op.return_ns.max(op.call_ns)).max().unwrap_or_default();
@@ -74,7 +75,7 @@ impl Reader {
 
     fn key_and_value<'a>(&self, map: &'a Value) -> (String, &'a Value) {
         match map.get("value") {
-            Value::List(pair) if self.keyed => (plain(&pair[0]), &pair[1]),
+            Value::List(pair) if self.keyed => (unquoted(&pair[0]), &pair[1]),
             value => (ONLY_KEY.to_owned(), value),
         }
     }
@@ -96,17 +97,17 @@ impl Reader {
 
     fn input(&self, map: &Value, value: &Value) -> anyhow::Result<Input> {
         let ttl_ms = map.get("ttl").as_u64();
-        let cas = |expect, value: &Value| Input::Cas { expect, value: plain(value), ttl_ms };
+        let cas = |expect, value: &Value| Input::Cas { expect, value: unquoted(value), ttl_ms };
         Ok(match (map.get("f").as_name(), value) {
             ("read" | "r", _) => Input::Get(match map.get("consistency").as_name() {
                 "local" => Consistency::Local,
                 "lease" => Consistency::Lease,
                 _ => Consistency::Linearizable,
             }),
-            ("write" | "w", value) => Input::Set { value: plain(value), ttl_ms },
+            ("write" | "w", value) => Input::Set { value: unquoted(value), ttl_ms },
             ("cas", Value::List(pair)) if pair.len() == 2 => match &pair[0] {
                 Value::Nil => cas(Expect::Absent, &pair[1]),
-                old => cas(Expect::Value(plain(old)), &pair[1]),
+                old => cas(Expect::Value(unquoted(old)), &pair[1]),
             },
             ("cas-version", Value::List(pair)) if pair.len() == 2 => {
                 cas(Expect::Version(pair[0].as_u64().context("a version is a number")?), &pair[1])
@@ -118,24 +119,24 @@ impl Reader {
             ("replace", value) => cas(Expect::Present, value),
             ("delete", _) => Input::Delete,
             ("add" | "append", element) if matches!(self.subject, Subject::Set | Subject::Append) => {
-                Input::Append { value: format!("{}{SEPARATOR}", plain(element)) }
+                Input::Append { value: format!("{}{SEPARATOR}", unquoted(element)) }
             }
-            ("append", value) => Input::Append { value: plain(value) },
+            ("append", value) => Input::Append { value: unquoted(value) },
             ("add", Value::Int(by)) => Input::Incr { by: *by },
             ("touch", ms) => Input::Touch { ttl_ms: ms.as_u64().context("a time to live is a number")? },
             ("persist", _) => Input::Persist,
-            (other, _) => bail!("nothing is known of :f :{other} with this value"),
+            (other, _) => bail!("unsupported :f :{other} with this value"),
         })
     }
 
-    fn answered(&self, op: &mut Operation, map: &Value, return_ns: u64) -> anyhow::Result<()> {
+    fn complete(&self, op: &mut Operation, map: &Value, return_ns: u64) -> anyhow::Result<()> {
         op.return_ns = return_ns;
         op.time_ms = map.get("group-time").as_u64();
         op.age_ms = map.get("age").as_u64();
         op.expires = match map.get("expires") {
-            Value::Int(_) => map.get("expires").as_u64().map_or(Expires::Untold, Expires::In),
+            Value::Int(_) => map.get("expires").as_u64().map_or(Expires::Unreported, Expires::In),
             Value::Keyword(_) => Expires::Never,
-            _ => Expires::Untold,
+            _ => Expires::Unreported,
         };
         let refusal = refusal(map.get("error"));
         (op.outcome, op.output) = match (map.get("type").as_name(), refusal) {
@@ -143,7 +144,7 @@ impl Reader {
             ("fail", Some(refusal)) => (Outcome::Ok, Some(refusal)),
             ("fail", None) => (Outcome::Fail, None),
             ("info", _) => (Outcome::Unknown, None),
-            (other, _) => bail!("nothing is known of :type :{other}"),
+            (other, _) => bail!("unknown :type :{other}"),
         };
         if let Value::Text(error) = map.get("error") {
             op.error.clone_from(error);
@@ -164,16 +165,17 @@ impl Reader {
             _ => Output::Written {
                 version,
                 created: map.get("created").as_bool(),
-                value: Some(map.get("computed")).filter(|value| **value != Value::Nil).map(plain),
+                value: Some(map.get("computed")).filter(|value| **value != Value::Nil).map(unquoted),
             },
         }
     }
 
-    /// A value read: of a list or set all elements, of a set in the order of their texts.
+    /// Formats a value that was read. The elements of a list or set are concatenated, those of a set in
+    /// sorted order.
     fn shown(&self, value: &Value) -> String {
-        let (Value::List(elements) | Value::Set(elements)) = value else { return plain(value) };
+        let (Value::List(elements) | Value::Set(elements)) = value else { return unquoted(value) };
         let mut elements: Vec<String> =
-            elements.iter().map(|element| format!("{}{SEPARATOR}", plain(element))).collect();
+            elements.iter().map(|element| format!("{}{SEPARATOR}", unquoted(element))).collect();
         if self.subject == Subject::Set {
             elements.sort();
         }
@@ -181,7 +183,7 @@ impl Reader {
     }
 }
 
-/// What a `:fail` that Quorate answered on purpose stands for.
+/// Returns the output of a `:fail` that is a regular result, such as a failed condition.
 fn refusal(error: &Value) -> Option<Output> {
     match error {
         Value::Keyword(name) if name == "missing" => Some(Output::Missing),
@@ -193,8 +195,8 @@ fn refusal(error: &Value) -> Option<Output> {
     }
 }
 
-/// A value as text: a string is its own.
-pub(super) fn plain(value: &Value) -> String {
+/// Formats a value as text, without quotes if it is a string.
+pub(super) fn unquoted(value: &Value) -> String {
     match value {
         Value::Text(text) => text.clone(),
         other => other.to_string(),

@@ -1,18 +1,19 @@
-//! Histories survive the way to EDN and back; those of others are understood.
+//! Tests that histories round-trip through EDN, and that those of other tools are parsed.
 
 use super::*;
-use crate::generate::{Mix, Shape, generate};
+use crate::generate::{Mix, HistoryOptions, generate};
 use crate::register::Register;
 use crate::unique_set::UniqueSet;
 use crate::{check_linearizable, sample};
 use crate::history::{Consistency, Expect, Input, Outcome, Output};
 
 #[test]
-fn history_of_everything_reads_back() {
-    let shape = Shape { operations: 500, keys: 4, clients: 5, unknown: 0.1, mix: Mix::Everything, seed: 3 };
+fn all_operation_types_round_trip() {
+    let shape = HistoryOptions { operations: 500, keys: 4, clients: 5, unknown: 0.1, mix: Mix::Everything, seed: 3 };
     let mut history = generate(&shape);
     for (number, op) in history.iter_mut().enumerate() {
-        // A process is one life of a client: it has one operation at a time, also after one that was lost.
+        // A process has only one operation at a time, even after one with an unknown outcome, so give each
+        // operation its own.
         op.process = number as u64;
         op.connection = op.call_ns % 3;
     }
@@ -32,7 +33,7 @@ fn history_of_everything_reads_back() {
 }
 
 #[test]
-fn register_of_knossos() {
+fn parses_knossos_register_history() {
     let text = "[{:process 0, :type :invoke, :f :write, :value 1}
         {:process 1, :type :invoke, :f :cas, :value [1 2]}
         {:process 0, :type :ok, :f :write, :value 1}
@@ -68,7 +69,7 @@ fn independent_keys() {
 
 #[test]
 fn counters_sets_and_lists() {
-    let judged = |subject, f: &str, read: &str| {
+    let is_valid = |subject, f: &str, read: &str| {
         let text = format!(
             "{{:process 0 :type :invoke :f :{f} :value 1}} {{:process 0 :type :ok :f :{f} :value 1}}
              {{:process 0 :type :invoke :f :{f} :value 2}} {{:process 0 :type :ok :f :{f} :value 2}}
@@ -76,19 +77,19 @@ fn counters_sets_and_lists() {
         );
         let history = parse(&text, subject).unwrap();
         match subject {
-            Subject::Counter => check_linearizable(&Register::holding("0"), &history).is_ok(),
+            Subject::Counter => check_linearizable(&Register::with_initial("0"), &history).is_ok(),
             Subject::Set => check_linearizable(&UniqueSet, &history).is_ok(),
             Subject::Register | Subject::Append => check_linearizable(&Register::default(), &history).is_ok(),
         }
     };
-    assert!(judged(Subject::Counter, "add", "3") && !judged(Subject::Counter, "add", "4"));
-    assert!(judged(Subject::Set, "add", "#{2 1}") && judged(Subject::Set, "add", "[2 1]"));
-    assert!(!judged(Subject::Set, "add", "#{2}") && !judged(Subject::Set, "add", "#{1 2 3}"));
-    assert!(judged(Subject::Append, "append", "[1 2]") && !judged(Subject::Append, "append", "[2 1]"));
+    assert!(is_valid(Subject::Counter, "add", "3") && !is_valid(Subject::Counter, "add", "4"));
+    assert!(is_valid(Subject::Set, "add", "#{2 1}") && is_valid(Subject::Set, "add", "[2 1]"));
+    assert!(!is_valid(Subject::Set, "add", "#{2}") && !is_valid(Subject::Set, "add", "#{1 2 3}"));
+    assert!(is_valid(Subject::Append, "append", "[1 2]") && !is_valid(Subject::Append, "append", "[2 1]"));
 }
 
 #[test]
-fn histories_that_make_no_sense_are_refused() {
+fn invalid_histories_are_rejected() {
     let bad = [
         "{:process 0 :type :ok :f :read :value 1}",
         "{:process 0 :type :invoke :f :fly :value 1}",

@@ -1,13 +1,13 @@
-//! Transactions of Jepsen and Elle: `:value` is a list of `[:append key element]`, `[:w key value]` and
-//! `[:r key found]`. Reads of a bank show a map of balances.
+//! Reads and writes the transaction histories of Jepsen and Elle: `:value` is a list of `[:append key
+//! element]`, `[:w key value]` and `[:r key found]`. In a bank workload, a read returns a map of balances.
 //!
-//! The time of a call or return is its place in the history, because not every history has clocks.
+//! The time of a call or return is its position in the history, because not every history has timestamps.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 
-use super::read::plain;
+use super::read::unquoted;
 use super::value::{self, Value};
 use crate::transactions::bank::Balances;
 use crate::transactions::{MicroOp, Transaction};
@@ -17,7 +17,7 @@ use crate::history::Outcome;
 pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
     let mut history: Vec<Transaction> = Vec::new();
     let mut running: BTreeMap<u64, usize> = BTreeMap::new();
-    for (place, map) in (0..).zip(maps(text)?) {
+    for (position, map) in (0..).zip(maps(text)?) {
         let Some(client) = client(&map) else { continue };
         let outcome = match map.get("type").as_name() {
             "invoke" => {
@@ -27,15 +27,15 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
             "ok" => Outcome::Ok,
             "fail" => Outcome::Fail,
             "info" => Outcome::Unknown,
-            other => bail!("nothing is known of :type :{other}"),
+            other => bail!("unknown :type :{other}"),
         };
         let operations = operations(map.get("value"), outcome).with_context(|| map.to_string())?;
         if map.get("type").as_name() == "invoke" {
-            history.push(Transaction { client, call_ns: place, return_ns: place, outcome, operations });
+            history.push(Transaction { client, call_ns: position, return_ns: position, outcome, operations });
             continue;
         }
-        let called = running.remove(&client).with_context(|| format!("an answer without a call: {map}"))?;
-        history[called] = Transaction { return_ns: place, outcome, operations, ..history[called].clone() };
+        let called = running.remove(&client).with_context(|| format!("a completion without an invocation: {map}"))?;
+        history[called] = Transaction { return_ns: position, outcome, operations, ..history[called].clone() };
     }
     Ok(history)
 }
@@ -43,7 +43,7 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
 /// Writes a history of transactions over lists, one map a line, by time.
 pub fn transactions_to_text(history: &[Transaction]) -> String {
     let mut lines: Vec<((u64, bool), String)> = Vec::new();
-    // A client that does not know what became of a transaction goes on as another process.
+    // After an unknown outcome, a client must continue as a new process, so each transaction gets its own.
     for (process, transaction) in history.iter().enumerate() {
         let Transaction { call_ns, return_ns, outcome, operations, .. } = transaction;
         let operations: Vec<String> = operations.iter().map(written).collect();
@@ -60,7 +60,7 @@ pub fn transactions_to_text(history: &[Transaction]) -> String {
         lines.push(((*call_ns, false), line("invoke", *call_ns)));
         lines.push(((*return_ns, true), line(name, *return_ns)));
     }
-    lines.sort_by_key(|(place, _)| *place);
+    lines.sort_by_key(|(position, _)| *position);
     lines.into_iter().map(|(_, line)| line).collect()
 }
 
@@ -74,7 +74,7 @@ fn written(operation: &MicroOp) -> String {
     }
 }
 
-/// Reads what the reads of a bank's accounts showed.
+/// Parses the balances returned by the reads of a bank workload.
 pub fn parse_balances(text: &str) -> anyhow::Result<Vec<Balances>> {
     let shown = |map: Value| match map.get("value") {
         Value::Map(accounts) if map.get("f").as_name() == "read" && map.get("type").as_name() == "ok" => {
@@ -96,7 +96,8 @@ fn maps(text: &str) -> anyhow::Result<Vec<Value>> {
     Ok(maps.collect())
 }
 
-/// Returns the process that asked, or `None` for the nemesis. A history without processes has one client.
+/// Returns the process of an operation, or `None` for the nemesis. A history without processes has one
+/// client.
 fn client(map: &Value) -> Option<u64> {
     match map.get("process") {
         Value::Nil => Some(0),
@@ -104,25 +105,25 @@ fn client(map: &Value) -> Option<u64> {
     }
 }
 
-/// Returns the operations of a transaction. Reads without an answer are left out.
+/// Returns the operations of a transaction. Reads without a result are omitted.
 fn operations(value: &Value, outcome: Outcome) -> anyhow::Result<Vec<MicroOp>> {
-    let Value::List(operations) = value else { bail!("the value is no transaction") };
+    let Value::List(operations) = value else { bail!("the value is not a transaction") };
     let operation = |operation: &Value| {
-        let Value::List(parts) = operation else { bail!("{operation} is no operation") };
-        let [name, key, argument] = &parts[..] else { bail!("{operation} has not three parts") };
-        let key = plain(key);
+        let Value::List(parts) = operation else { bail!("{operation} is not an operation") };
+        let [name, key, argument] = &parts[..] else { bail!("{operation} does not have three elements") };
+        let key = unquoted(key);
         Ok(match name.as_name() {
             "append" | "w" => Some(MicroOp::Append { key, element: element(argument)? }),
             "r" if outcome != Outcome::Ok => None,
             "r" => Some(MicroOp::Read { key, list: elements(argument)? }),
-            other => bail!("nothing is known of :{other}"),
+            other => bail!("unknown operation :{other}"),
         })
     };
     operations.iter().map(operation).filter_map(Result::transpose).collect()
 }
 
 fn element(value: &Value) -> anyhow::Result<u64> {
-    value.as_u64().with_context(|| format!("{value} is no element"))
+    value.as_u64().with_context(|| format!("{value} is not an element"))
 }
 
 /// Returns the elements of a list, or the only one of a register.

@@ -1,11 +1,12 @@
-//! Extensible data notation, as much of it as histories use: <https://github.com/edn-format/edn>.
+//! A parser and printer for the subset of extensible data notation (EDN) that histories use:
+//! <https://github.com/edn-format/edn>.
 //!
-//! Read: nil, booleans, integers, strings, keywords, symbols, vectors, lists, sets, maps; comments and discarded
-//! forms are skipped, tags and commas mean nothing. Other numbers and characters are read as symbols.
+//! Supported: nil, booleans, integers, strings, keywords, symbols, vectors, lists, sets and maps. Comments,
+//! discarded forms, tags and commas are ignored. Other numbers and characters are parsed as symbols.
 
 use std::fmt;
 
-/// Deepest nesting that is read.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 64;
 
 /// One form.
@@ -15,13 +16,13 @@ pub(super) enum Value {
     Nil,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
     /// A string.
     Text(String),
     /// A keyword, without its colon.
     Keyword(String),
-    /// Anything else that is one word.
+    /// Any other single token.
     Symbol(String),
     /// A vector or a list.
     List(Vec<Value>),
@@ -31,7 +32,7 @@ pub(super) enum Value {
     Map(Vec<(Value, Value)>),
 }
 
-/// Why a text is not read, with the byte it happened at.
+/// An EDN syntax error, with its byte offset.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("byte {at}: {what}")]
 pub struct EdnError {
@@ -40,7 +41,7 @@ pub struct EdnError {
 }
 
 impl Value {
-    /// What a map has under this keyword; nil if nothing.
+    /// Returns the value of this keyword in a map, or nil if it is absent.
     pub(super) fn get(&self, keyword: &str) -> &Self {
         let Self::Map(pairs) = self else { return &Self::Nil };
         let named = |key: &Self| matches!(key, Self::Keyword(name) if name == keyword);
@@ -110,14 +111,14 @@ fn write_text(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     write!(f, "\"")
 }
 
-/// Reads every form of a text.
+/// Parses all forms of a text.
 pub(super) fn parse(text: &str) -> Result<Vec<Value>, EdnError> {
     let mut parser = Parser { text, at: 0, depth: 0 };
     let mut forms = Vec::new();
     while let Some(form) = parser.form()? {
         forms.push(form);
     }
-    if parser.at < text.len() { Err(parser.error("a bracket that closes nothing")) } else { Ok(forms) }
+    if parser.at < text.len() { Err(parser.error("unmatched closing bracket")) } else { Ok(forms) }
 }
 
 struct Parser<'a> {
@@ -153,7 +154,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The next form; `None` at the end, and before a closing bracket.
+    /// Parses the next form. Returns `None` at the end of the input or before a closing bracket.
     fn form(&mut self) -> Result<Option<Value>, EdnError> {
         self.skip_blank();
         let Some(first) = self.rest().chars().next() else { return Ok(None) };
@@ -164,12 +165,12 @@ impl Parser<'_> {
         if self.depth > DEPTH_MAX {
             return Err(self.error("nested too deeply"));
         }
-        let form = self.begin(first)?;
+        let form = self.parse_form(first)?;
         self.depth -= 1;
         Ok(form)
     }
 
-    fn begin(&mut self, first: char) -> Result<Option<Value>, EdnError> {
+    fn parse_form(&mut self, first: char) -> Result<Option<Value>, EdnError> {
         if first == '"' {
             return self.string().map(Some);
         }
@@ -190,14 +191,14 @@ impl Parser<'_> {
             return self.form();
         }
         if self.eat("#") {
-            self.word();
-            return self.form()?.ok_or_else(|| self.error("a tag of nothing")).map(Some);
+            self.token();
+            return self.form()?.ok_or_else(|| self.error("a tag without a form")).map(Some);
         }
-        let word = self.word();
-        if word.is_empty() {
-            Err(self.error("a character that begins nothing"))
+        let token = self.token();
+        if token.is_empty() {
+            Err(self.error("unexpected character"))
         } else {
-            Ok(Some(atom(word)))
+            Ok(Some(atom(token)))
         }
     }
 
@@ -219,7 +220,7 @@ impl Parser<'_> {
         Ok(Value::Map(pairs))
     }
 
-    fn word(&mut self) -> &str {
+    fn token(&mut self) -> &str {
         let ends =
             |c: char| c.is_whitespace() || matches!(c, ',' | '"' | '(' | ')' | '[' | ']' | '{' | '}' | ';');
         let from = self.at;
@@ -252,19 +253,19 @@ impl Parser<'_> {
                 c => text.push(c),
             }
         }
-        Err(self.error("a string without an end"))
+        Err(self.error("unterminated string"))
     }
 }
 
-fn atom(word: &str) -> Value {
-    match word {
+fn atom(token: &str) -> Value {
+    match token {
         "nil" => Value::Nil,
         "true" => Value::Bool(true),
         "false" => Value::Bool(false),
-        _ => match (word.strip_prefix(':'), word.trim_end_matches('N').parse()) {
+        _ => match (token.strip_prefix(':'), token.trim_end_matches('N').parse()) {
             (Some(name), _) => Value::keyword(name),
             (None, Ok(number)) => Value::Int(number),
-            (None, Err(_)) => Value::Symbol(word.to_owned()),
+            (None, Err(_)) => Value::Symbol(token.to_owned()),
         },
     }
 }
@@ -274,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_are_read_and_written() {
+    fn forms_round_trip() {
         let text = r#"{:a nil, :b [true -7 "q\"\\\n"], :c #{:x/y}} sym"#;
         let forms = parse(text).unwrap();
         let written: Vec<String> = forms.iter().map(Value::to_string).collect();
@@ -282,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_skipped() {
+    fn comments_tags_and_discards_are_skipped() {
         let forms = parse("; history\n#jepsen.history.Op{:a 1N},, #_ (2 3) ( 4 )").unwrap();
         let one = Value::Map(vec![(Value::keyword("a"), Value::Int(1))]);
         assert_eq!(forms, [one, Value::List(vec![Value::Int(4)])]);
     }
 
     #[test]
-    fn broken_texts_are_refused() {
+    fn malformed_input_is_rejected() {
         let deep = "[".repeat(DEPTH_MAX + 1);
         for text in ["{:a}", "[1", "]", "\"a", "\"\\x\"", "\"\\ud800\"", "#", "#_", "[1)", &deep] {
             assert!(parse(text).is_err(), "{text}");

@@ -1,9 +1,10 @@
-//! Operations as the maps of Jepsen.
+//! Converts a history to Jepsen's operation maps.
 
 use super::value::Value;
 use crate::history::{Consistency, Expect, Expires, Input, Operation, Outcome, Output};
 
-/// Two maps for each operation, by time; calls before returns.
+/// Returns an invocation and a completion map for each operation, sorted by time. At equal times, invocations
+/// come first.
 pub(super) fn maps(history: &[Operation]) -> Vec<Value> {
     let mut events: Vec<(u64, bool, usize)> = Vec::with_capacity(history.len() * 2);
     for (index, op) in history.iter().enumerate() {
@@ -31,7 +32,7 @@ fn map(op: &Operation, index: usize, returned: bool) -> Value {
     pairs.0.push((Value::keyword("id"), int(index as u64)));
     if returned {
         pairs.add("error", error);
-        answer(op, &mut pairs);
+        add_result_fields(op, &mut pairs);
     } else {
         pairs.add("client", int(op.client));
         pairs.add("node", int(op.node));
@@ -51,7 +52,7 @@ impl Pairs {
     }
 }
 
-/// `:f`, the argument, and what Jepsen has no place for.
+/// Returns `:f`, the argument, and the extra fields that Jepsen's format lacks.
 fn call(input: &Input) -> (&'static str, Value, Vec<(&'static str, Value)>) {
     let text = |value: &String| Value::Text(value.clone());
     let ttl = vec![("ttl", option(input.ttl_ms()))];
@@ -84,7 +85,8 @@ fn call(input: &Input) -> (&'static str, Value, Vec<(&'static str, Value)>) {
     }
 }
 
-/// `:type` and `:error` of an answer. A refusal is a `:fail`, whose error says what it was.
+/// Returns `:type` and `:error` of a completion. A failed condition is a `:fail` whose error gives the
+/// reason.
 fn kind(op: &Operation) -> (&'static str, Value) {
     let error = if op.error.is_empty() { Value::Nil } else { Value::Text(op.error.clone()) };
     match (op.outcome, &op.output) {
@@ -99,7 +101,7 @@ fn kind(op: &Operation) -> (&'static str, Value) {
     }
 }
 
-fn answer(op: &Operation, pairs: &mut Pairs) {
+fn add_result_fields(op: &Operation, pairs: &mut Pairs) {
     match &op.output {
         Some(Output::Read(Some(seen))) => pairs.add("version", option(seen.version)),
         Some(Output::Written { version, created, value }) => {
@@ -116,7 +118,7 @@ fn answer(op: &Operation, pairs: &mut Pairs) {
     pairs.add("group-time", option(op.time_ms));
     pairs.add("age", option(op.age_ms));
     match op.expires {
-        Expires::Untold => {}
+        Expires::Unreported => {}
         Expires::Never => pairs.add("expires", Value::keyword("never")),
         Expires::In(ms) => pairs.add("expires", int(ms)),
     }

@@ -1,8 +1,8 @@
-//! Histories that are right by construction, from one seed: to measure the checker, and to try it.
+//! Generates histories that are valid by construction from a seed, to test and benchmark the checker.
 //!
-//! Virtual clients ask one store that carries out one operation at a time, at a moment between call and return.
-//! The store here is concrete and knows nothing of the checker's model: it is another reading of what Quorate
-//! promises. Some answers are lost; such an operation takes effect late or never.
+//! Virtual clients send requests to one store, which executes each operation atomically between its call and
+//! return. The store is independent of the checker's model, so it is a second implementation of Quorate's
+//! guarantees. Some responses are lost; such an operation takes effect late or never.
 
 mod store;
 
@@ -12,61 +12,62 @@ use rand::{Rng, SeedableRng};
 pub(crate) use self::store::Store;
 use crate::history::{Consistency, Expect, Input, Operation, Outcome};
 
-/// What a generated history is like.
+/// Parameters of a generated history.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
-    /// Operations in all.
+pub struct HistoryOptions {
+    /// Total number of operations.
     pub operations: usize,
-    /// Keys they are spread over.
+    /// Number of keys.
     pub keys: u64,
-    /// Clients, each with one operation at a time.
+    /// Number of clients. Each has one operation in flight at a time.
     pub clients: usize,
     /// Share of writes whose outcome is unknown.
     pub unknown: f64,
-    /// Which operations there are.
+    /// The operation mix.
     pub mix: Mix,
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
 }
 
-/// Which operations there are.
+/// The operation mix of a generated history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Mix {
-    /// Sets and reads, by halves.
+    /// Half sets, half reads.
     Register,
     /// Increments by 1 to 3, and reads.
     Counter,
     /// Appends of unique elements, and reads.
     Append,
-    /// All there are, with short times to live.
+    /// All operation types, with short TTLs.
     #[default]
     Everything,
 }
 
-/// Longest an operation takes from call to return, µs; half of it on average. Ten times that when it is late.
+/// Maximum latency from call to return, in µs; the mean is half of it. A late operation takes effect within
+/// ten times its latency.
 const LATENCY_US_MAX: u64 = 2000;
-/// Longest a client waits between two operations, µs.
+/// Maximum pause between a client's operations, in µs.
 const PAUSE_US_MAX: u64 = 500;
-/// Longest time to live, ms.
+/// Maximum TTL, in ms.
 const TTL_MS_MAX: u64 = 40;
 /// Group time when a history begins, ms.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// An operation that will be carried out at `at_ns`, or never.
+/// An operation that takes effect at `at_ns`, or never.
 struct Planned {
     operation: Operation,
     at_ns: Option<u64>,
 }
 
-/// A right history.
-pub fn generate(shape: &Shape) -> Vec<Operation> {
-    let mut random = StdRng::seed_from_u64(shape.seed);
-    let mut planned = plan(shape, &mut random);
+/// Generates a valid history.
+pub fn generate(options: &HistoryOptions) -> Vec<Operation> {
+    let mut random = StdRng::seed_from_u64(options.seed);
+    let mut planned = plan(options, &mut random);
     planned.sort_by_key(|planned| planned.at_ns);
     let mut store = Store::default();
     let mut history: Vec<Operation> = Vec::with_capacity(planned.len());
     for Planned { mut operation, at_ns } in planned {
-        operation.input = draw(shape.mix, &store, &operation, &mut random);
+        operation.input = random_input(options.mix, &store, &operation, &mut random);
         if let Some(at_ns) = at_ns {
             let now_ms = EPOCH_MS + at_ns / 1_000_000;
             let (output, expires) = store.apply(now_ms, &operation.key, &operation.input);
@@ -81,15 +82,15 @@ pub fn generate(shape: &Shape) -> Vec<Operation> {
     history
 }
 
-/// Who asks what key when, and when it is carried out.
-fn plan(shape: &Shape, random: &mut StdRng) -> Vec<Planned> {
-    let mut free_at = vec![0; shape.clients];
-    let mut planned = Vec::with_capacity(shape.operations);
-    for _ in 0..shape.operations {
-        let client = (0..shape.clients).min_by_key(|client| free_at[*client]).unwrap_or_default();
+/// Chooses each operation's client, key, call and return times, and the time it takes effect.
+fn plan(options: &HistoryOptions, random: &mut StdRng) -> Vec<Planned> {
+    let mut free_at = vec![0; options.clients];
+    let mut planned = Vec::with_capacity(options.operations);
+    for _ in 0..options.operations {
+        let client = (0..options.clients).min_by_key(|client| free_at[*client]).unwrap_or_default();
         let call_ns: u64 = free_at[client] + random.random_range(1..PAUSE_US_MAX * 1000);
         let took_ns = random.random_range(2..LATENCY_US_MAX * 1000);
-        let lost = random.random_bool(shape.unknown);
+        let lost = random.random_bool(options.unknown);
         let at_ns = match lost {
             false => Some(call_ns + random.random_range(1..took_ns)),
             true if random.random() => Some(call_ns + random.random_range(1..took_ns * 10)),
@@ -100,7 +101,7 @@ fn plan(shape: &Shape, random: &mut StdRng) -> Vec<Planned> {
             client: client as u64,
             process: client as u64,
             node: 1,
-            key: format!("key-{}", random.random_range(0..shape.keys)),
+            key: format!("key-{}", random.random_range(0..options.keys)),
             call_ns,
             return_ns: call_ns + took_ns,
             outcome: if lost { Outcome::Unknown } else { Outcome::Ok },
@@ -111,7 +112,7 @@ fn plan(shape: &Shape, random: &mut StdRng) -> Vec<Planned> {
     planned
 }
 
-fn draw(mix: Mix, store: &Store, op: &Operation, random: &mut StdRng) -> Input {
+fn random_input(mix: Mix, store: &Store, op: &Operation, random: &mut StdRng) -> Input {
     let unique = format!("{}.{};", op.client, op.call_ns);
     let read = op.outcome == Outcome::Ok && random.random();
     let ttl_ms = random.random_range(1..TTL_MS_MAX);

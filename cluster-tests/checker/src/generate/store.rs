@@ -1,10 +1,11 @@
-//! The store that generated histories come from: a map, a version counter, a clock that the caller sets.
+//! The reference store behind generated histories: a map, a version counter, and a clock that the caller
+//! sets.
 
 use std::collections::HashMap;
 
 use crate::history::{Expect, Expires, Input, Output, Seen};
 
-/// The store.
+/// A sequential key-value store with versions and deadlines.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Store {
     entries: HashMap<String, Entry>,
@@ -24,40 +25,40 @@ impl Store {
         self.entries.get(key).map_or(0, |entry| entry.version)
     }
 
-    /// Carries one operation out at this group time.
+    /// Executes one operation at this group time.
     pub(crate) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
         if self.entries.get(key).is_some_and(|e| e.deadline_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);
         }
         let old = self.entries.get(key).cloned();
-        let kept = old.as_ref().and_then(|entry| entry.deadline_ms);
+        let old_deadline = old.as_ref().and_then(|entry| entry.deadline_ms);
         let fresh = |ttl_ms: Option<u64>| ttl_ms.map(|ttl| now_ms + ttl);
         let (value, deadline_ms) = match input {
-            Input::Get(_) => return shown(old.as_ref(), now_ms),
-            Input::Delete => return (self.delete(key), Expires::Untold),
+            Input::Get(_) => return read_result(old.as_ref(), now_ms),
+            Input::Delete => return (self.delete(key), Expires::Unreported),
             Input::Set { value, ttl_ms } => (value.clone(), fresh(*ttl_ms)),
-            Input::Cas { expect, .. } if !holds(expect, old.as_ref()) => {
-                return (Output::Mismatch { current: old.map(|entry| entry.version) }, Expires::Untold);
+            Input::Cas { expect, .. } if !condition_holds(expect, old.as_ref()) => {
+                return (Output::Mismatch { current: old.map(|entry| entry.version) }, Expires::Unreported);
             }
             Input::Cas { value, ttl_ms, .. } => (value.clone(), fresh(*ttl_ms)),
             Input::Incr { by } => match old.as_ref().map_or(Ok(0), |entry| entry.value.parse::<i64>()) {
-                Ok(number) => ((number + by).to_string(), kept),
-                Err(_) => return (Output::NotANumber, Expires::Untold),
+                Ok(number) => ((number + by).to_string(), old_deadline),
+                Err(_) => return (Output::NotANumber, Expires::Unreported),
             },
             Input::Append { value } => {
-                (old.as_ref().map_or(String::new(), |entry| entry.value.clone()) + value, kept)
+                (old.as_ref().map_or(String::new(), |entry| entry.value.clone()) + value, old_deadline)
             }
             Input::Touch { .. } | Input::Persist => match &old {
                 Some(entry) => (entry.value.clone(), fresh(input.ttl_ms())),
-                None => return (Output::Missing, Expires::Untold),
+                None => return (Output::Missing, Expires::Unreported),
             },
         };
-        let told = matches!(input, Input::Incr { .. }).then(|| value.clone());
+        let returned = matches!(input, Input::Incr { .. }).then(|| value.clone());
         self.version += 1;
         let entry = Entry { value, version: self.version, deadline_ms };
-        let expires = left(&entry, now_ms);
+        let expires = remaining_ttl(&entry, now_ms);
         self.entries.insert(key.to_owned(), entry);
-        (Output::Written { version: Some(self.version), created: Some(old.is_none()), value: told }, expires)
+        (Output::Written { version: Some(self.version), created: Some(old.is_none()), value: returned }, expires)
     }
 
     fn delete(&mut self, key: &str) -> Output {
@@ -67,16 +68,16 @@ impl Store {
     }
 }
 
-fn shown(entry: Option<&Entry>, now_ms: u64) -> (Output, Expires) {
+fn read_result(entry: Option<&Entry>, now_ms: u64) -> (Output, Expires) {
     let seen = entry.map(|entry| Seen { value: entry.value.clone(), version: Some(entry.version) });
-    (Output::Read(seen), entry.map_or(Expires::Untold, |entry| left(entry, now_ms)))
+    (Output::Read(seen), entry.map_or(Expires::Unreported, |entry| remaining_ttl(entry, now_ms)))
 }
 
-fn left(entry: &Entry, now_ms: u64) -> Expires {
+fn remaining_ttl(entry: &Entry, now_ms: u64) -> Expires {
     entry.deadline_ms.map_or(Expires::Never, |at| Expires::In(at - now_ms))
 }
 
-fn holds(expect: &Expect, entry: Option<&Entry>) -> bool {
+fn condition_holds(expect: &Expect, entry: Option<&Entry>) -> bool {
     match expect {
         Expect::Absent | Expect::AbsentSince(_) => entry.is_none(),
         Expect::Present => entry.is_some(),

@@ -1,4 +1,4 @@
-//! Histories as files: one JSON object a line.
+//! Reads and writes histories as JSON lines.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn written_history_reads_back() {
+    fn history_round_trips_through_a_file() {
         let written = Output::Written { version: Some(3), created: Some(true), value: None };
         let cas = |ttl_ms| Input::Cas { expect: Expect::Version(3), value: "b".into(), ttl_ms };
         let seen = Output::Read(Some(Seen { value: "a".into(), version: Some(3) }));
@@ -83,11 +83,11 @@ mod tests {
         std::fs::write(file.path(), line.replace('\n', "")).unwrap();
         let operation = &read(file.path()).unwrap()[0];
         assert_eq!(operation.input.ttl_ms(), None);
-        assert_eq!((operation.age_ms, operation.expires, operation.connection), (None, Expires::Untold, 0));
+        assert_eq!((operation.age_ms, operation.expires, operation.connection), (None, Expires::Unreported, 0));
     }
 
     #[test]
-    fn broken_line_is_named() {
+    fn parse_error_includes_the_line_number() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "{}\n").unwrap();
         let error = format!("{:#}", read(file.path()).unwrap_err());

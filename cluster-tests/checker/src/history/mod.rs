@@ -1,7 +1,7 @@
-//! Histories: what clients asked, when, and what they were told. One JSON object a line.
+//! Histories: client operations with their times and results, as one JSON object per line.
 //!
-//! The format is the one of the public histories in `data/`: `op` and `in` are the input, `out` the output.
-//! Times are nanoseconds on one monotonic clock, shared by all clients of a run.
+//! The format is that of the public histories in `data/`: `op` and `in` are the input, and `out` is the
+//! output. Times are nanoseconds on one monotonic clock shared by all clients of a run.
 
 mod lines;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use lines::{read, write};
 
-/// What is certain about an operation's effect.
+/// Whether an operation took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
@@ -22,16 +22,16 @@ pub enum Outcome {
     Unknown,
 }
 
-/// How fresh a read asked to be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
     /// By read index.
     #[default]
     Linearizable,
-    /// By the leader's lease; judged as linearizable.
+    /// By leader lease. Checked as linearizable.
     Lease,
-    /// From any replica; judged by its stated age and by monotonicity.
+    /// A stale read from any replica. Checked for monotonicity and against its reported age.
     Local,
 }
 
@@ -43,15 +43,15 @@ pub enum Expect {
     Absent,
     /// The key is present.
     Present,
-    /// The key has just this version.
+    /// The key has exactly this version.
     Version(u64),
-    /// The key is absent and was all the time since its group had this version.
+    /// The key has been absent ever since its group had this version.
     AbsentSince(u64),
-    /// The key has just this value (public histories; Quorate compares versions).
+    /// The key has exactly this value. Only in public histories; Quorate compares versions.
     Value(String),
 }
 
-/// What was asked.
+/// An operation's request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "op", content = "in", rename_all = "lowercase")]
 pub enum Input {
@@ -59,7 +59,7 @@ pub enum Input {
     Get(Consistency),
     /// Write the key.
     Set {
-        /// The value; unique in its history, so that a read names the write it saw.
+        /// The value. It is unique in the history, so a read identifies the write it observed.
         value: String,
         /// Time to live, ms of group time; `None`: never expires.
         ttl_ms: Option<u64>,
@@ -76,22 +76,22 @@ pub enum Input {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ttl_ms: Option<u64>,
     },
-    /// Add to the key's number; an absent key counts as 0. A deadline stays.
+    /// Add to the key's number. An absent key counts as 0. Keeps any deadline.
     Incr {
         /// What to add.
         by: i64,
     },
-    /// Append to the key's value; an absent key counts as empty. A deadline stays.
+    /// Append to the key's value. An absent key counts as empty. Keeps any deadline.
     Append {
         /// What to append.
         value: String,
     },
-    /// Give a key that is there a new deadline; its version grows.
+    /// Set a new deadline on an existing key. Increases its version.
     Touch {
         /// Time to live, ms of group time.
         ttl_ms: u64,
     },
-    /// Take the deadline from a key that is there; its version grows.
+    /// Remove the deadline from an existing key. Increases its version.
     Persist,
 }
 
@@ -102,7 +102,7 @@ impl Default for Input {
 }
 
 impl Input {
-    /// The value this would write, for inputs that name one whole.
+    /// The value written, for operations that replace the entire value.
     pub fn value(&self) -> Option<&str> {
         match self {
             Self::Set { value, .. } | Self::Cas { value, .. } => Some(value),
@@ -115,7 +115,7 @@ impl Input {
         }
     }
 
-    /// The time to live this would give the key, ms; `None` if it gives it none.
+    /// The TTL that this operation sets, in ms, if any.
     pub fn ttl_ms(&self) -> Option<u64> {
         match self {
             Self::Set { ttl_ms, .. } | Self::Cas { ttl_ms, .. } => *ttl_ms,
@@ -139,7 +139,7 @@ pub struct Seen {
     pub version: Option<u64>,
 }
 
-/// What was answered.
+/// An operation's result.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Output {
@@ -156,12 +156,12 @@ pub enum Output {
     },
     /// The condition did not hold.
     Mismatch {
-        /// The version the key had; `None`: none was told.
+        /// The key's version, if reported.
         current: Option<u64>,
     },
-    /// The key is absent, and the operation needs it: nothing changed.
+    /// The operation requires an existing key. Nothing changed.
     Missing,
-    /// The value is no number that could be added to: nothing changed.
+    /// The value is not a number. Nothing changed.
     NotANumber,
     /// The key is absent now.
     Deleted {
@@ -173,7 +173,7 @@ pub enum Output {
 }
 
 impl Output {
-    /// The version this answer tells of, if any.
+    /// The version reported in this result, if any.
     pub fn version(&self) -> Option<u64> {
         match self {
             Self::Read(seen) => seen.as_ref().and_then(|s| s.version),
@@ -184,60 +184,61 @@ impl Output {
     }
 }
 
-/// What an answer told of the key's deadline.
+/// The key's expiry, as reported in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Expires {
-    /// Nothing.
+    /// The response did not include the expiry.
     #[default]
-    Untold,
-    /// There is none.
+    Unreported,
+    /// The key has no deadline.
     Never,
-    /// It is so many ms after the group time of the answer.
+    /// The key expires this many ms after the group time of the response.
     In(u64),
 }
 
 impl Expires {
-    fn is_untold(&self) -> bool {
-        *self == Self::Untold
+    fn is_unreported(&self) -> bool {
+        *self == Self::Unreported
     }
 }
 
-/// One operation of one client on one key. The default is one of which nothing is known, to be filled in.
+/// One client operation on one key. The default has an unknown outcome and is meant to be filled in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// The client.
     pub client: u64,
-    /// The client's life: a client that cannot know what became of its operation goes on as a new process.
+    /// The logical process, as in Jepsen: after an operation with unknown outcome, a client continues as a
+    /// new process.
     pub process: u64,
-    /// The node asked.
+    /// The node that received the request.
     pub node: u64,
     /// The key.
     pub key: String,
     /// When it was called, ns.
     pub call_ns: u64,
-    /// When its answer came or the client gave up, ns.
+    /// When the response arrived or the client timed out, in ns.
     pub return_ns: u64,
-    /// What was asked.
+    /// The request.
     #[serde(flatten)]
     pub input: Input,
-    /// What was answered; `None` unless the outcome is `ok`.
+    /// The result; `None` unless the outcome is `ok`.
     #[serde(rename = "out")]
     pub output: Option<Output>,
-    /// What is certain.
+    /// Whether the operation took effect.
     pub outcome: Outcome,
-    /// The group time the answer carried, ms.
+    /// The group time in the response, in ms.
     pub time_ms: Option<u64>,
-    /// How old what a local read saw may be, as the answer stated it, ms. It counts back from the request.
+    /// The staleness bound that a local read reported, in ms before the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
-    /// What the answer told of the key's deadline.
-    #[serde(default, skip_serializing_if = "Expires::is_untold")]
+    /// The key's expiry, as reported in the response.
+    #[serde(default, skip_serializing_if = "Expires::is_unreported")]
     pub expires: Expires,
-    /// Which of the client's connections to this node it went over: local reads of one never go back.
+    /// Which of the client's connections to this node was used. Local reads are monotonic per connection.
     #[serde(default)]
     pub connection: u64,
-    /// Why it did not succeed, for people.
+    /// A human-readable error, if the operation did not succeed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub error: String,
 }

@@ -1,11 +1,12 @@
-//! A key that is only added to: every answer lies between what must have been added and what can have been.
+//! Counter check: every observed value lies between the sum of the definite increments and that of the
+//! possible ones.
 //!
-//! As Jepsen's counter checker does (`jepsen.checker/counter`), for increments of both signs.
+//! Like Jepsen's counter checker (`jepsen.checker/counter`), but for increments of both signs.
 
-use super::{Found, Kind, is_local, may_write};
+use super::{Reporter, Kind, is_local, may_write};
 use crate::history::{Input, Operation, Outcome, Output};
 
-pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let by = |op: &Operation| match op.input {
         Input::Incr { by } if may_write(op) => Some(i128::from(by)),
         _ => None,
@@ -15,21 +16,21 @@ pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>
         return;
     }
     let only_up = adds.iter().all(|(_, by)| *by >= 0);
-    let bounds = Bounds::of(&adds);
+    let bounds = CounterRange::of(&adds);
     for op in operations {
-        let Some(value) = shown(op) else { continue };
+        let Some(value) = observed_count(op) else { continue };
         let (low, high) = bounds.at(op, by(op).unwrap_or_default());
         match (value < low, value > high, only_up) {
             (false, false, _) => {}
-            (true, _, true) => found(Kind::LostWrite, op, None),
-            (_, true, true) => found(Kind::AppliedTwice, op, None),
-            (.., false) => found(Kind::CounterOff, op, None),
+            (true, _, true) => report(Kind::LostWrite, op, None),
+            (_, true, true) => report(Kind::AppliedTwice, op, None),
+            (.., false) => report(Kind::CounterOutOfRange, op, None),
         }
     }
 }
 
-/// The count an answer shows. What is no number is the search's business.
-fn shown(op: &Operation) -> Option<i128> {
+/// The count in an operation's result. Non-numeric values are left to the search.
+fn observed_count(op: &Operation) -> Option<i128> {
     match &op.output {
         Some(Output::Read(_)) if is_local(op) => None,
         Some(Output::Read(None)) => Some(0),
@@ -39,31 +40,31 @@ fn shown(op: &Operation) -> Option<i128> {
     }
 }
 
-/// Running sums of what was added: by call what can have been, by return what must have been.
-struct Bounds {
-    called: Sums,
-    returned: Sums,
+/// Prefix sums of the increments: possible ones by call time, definite ones by return time.
+struct CounterRange {
+    called: PrefixSums,
+    returned: PrefixSums,
 }
 
-impl Bounds {
+impl CounterRange {
     fn of(adds: &[(&Operation, i128)]) -> Self {
         let called = adds.iter().map(|(op, by)| (op.call_ns, *by));
-        let sure = adds.iter().filter(|(op, _)| op.outcome == Outcome::Ok);
-        Self { called: Sums::of(called), returned: Sums::of(sure.map(|(op, by)| (op.return_ns, *by))) }
+        let definite = adds.iter().filter(|(op, _)| op.outcome == Outcome::Ok);
+        Self { called: PrefixSums::of(called), returned: PrefixSums::of(definite.map(|(op, by)| (op.return_ns, *by))) }
     }
 
-    /// Least and largest count that `op` can show; it adds `own` itself.
+    /// The minimum and maximum count that `op` can observe. `own` is its own increment.
     fn at(&self, op: &Operation, own: i128) -> (i128, i128) {
         let (down, up) = self.called.before(op.return_ns.saturating_add(1));
-        let (sure_down, sure_up) = self.returned.before(op.call_ns);
-        (sure_up + down + own.max(0), sure_down + up + own.min(0))
+        let (definite_down, definite_up) = self.returned.before(op.call_ns);
+        (definite_up + down + own.max(0), definite_down + up + own.min(0))
     }
 }
 
-/// At each moment the sums of all that was negative and of all that was positive until then.
-struct Sums(Vec<(u64, i128, i128)>);
+/// Prefix sums over time of the negative and the positive increments.
+struct PrefixSums(Vec<(u64, i128, i128)>);
 
-impl Sums {
+impl PrefixSums {
     fn of(adds: impl Iterator<Item = (u64, i128)>) -> Self {
         let mut adds: Vec<_> = adds.collect();
         adds.sort_unstable();

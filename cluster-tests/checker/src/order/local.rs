@@ -1,25 +1,25 @@
-//! Local reads: over one connection to one node they never go back, and none is older than it says.
+//! Checks of local (stale) reads: they are monotonic per connection, and never older than their reported age.
 
 use std::collections::BTreeMap;
 
 use super::sweep::largest_before;
-use super::{Found, Kind, is_local, may_take, version};
+use super::{Reporter, Kind, is_local, may_remove, version};
 use crate::history::{Operation, Output};
 
-/// Stated ages are whole milliseconds: what is missing to the next one.
+/// Allowance for reported ages being rounded to whole milliseconds.
 const AGE_ROUNDING_NS: u64 = 1_000_000;
 
-pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let reads = |op: &&&Operation| is_local(op) && matches!(op.output, Some(Output::Read(_)));
     let reads: Vec<&Operation> = operations.iter().filter(reads).copied().collect();
-    reads_grow(&reads, found);
+    reads_are_monotonic(&reads, report);
     let reads: Vec<&Operation> = reads.into_iter().filter(|op| op.age_ms.is_some()).collect();
-    versions_are_fresh(operations, &reads, found);
-    misses_are_fresh(operations, &reads, found);
+    versions_are_fresh(operations, &reads, report);
+    misses_are_fresh(operations, &reads, report);
 }
 
-/// Neither versions nor group times go back.
-fn reads_grow<'a>(reads: &[&'a Operation], found: &mut impl Found<'a>) {
+/// Checks that neither versions nor group times go backwards.
+fn reads_are_monotonic<'a>(reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut last_version: BTreeMap<(u64, u64, u64), &Operation> = BTreeMap::new();
     let mut last_time = last_version.clone();
     let mut reads = reads.to_vec();
@@ -31,7 +31,7 @@ fn reads_grow<'a>(reads: &[&'a Operation], found: &mut impl Found<'a>) {
                 && let Some(before) = last.insert(at, op)
                 && of(op) < of(before)
             {
-                found(Kind::LocalBackwards, op, Some(before));
+                report(Kind::LocalBackwards, op, Some(before));
             }
         };
         check(&mut last_version, version);
@@ -39,33 +39,34 @@ fn reads_grow<'a>(reads: &[&'a Operation], found: &mut impl Found<'a>) {
     }
 }
 
-/// What had been acknowledged or seen by the moment a read says it is not older than.
+/// The time up to which a read must reflect all acknowledged or observed writes, given its reported age.
 fn fresh_since_ns(op: &Operation) -> u64 {
     let age_ns = op.age_ms.unwrap_or(u64::MAX).saturating_mul(1_000_000);
     op.call_ns.saturating_sub(age_ns.saturating_add(AGE_ROUNDING_NS))
 }
 
-fn versions_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], found: &mut impl Found<'a>) {
-    let told: Vec<&Operation> =
+fn versions_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
+    let versioned: Vec<&Operation> =
         operations.iter().filter(|op| version(op).is_some() && !is_local(op)).copied().collect();
     let hits: Vec<&Operation> = reads.iter().filter(|op| version(op).is_some()).copied().collect();
     let rank = |op: &Operation| version(op).unwrap_or_default();
-    largest_before(&told, &hits, fresh_since_ns, rank, |op, newest| {
+    largest_before(&versioned, &hits, fresh_since_ns, rank, |op, newest| {
         if rank(op) < rank(newest) {
-            found(Kind::LocalStale, op, Some(newest));
+            report(Kind::LocalStale, op, Some(newest));
         }
     });
 }
 
-/// A miss needs a delete or a deadline, or that the key was not written yet by the moment it may be from.
-fn misses_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], found: &mut impl Found<'a>) {
+/// A miss is valid only after a delete or a write with a TTL, or if the read may predate the key's first
+/// write.
+fn misses_are_fresh<'a>(operations: &[&'a Operation], reads: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let wrote = |op: &&&Operation| matches!(op.output, Some(Output::Written { .. }));
     let Some(first) = operations.iter().filter(wrote).min_by_key(|op| op.return_ns) else { return };
-    let first_taken = operations.iter().filter(|op| may_take(op)).map(|op| op.call_ns).min();
+    let first_removal = operations.iter().filter(|op| may_remove(op)).map(|op| op.call_ns).min();
     for op in reads {
-        let explained = first_taken.is_some_and(|taken_ns| taken_ns < op.return_ns);
+        let explained = first_removal.is_some_and(|removal_ns| removal_ns < op.return_ns);
         if op.output == Some(Output::Read(None)) && first.return_ns < fresh_since_ns(op) && !explained {
-            found(Kind::LocalStale, op, Some(first));
+            report(Kind::LocalStale, op, Some(first));
         }
     }
 }

@@ -1,34 +1,35 @@
-//! A key that is written where it is absent is a lock; with a time to live, a lease. None is granted twice.
+//! Mutual exclusion check. A set-if-absent acquires a lock (a lease, if it has a TTL), which must never have
+//! two holders.
 
-use super::{Found, Kind, may_write, version};
+use super::{Reporter, Kind, may_write, version};
 use crate::history::{Expect, Input, Operation, Outcome, Output};
 
-pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut writes: Vec<(u64, &Operation)> = operations
         .iter()
         .filter(|op| may_write(op) && op.outcome == Outcome::Ok)
         .filter_map(|op| Some((version(op)?, *op)))
         .collect();
     writes.sort_by_key(|(version, _)| *version);
-    // A lock whose release nobody heard of may be free.
-    let doubtful = operations.iter().filter(|op| op.outcome == Outcome::Unknown && may_write(op));
-    let doubtful_ns = doubtful.map(|op| op.call_ns).min().unwrap_or(u64::MAX);
+    // A write with unknown outcome may have released the lock.
+    let unknown = operations.iter().filter(|op| op.outcome == Outcome::Unknown && may_write(op));
+    let first_unknown_ns = unknown.map(|op| op.call_ns).min().unwrap_or(u64::MAX);
     for pair in writes.windows(2) {
         let (before, after) = (pair[0].1, pair[1].1);
-        let sure = after.return_ns < doubtful_ns;
-        if sure && is_grant(before) && is_grant(after) && still_held(before, after) {
-            found(Kind::HeldTwice, after, Some(before));
+        let certain = after.return_ns < first_unknown_ns;
+        if certain && is_grant(before) && is_grant(after) && grants_overlap(before, after) {
+            report(Kind::GrantedTwice, after, Some(before));
         }
     }
 }
 
 fn is_grant(op: &Operation) -> bool {
-    let asked = matches!(op.input, Input::Cas { expect: Expect::Absent, .. });
-    asked && matches!(op.output, Some(Output::Written { .. }))
+    let if_absent = matches!(op.input, Input::Cas { expect: Expect::Absent, .. });
+    if_absent && matches!(op.output, Some(Output::Written { .. }))
 }
 
-/// Whether the first grant held when the second was given, in group time.
-fn still_held(first: &Operation, second: &Operation) -> bool {
+/// Whether the first grant was still valid, in group time, when the second was made.
+fn grants_overlap(first: &Operation, second: &Operation) -> bool {
     let Some(ttl_ms) = first.input.ttl_ms() else { return true };
     match (first.time_ms, second.time_ms) {
         (Some(first_ms), Some(second_ms)) => second_ms < first_ms.saturating_add(ttl_ms),

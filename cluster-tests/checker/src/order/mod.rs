@@ -1,8 +1,8 @@
-//! Cheap checks over a whole history, by versions, times and unique values. They name a fault by its kind.
+//! Cheap anomaly checks based on versions, times and unique values. Each anomaly is reported with its kind.
 //!
-//! They rely on what holds for every key: each write gives a larger version than all before it, group time never
-//! goes back, and each value or element is written by one operation. Every check here is sure of what it says:
-//! where an operation of unknown outcome may explain an answer, it keeps silent and leaves that to the search.
+//! They rely on three per-key invariants: versions strictly increase, group time never goes backwards, and
+//! each value or element is written by exactly one operation. The checks have no false positives: if an
+//! operation with unknown outcome could explain a result, they leave it to the linearizability search.
 
 mod counter;
 mod list;
@@ -17,32 +17,33 @@ mod time;
 mod versions;
 
 use crate::{Kind, Violation, by_key, describe};
-use crate::clock_bounds::Bounds;
+use crate::clock_bounds::Tolerances;
 use crate::history::{Consistency, Input, Operation, Outcome, Output};
 
-/// Every fault the cheap checks find.
-pub fn check(history: &[Operation], bounds: &Bounds) -> Vec<Violation> {
+/// Runs all cheap checks and returns the violations.
+pub fn check(history: &[Operation], tolerances: &Tolerances) -> Vec<Violation> {
     let mut violations = Vec::new();
     for operations in by_key(history).into_values() {
-        let mut found = |kind, op: &Operation, by: Option<&Operation>| {
+        let mut report = |kind, op: &Operation, by: Option<&Operation>| {
             let by = by.map_or(String::new(), |by| format!("; against {}", describe(by)));
             violations.push(Violation { key: op.key.clone(), kind, detail: describe(op) + &by });
         };
-        origins::check(&operations, &mut found);
-        versions::check(&operations, &mut found);
-        lost::check(&operations, &mut found);
-        local::check(&operations, &mut found);
-        counter::check(&operations, &mut found);
-        list::check(&operations, &mut found);
-        lock::check(&operations, &mut found);
-        time::check(&operations, bounds, &mut found);
+        origins::check(&operations, &mut report);
+        versions::check(&operations, &mut report);
+        lost::check(&operations, &mut report);
+        local::check(&operations, &mut report);
+        counter::check(&operations, &mut report);
+        list::check(&operations, &mut report);
+        lock::check(&operations, &mut report);
+        time::check(&operations, tolerances, &mut report);
     }
     violations
 }
 
-/// Takes what is wrong, the operation that shows it, and one that it contradicts.
-trait Found<'a>: FnMut(Kind, &'a Operation, Option<&'a Operation>) {}
-impl<'a, F: FnMut(Kind, &'a Operation, Option<&'a Operation>)> Found<'a> for F {}
+/// A callback that receives the kind of violation, the offending operation, and optionally one that it
+/// contradicts.
+trait Reporter<'a>: FnMut(Kind, &'a Operation, Option<&'a Operation>) {}
+impl<'a, F: FnMut(Kind, &'a Operation, Option<&'a Operation>)> Reporter<'a> for F {}
 
 fn is_local(op: &Operation) -> bool {
     op.input == Input::Get(Consistency::Local)
@@ -54,13 +55,13 @@ fn may_write(op: &Operation) -> bool {
     !matches!(op.input, Input::Get(_)) && op.outcome != Outcome::Fail && !refused
 }
 
-/// Whether the operation may leave the key absent, at once or by and by.
-fn may_take(op: &Operation) -> bool {
+/// Whether the operation may remove the key, immediately or by expiry.
+fn may_remove(op: &Operation) -> bool {
     may_write(op) && (op.input == Input::Delete || op.input.ttl_ms().is_some())
 }
 
-/// Whether a linearizable answer says that the key was absent when the operation took effect.
-fn says_absent(op: &Operation) -> bool {
+/// Whether a linearizable result shows that the key was absent when the operation took effect.
+fn observes_absent(op: &Operation) -> bool {
     let absent = matches!(
         op.output,
         Some(
@@ -73,8 +74,8 @@ fn says_absent(op: &Operation) -> bool {
     absent && !is_local(op)
 }
 
-/// When nothing of it can happen any more, ns.
-fn over_at(op: &Operation) -> u64 {
+/// The latest time at which the operation can take effect, in ns.
+fn latest_effect_ns(op: &Operation) -> u64 {
     if op.outcome == Outcome::Unknown { u64::MAX } else { op.return_ns }
 }
 

@@ -1,13 +1,14 @@
-//! Every value read was written, by a write that may have happened, and once.
+//! Checks that every value read came from a write that may have succeeded, and that no write was applied
+//! twice.
 //!
-//! Keys whose values are computed are left to the checks of counters and lists, and to the search.
+//! Keys with computed values are left to the counter and list checks and to the search.
 
 use std::collections::HashMap;
 
-use super::{Found, Kind, may_write};
+use super::{Reporter, Kind, may_write};
 use crate::history::{Input, Operation, Outcome, Output};
 
-pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let computes = |op: &Operation| matches!(op.input, Input::Incr { .. } | Input::Append { .. });
     if operations.iter().any(|op| computes(op)) {
         return;
@@ -16,16 +17,16 @@ pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>
     for op in operations {
         let Some(Output::Read(Some(seen))) = &op.output else { continue };
         match writers.get(seen.value.as_str()) {
-            None => found(Kind::Phantom, op, None),
-            Some((writer, _)) if writer.call_ns > op.return_ns => found(Kind::Phantom, op, Some(writer)),
-            Some((writer, _)) if !may_write(writer) => found(Kind::FailedWriteVisible, op, Some(writer)),
+            None => report(Kind::Phantom, op, None),
+            Some((writer, _)) if writer.call_ns > op.return_ns => report(Kind::Phantom, op, Some(writer)),
+            Some((writer, _)) if !may_write(writer) => report(Kind::FailedWriteVisible, op, Some(writer)),
             Some(_) => {}
         }
     }
-    applied_once(operations, &writers, found);
+    applied_once(operations, &writers, report);
 }
 
-/// Of each value the operation most likely to have written it, and how many there are that may have.
+/// For each value, its most likely writer and the number of possible writers.
 fn writers<'a>(operations: &[&'a Operation]) -> HashMap<&'a str, (&'a Operation, usize)> {
     let mut writers: HashMap<&str, (&Operation, usize)> = HashMap::new();
     for op in operations {
@@ -39,11 +40,11 @@ fn writers<'a>(operations: &[&'a Operation]) -> HashMap<&'a str, (&'a Operation,
     writers
 }
 
-/// A value that one operation wrote has one version, unless its deadline was changed.
+/// A value with a single writer must have a single version, unless its deadline was changed.
 fn applied_once<'a>(
     operations: &[&'a Operation],
     writers: &HashMap<&str, (&'a Operation, usize)>,
-    found: &mut impl Found<'a>,
+    report: &mut impl Reporter<'a>,
 ) {
     let renews = |op: &Operation| matches!(op.input, Input::Touch { .. } | Input::Persist);
     if operations.iter().any(|op| renews(op) && op.outcome != Outcome::Fail) {
@@ -59,7 +60,7 @@ fn applied_once<'a>(
         let Some(version) = version else { continue };
         let (first, by) = *first_seen.entry(value).or_insert((version, op));
         if first != version && writers.get(value).is_some_and(|(_, count)| *count == 1) {
-            found(Kind::AppliedTwice, op, Some(by));
+            report(Kind::AppliedTwice, op, Some(by));
         }
     }
 }

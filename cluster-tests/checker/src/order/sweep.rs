@@ -1,8 +1,9 @@
-//! One pass over a key's operations by time: to each its best predecessor among those that had returned before.
+//! A sweep over a key's operations in time order that finds each one's highest-ranked real-time predecessor.
 
 use crate::history::Operation;
 
-/// Calls `visit` with each of `now` and the largest of `before`, by `rank`, that had returned when it was called.
+/// Calls `visit` with each operation in `now` and the highest-ranked operation in `before` that had returned
+/// before it was called.
 pub(super) fn largest_before<'a>(
     before: &[&'a Operation],
     now: &[&'a Operation],

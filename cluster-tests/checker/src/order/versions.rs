@@ -1,20 +1,20 @@
-//! A version stands for one value and one write for ever, and versions grow in real time.
+//! Version checks: a version identifies exactly one value and one write, and versions increase in real time.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::sweep::largest_before;
-use super::{Found, Kind, is_local, says_absent, version};
+use super::{Reporter, Kind, is_local, observes_absent, version};
 use crate::history::{Expect, Input, Operation, Output};
 
-pub(super) fn check<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
-    one_value_per_version(operations, found);
-    one_write_per_version(operations, found);
-    versions_grow(operations, found);
-    absent_is_gone(operations, found);
-    absent_since_then(operations, found);
+pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
+    one_value_per_version(operations, report);
+    one_write_per_version(operations, report);
+    versions_are_monotonic(operations, report);
+    no_resurrection(operations, report);
+    absent_since_holds(operations, report);
 }
 
-fn one_value_per_version<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+fn one_value_per_version<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut values: HashMap<u64, (&str, &Operation)> = HashMap::new();
     for op in operations {
         let (version, value) = match &op.output {
@@ -25,41 +25,42 @@ fn one_value_per_version<'a>(operations: &[&'a Operation], found: &mut impl Foun
         let (Some(version), Some(value)) = (version, value) else { continue };
         let (first, by) = *values.entry(version).or_insert((value, op));
         if first != value {
-            found(Kind::VersionReused, op, Some(by));
+            report(Kind::VersionReused, op, Some(by));
         }
     }
 }
 
-fn one_write_per_version<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+fn one_write_per_version<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut writes: HashMap<u64, &Operation> = HashMap::new();
     for op in operations {
         let Some(Output::Written { version: Some(version), .. }) = op.output else { continue };
         if let Some(by) = writes.insert(version, op) {
-            found(Kind::VersionReused, op, Some(by));
+            report(Kind::VersionReused, op, Some(by));
         }
     }
 }
 
-/// An operation called after another returned tells no smaller version; a write tells a larger one.
-fn versions_grow<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
-    let tells = |op: &&&Operation| !is_local(op) && version(op).is_some();
-    let told: Vec<&Operation> = operations.iter().filter(tells).copied().collect();
+/// An operation called after another returned must not report a smaller version, and a write must report a
+/// larger one.
+fn versions_are_monotonic<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
+    let has_version = |op: &&&Operation| !is_local(op) && version(op).is_some();
+    let versioned: Vec<&Operation> = operations.iter().filter(has_version).copied().collect();
     let rank = |op: &Operation| version(op).unwrap_or_default();
     largest_before(
-        &told,
-        &told,
+        &versioned,
+        &versioned,
         |op| op.call_ns,
         rank,
         |op, largest| {
-            if let Some(kind) = misfit(op, largest) {
-                found(kind, op, Some(largest));
+            if let Some(kind) = order_violation(op, largest) {
+                report(kind, op, Some(largest));
             }
         },
     );
 }
 
-/// What is wrong with `op`, which began after `before` had ended.
-fn misfit(op: &Operation, before: &Operation) -> Option<Kind> {
+/// The violation, if any, shown by `op`, which was called after `before` returned.
+fn order_violation(op: &Operation, before: &Operation) -> Option<Kind> {
     let (now, old) = (version(op)?, version(before)?);
     match (&op.output, &before.output) {
         (Some(Output::Written { .. }), _) => (now <= old).then_some(Kind::VersionOrder),
@@ -71,38 +72,39 @@ fn misfit(op: &Operation, before: &Operation) -> Option<Kind> {
     }
 }
 
-/// What was absent after it had been there, by expiry above all, is not there again with the same version.
-fn absent_is_gone<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
-    let mut there_ns: HashMap<u64, u64> = HashMap::new();
+/// A key that was observed present and then absent (typically by expiry) must not reappear with the same
+/// version.
+fn no_resurrection<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
+    let mut first_seen_ns: HashMap<u64, u64> = HashMap::new();
     for op in operations {
-        let Some(version) = seen(op) else { continue };
-        let since = there_ns.entry(version).or_insert(op.return_ns);
+        let Some(version) = present_version(op) else { continue };
+        let since = first_seen_ns.entry(version).or_insert(op.return_ns);
         *since = op.return_ns.min(*since);
     }
-    let absent: Vec<&Operation> = operations.iter().filter(|op| says_absent(op)).copied().collect();
+    let absent: Vec<&Operation> = operations.iter().filter(|op| observes_absent(op)).copied().collect();
     let seen_again: Vec<&Operation> = operations
         .iter()
         .filter(|op| !is_local(op) && matches!(op.output, Some(Output::Read(_) | Output::Mismatch { .. })))
         .filter(|op| version(op).is_some())
         .copied()
         .collect();
-    // The absence that was asked for last says most.
+    // The absence with the latest call time is the strongest evidence.
     largest_before(
         &absent,
         &seen_again,
         |op| op.call_ns,
         |op| op.call_ns,
         |op, absent| {
-            let since = version(op).and_then(|version| there_ns.get(&version));
+            let since = version(op).and_then(|version| first_seen_ns.get(&version));
             if since.is_some_and(|since| *since < absent.call_ns) {
-                found(Kind::Resurrected, op, Some(absent));
+                report(Kind::Resurrected, op, Some(absent));
             }
         },
     );
 }
 
-/// A write that asked for the key to be absent since a version is the first one after that.
-fn absent_since_then<'a>(operations: &[&'a Operation], found: &mut impl Found<'a>) {
+/// A write conditional on the key being absent since a version must be the first write after that version.
+fn absent_since_holds<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let written = |op: &&'a Operation| match op.output {
         Some(Output::Written { version, .. }) => Some((version?, *op)),
         _ => None,
@@ -111,13 +113,13 @@ fn absent_since_then<'a>(operations: &[&'a Operation], found: &mut impl Found<'a
     for (&version, op) in &writes {
         let Input::Cas { expect: Expect::AbsentSince(since), .. } = op.input else { continue };
         if let Some((_, between)) = writes.range(since + 1..version.max(since + 1)).next() {
-            found(Kind::NotLinearizable, op, Some(between));
+            report(Kind::NotLinearizable, op, Some(between));
         }
     }
 }
 
-/// The version that was there when the operation returned, as it tells.
-fn seen(op: &Operation) -> Option<u64> {
+/// The version of the existing key, as reported by the operation.
+fn present_version(op: &Operation) -> Option<u64> {
     match op.output {
         Some(Output::Deleted { .. }) => None,
         _ => version(op),

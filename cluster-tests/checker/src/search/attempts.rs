@@ -1,35 +1,35 @@
-//! Which attempts a search makes: short ones first.
+//! The restart strategy of the linearizability search: short attempts first.
 //!
-//! A wrong guess about operations of unknown outcome may show only much later, and then all that came between is
-//! tried in every order before it is taken back. So an attempt that takes long is given up and another begun, with
-//! other bounds; as solvers of other hard problems restart (Gomes, Selman and Kautz, 1998). What they conclude is
-//! certain all the same: one that was given up concludes nothing.
+//! A wrong guess about an operation with unknown outcome may only show much later, and everything in between
+//! is tried in every order before the guess is undone. A long attempt is therefore abandoned and restarted
+//! with other limits, as in solvers for other hard problems (Gomes, Selman and Kautz, 1998). The result is
+//! still exact, because an abandoned attempt concludes nothing.
 
-use super::{Ended, Search};
+use super::{AttemptResult, Search};
 use crate::model::Model;
 
-/// How many operations of unknown outcome may take effect in a row, in one attempt after the other.
+/// The limit on consecutive operations with unknown outcome, for successive attempts.
 const RUNS_MAX: [usize; 3] = [1, 2, 3];
 
-/// Of the steps left, each of these attempts has one in so many, in one round after the other. What is left after them
-/// goes to an attempt without a bound on runs.
-const SHARES: [u64; 3] = [1000, 100, 10];
+/// For successive rounds, the divisor of the remaining steps that gives each attempt's budget. The steps left
+/// after them go to an attempt without a run limit.
+const BUDGET_DIVISORS: [u64; 3] = [1000, 100, 10];
 
 impl<M: Model> Search<'_, M> {
-    /// One attempt after the other, until one is conclusive. A single one where no outcome is unknown: there is nothing to
-    /// bound then.
-    pub(super) fn attempts(&mut self) -> Ended {
+    /// Runs attempts until one is conclusive. Without unknown outcomes there is nothing to limit, so one
+    /// attempt is enough.
+    pub(super) fn attempts(&mut self) -> AttemptResult {
         let mut exhausted = if self.unknown.count() == 0 { usize::MAX } else { 0 };
-        for (share, run_max) in SHARES.into_iter().flat_map(|share| RUNS_MAX.map(|run_max| (share, run_max)))
+        for (share, run_max) in BUDGET_DIVISORS.into_iter().flat_map(|share| RUNS_MAX.map(|run_max| (share, run_max)))
         {
             if run_max <= exhausted {
                 continue;
             }
             match self.attempt(run_max, self.steps_left / share) {
-                Ended::Found => return Ended::Found,
-                Ended::Exhausted if !self.cut => return Ended::Exhausted,
-                Ended::Exhausted => exhausted = run_max,
-                Ended::OutOfSteps => {}
+                AttemptResult::Found => return AttemptResult::Found,
+                AttemptResult::Exhausted if !self.pruned => return AttemptResult::Exhausted,
+                AttemptResult::Exhausted => exhausted = run_max,
+                AttemptResult::OutOfSteps => {}
             }
         }
         self.attempt(usize::MAX, self.steps_left)

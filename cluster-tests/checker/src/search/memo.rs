@@ -1,13 +1,12 @@
-//! What the search has reached before: sets of placed operations, each with the state it led to.
+//! Memoisation for the search: the visited sets of linearized operations, each with its resulting state.
 //!
-//! Of the operations that certainly took effect, the set counts together with the state; kept as a fingerprint of
-//! 128 bits, as TLC keeps the states of a model (Lamport, "Specifying Systems", 14.3.3): ten million of them collide
-//! with a chance below 10⁻²⁴. A set's fingerprint is the exclusive or of its members' numbers (Zobrist, 1970), so
-//! that it changes with one operation and not with all.
+//! The set of known operations and the state are stored as one 128-bit fingerprint, as in TLC (Lamport,
+//! "Specifying Systems", 14.3.3). Among ten million fingerprints the collision probability is below 10⁻²⁴. A
+//! set's fingerprint is the XOR of its members' keys (Zobrist, 1970), so it can be updated incrementally.
 //!
-//! Of the operations of unknown outcome fewer are better, as those not placed may still take effect or not: where
-//! the same was reached with some of them only, whatever can follow can follow from there. So their sets are kept
-//! whole, and compared by inclusion.
+//! For operations with unknown outcome, fewer is better, since the remaining ones may still take effect or
+//! not. If a configuration was reached with a subset of them, that visit covers every continuation. These
+//! sets are therefore stored in full and compared by inclusion.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
@@ -18,50 +17,50 @@ const NONE: usize = usize::MAX;
 /// The sets and states reached in this attempt.
 #[derive(Debug, Default)]
 pub(super) struct Memo {
-    /// Exclusive or of the numbers of the known operations that are placed.
+    /// XOR of the Zobrist keys of the linearized known operations.
     known: u128,
-    /// The unknown operations that are placed, by their places in the list: one bit each.
+    /// Bitmap of the linearized unknown operations, by list index.
     unknown: Box<[u64]>,
-    /// By known operations and state: the way reached last.
-    last: HashMap<u128, usize, BuildHasherDefault<Folded>>,
-    ways: Vec<Way>,
-    /// The unknown operations of every way, as many words each as there are in `unknown`.
+    /// The index of the most recent visit, by fingerprint of known operations and state.
+    last: HashMap<u128, usize, BuildHasherDefault<FingerprintHasher>>,
+    visits: Vec<Visit>,
+    /// The bitmaps of all visits, concatenated. Each is as long as `unknown`.
     sets: Vec<u64>,
 }
 
-/// One way in which known operations and a state were reached.
+/// One visit to a combination of known operations and state.
 #[derive(Debug)]
-struct Way {
-    /// Unknown operations in a row at its end.
+struct Visit {
+    /// The number of consecutive unknown operations at the end of the path.
     run: usize,
-    /// The way reached before it, or `NONE`.
+    /// The previous visit with the same fingerprint, or `NONE`.
     before: usize,
 }
 
-/// An operation, as it is remembered.
+/// Identifies an operation in the memo.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Member {
-    /// Its interval.
+    /// The index of the operation's interval.
     Known(usize),
-    /// Its place in the list of unknown operations, from 0.
+    /// The zero-based index in the list of unknown operations.
     Unknown(usize),
 }
 
 impl Memo {
-    /// A memory of nothing, for so many unknown operations.
+    /// An empty memo for a history with `unknown` operations of unknown outcome.
     pub(super) fn new(unknown: usize) -> Self {
         Self { unknown: vec![0; unknown.div_ceil(64)].into(), ..Self::default() }
     }
 
-    /// Forgets everything; for when nothing is placed.
+    /// Forgets all visits. No operation may be linearized at this point.
     pub(super) fn clear(&mut self) {
         self.last.clear();
-        self.ways.clear();
+        self.visits.clear();
         self.sets.clear();
     }
 
-    /// Adds an operation to the set that is placed; `false` and nothing added if that was reached before with this
-    /// state, with no longer a run and with no unknown operation that is not in it.
+    /// Adds an operation to the linearized set. Returns `false` and adds nothing if the same known operations
+    /// and state were already visited with a subset of the unknown operations and a run that was no longer.
     pub(super) fn add(&mut self, member: Member, state: &impl Hash, run: usize) -> bool {
         self.toggle(member);
         let reached = self.known ^ fingerprint(state);
@@ -70,41 +69,41 @@ impl Memo {
             self.toggle(member);
             return false;
         }
-        self.last.insert(reached, self.ways.len());
-        self.ways.push(Way { run, before });
+        self.last.insert(reached, self.visits.len());
+        self.visits.push(Visit { run, before });
         self.sets.extend_from_slice(&self.unknown);
         true
     }
 
-    /// Takes an operation out of the set that is placed.
+    /// Removes an operation from the linearized set.
     pub(super) fn remove(&mut self, member: Member) {
         self.toggle(member);
     }
 
     fn toggle(&mut self, member: Member) {
         match member {
-            Member::Known(interval) => self.known ^= number(interval),
-            Member::Unknown(place) => self.unknown[place / 64] ^= 1 << (place % 64),
+            Member::Known(interval) => self.known ^= zobrist_key(interval),
+            Member::Unknown(index) => self.unknown[index / 64] ^= 1 << (index % 64),
         }
     }
 
-    /// Whether this way, or one reached before it, needed no more than what is placed now.
-    fn covers(&self, mut way: usize, run: usize) -> bool {
+    /// Whether this visit or an earlier one in its chain subsumes the current configuration.
+    fn covers(&self, mut visit: usize, run: usize) -> bool {
         let words = self.unknown.len();
-        while way != NONE {
-            let set = &self.sets[way * words..(way + 1) * words];
+        while visit != NONE {
+            let set = &self.sets[visit * words..(visit + 1) * words];
             let within = set.iter().zip(&self.unknown).all(|(then, now)| then & !now == 0);
-            if within && self.ways[way].run <= run {
+            if within && self.visits[visit].run <= run {
                 return true;
             }
-            way = self.ways[way].before;
+            visit = self.visits[visit].before;
         }
         false
     }
 }
 
-/// A random-looking number for each interval.
-fn number(interval: usize) -> u128 {
+/// A pseudo-random key for each interval.
+fn zobrist_key(interval: usize) -> u128 {
     let wide = interval as u64 * 2;
     u128::from(split_mix(wide)) << 64 | u128::from(split_mix(wide + 1))
 }
@@ -117,20 +116,20 @@ fn split_mix(n: u64) -> u64 {
     z ^ z >> 31
 }
 
-fn fingerprint(what: &impl Hash) -> u128 {
+fn fingerprint(value: &impl Hash) -> u128 {
     let mut hasher = DefaultHasher::new();
-    what.hash(&mut hasher);
+    value.hash(&mut hasher);
     let high = hasher.finish();
     hasher.write_u8(0);
-    what.hash(&mut hasher);
+    value.hash(&mut hasher);
     u128::from(high) << 64 | u128::from(hasher.finish())
 }
 
-/// The hash of a fingerprint is a part of it.
+/// A hasher that uses the low bits of a fingerprint as its hash.
 #[derive(Debug, Default)]
-struct Folded(u64);
+struct FingerprintHasher(u64);
 
-impl Hasher for Folded {
+impl Hasher for FingerprintHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_is_known_again_whatever_its_order_and_only_with_its_state() {
+    fn memo_matches_same_set_and_state_in_any_order() {
         let mut memo = Memo::new(0);
         assert!(memo.add(Known(1), &"a", 0) && memo.add(Known(2), &"b", 0));
         memo.remove(Known(1));
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_with_fewer_unknown_operations_is_not_searched_with_more() {
+    fn superset_of_unknown_operations_is_pruned() {
         let mut memo = Memo::new(70);
         assert!(memo.add(Unknown(69), &"a", 0) && memo.add(Known(1), &"b", 0));
         memo.remove(Known(1));
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_with_a_shorter_run_is_not_searched_with_a_longer_one() {
+    fn longer_run_is_pruned() {
         let mut memo = Memo::new(0);
         assert!(memo.add(Known(1), &"a", 1));
         memo.remove(Known(1));

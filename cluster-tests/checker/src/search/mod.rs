@@ -1,20 +1,20 @@
-//! The search for a linearization: Wing and Gong's algorithm with Lowe's memoisation.
+//! The linearizability search: Wing and Gong's algorithm with Lowe's memoisation.
 //!
-//! As Porcupine does it (`checker.go`; Lowe, "Testing for linearizability", 2017): calls and returns stand in
-//! time order in a doubly linked list. The search walks from the head, tries each call as the next to take
-//! effect, lifts it out with its return on success, and goes back when it meets the return of an operation that
-//! has not taken effect. What was reached before is not searched twice.
+//! As in Porcupine (`checker.go`; Lowe, "Testing for linearizability", 2017), calls and returns are kept in
+//! time order in a doubly linked list. The search walks from the head and tries each call as the next to take
+//! effect. On success it lifts the call and its return out of the list. It backtracks when it reaches the
+//! return of an operation that has not taken effect. Configurations already visited are skipped.
 //!
-//! Operations of unknown outcome have a call and no return, and need not take effect for the search to end. Each
-//! of them doubles the orders there are, so they stand in a list of their own and are tried
-//! - last: only where no operation that certainly took effect can be next;
-//! - the latest call first, as most take effect soon or never, but in the order of their calls among those that do
-//!   the same;
-//! - a few in a row at first (`attempts`), without bound in the end;
-//! - not at all where they change nothing, or nothing for the operation after them, or where the same was reached
-//!   with fewer of them (`memo`).
+//! Operations with unknown outcome have a call but no return, and need not take effect at all. Each one
+//! doubles the number of orders, so they are kept in a separate list and are tried:
+//! - last, only when no operation that certainly took effect can be next;
+//! - latest call first, since most take effect soon or never, but in call order among equivalent operations;
+//! - at first only a few in a row (`attempts`), and finally without a limit;
+//! - not at all if they leave the state unchanged, make no difference to the next operation, or lead to a
+//!   configuration already reached with fewer of them (`memo`).
 //!
-//! None of this loses a linearization: whatever can follow can also follow without what is left out.
+//! This pruning never loses a linearization: any continuation is also possible without the skipped
+//! operations.
 
 mod attempts;
 mod memo;
@@ -23,47 +23,47 @@ mod unknown;
 
 use self::memo::{Member, Memo};
 use self::time_line::{HEAD, TimeLine, known_list};
-use self::unknown::Unknown;
+use self::unknown::UnknownOps;
 use crate::model::{Interval, Model};
 
-/// How a search ended.
+/// The result of a linearizability search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum SearchResult {
     /// There is a linearization.
     Linearizable,
-    /// There is none.
-    Not(Stuck),
-    /// The bound on steps was reached first.
+    /// No linearization exists.
+    NotLinearizable(Stuck),
+    /// The step limit was reached first.
     Undecided,
 }
 
-/// How far the longest partial linearization came.
+/// The longest partial linearization found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stuck {
-    /// The operations it placed, in order: indices into the intervals.
+    /// The linearized operations, in order, as indices into the intervals.
     pub placed: Vec<usize>,
-    /// The operation that had returned and could not be placed: index into the intervals.
+    /// The index of the operation that had returned but could not be linearized.
     pub blocked: usize,
-    /// The state it stood in, for people.
+    /// The model state at that point, in human-readable form.
     pub state: String,
 }
 
-/// Searches for a linearization, in at most `steps_max` tries of an operation.
-pub fn search<M: Model>(model: &M, intervals: &[Interval<'_, M::Op>], steps_max: u64) -> Answer {
+/// Searches for a linearization, trying at most `steps_max` model steps.
+pub fn search<M: Model>(model: &M, intervals: &[Interval<'_, M::Op>], steps_max: u64) -> SearchResult {
     let operations: Vec<_> = intervals.iter().map(|interval| interval.op).collect();
     let model = model.narrowed(&operations);
     let mut search = Search::new(&model, intervals, steps_max);
     match search.attempts() {
-        Ended::Found => Answer::Linearizable,
-        Ended::OutOfSteps => Answer::Undecided,
-        Ended::Exhausted => search.best.map_or(Answer::Linearizable, |best| {
+        AttemptResult::Found => SearchResult::Linearizable,
+        AttemptResult::OutOfSteps => SearchResult::Undecided,
+        AttemptResult::Exhausted => search.best.map_or(SearchResult::Linearizable, |best| {
             let Best { placed, blocked, state } = best;
-            Answer::Not(Stuck { placed, blocked, state: state.to_string() })
+            SearchResult::NotLinearizable(Stuck { placed, blocked, state: state.to_string() })
         }),
     }
 }
 
-enum Ended {
+enum AttemptResult {
     Found,
     Exhausted,
     OutOfSteps,
@@ -72,20 +72,20 @@ enum Ended {
 /// Where the search looks for the next operation.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
-    /// Which list it is in.
+    /// Whether the cursor is in the list of operations with unknown outcome.
     unknown: bool,
-    /// A node of the known, a number of the unknown.
+    /// A node index in the known list, or a call number in the unknown list.
     at: usize,
-    /// Calls later than this cannot be next: the first return of what is not placed, ns.
+    /// The earliest return among the operations not yet linearized, in ns. Later calls cannot be next.
     until_ns: u64,
 }
 
-/// An operation that was placed, and how to take it back.
+/// A linearized operation, with what is needed to undo it.
 struct Frame<S> {
     cursor: Cursor,
     interval: usize,
     before: S,
-    /// The other state it can lead to, not tried yet.
+    /// The alternative successor state, not yet tried.
     other: Option<S>,
     run: usize,
 }
@@ -100,23 +100,23 @@ struct Search<'a, M: Model> {
     model: &'a M,
     intervals: &'a [Interval<'a, M::Op>],
     known: TimeLine,
-    unknown: Unknown,
+    unknown: UnknownOps,
     is_placed: Vec<bool>,
     memo: Memo,
     state: M::State,
     frames: Vec<Frame<M::State>>,
-    /// Unknown operations placed in a row just now, and most of them allowed.
+    /// The number of consecutive unknown operations just linearized; `run_max` is its limit.
     run: usize,
     run_max: usize,
-    /// Whether that bound left anything out.
-    cut: bool,
+    /// Whether `run_max` pruned any branch.
+    pruned: bool,
     steps_left: u64,
     best: Option<Best<M::State>>,
 }
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, intervals: &'a [Interval<'a, M::Op>], steps_max: u64) -> Self {
-        let unknown = Unknown::of(model, intervals);
+        let unknown = UnknownOps::of(model, intervals);
         let memo = Memo::new(unknown.count());
         Self {
             model,
@@ -129,35 +129,36 @@ impl<'a, M: Model> Search<'a, M> {
             frames: Vec::new(),
             run: 0,
             run_max: 0,
-            cut: false,
+            pruned: false,
             steps_left: steps_max,
             best: None,
         }
     }
 
-    /// Tries every order with at most `run_max` unknown operations in a row, in at most so many of the steps left.
-    fn attempt(&mut self, run_max: usize, steps_max: u64) -> Ended {
-        while self.take_back().is_some() {}
+    /// Tries every order with at most `run_max` consecutive unknown operations, using at most `steps_max` of
+    /// the remaining steps.
+    fn attempt(&mut self, run_max: usize, steps_max: u64) -> AttemptResult {
+        while self.undo().is_some() {}
         self.memo.clear();
-        (self.run_max, self.cut) = (run_max, false);
+        (self.run_max, self.pruned) = (run_max, false);
         let stop = self.steps_left - steps_max;
         let mut cursor = self.first();
         while self.known.returns_left > 0 {
             let Some(candidate) = self.candidate(cursor) else {
-                self.note_stuck();
-                match self.go_back() {
+                self.record_stuck();
+                match self.backtrack() {
                     Some(next) => cursor = next,
-                    None => return Ended::Exhausted,
+                    None => return AttemptResult::Exhausted,
                 }
                 continue;
             };
             if self.steps_left == stop {
-                return Ended::OutOfSteps;
+                return AttemptResult::OutOfSteps;
             }
             self.steps_left -= 1;
-            cursor = if self.place(candidate) { self.first() } else { self.next(candidate) };
+            cursor = if self.try_linearize(candidate) { self.first() } else { self.next(candidate) };
         }
-        Ended::Found
+        AttemptResult::Found
     }
 
     fn first(&self) -> Cursor {
@@ -169,7 +170,7 @@ impl<'a, M: Model> Search<'a, M> {
         Cursor { unknown, at, until_ns }
     }
 
-    /// The first call at the cursor or behind it that can be next.
+    /// The first call at or after the cursor that can be linearized next.
     fn candidate(&mut self, mut cursor: Cursor) -> Option<Cursor> {
         if !cursor.unknown {
             let node = self.known.nodes[cursor.at];
@@ -183,14 +184,14 @@ impl<'a, M: Model> Search<'a, M> {
             cursor.at -= 1;
         }
         if cursor.at > 0 && self.run >= self.run_max {
-            self.cut = true;
+            self.pruned = true;
             return None;
         }
         (cursor.at > 0).then_some(cursor)
     }
 
-    /// Lets the call at the cursor take effect next; `false` if it cannot, or that was searched before.
-    fn place(&mut self, cursor: Cursor) -> bool {
+    /// Linearizes the call at the cursor. Returns `false` if that is impossible or was already explored.
+    fn try_linearize(&mut self, cursor: Cursor) -> bool {
         let interval = self.interval_at(cursor);
         if self.unknown.twin(interval).is_some_and(|twin| !self.is_placed[twin]) {
             return false;
@@ -208,10 +209,11 @@ impl<'a, M: Model> Search<'a, M> {
         if unknown { self.unknown.interval(at) } else { self.known.nodes[at].interval }
     }
 
-    /// Goes on with the call at the cursor placed and this state after it.
+    /// Descends with the call at the cursor linearized and `state` as its result. Returns `false` if the
+    /// branch is pruned.
     fn enter(&mut self, cursor: Cursor, state: M::State, other: Option<&M::State>) -> bool {
         let interval = self.interval_at(cursor);
-        if cursor.unknown && state == self.state || self.last_was_needless(interval, &state) {
+        if cursor.unknown && state == self.state || self.last_was_redundant(interval, &state) {
             return false;
         }
         let run = if cursor.unknown { self.run + 1 } else { 0 };
@@ -229,8 +231,9 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    /// Whether the call placed last has no return, and placing `interval` without it leads to the same state.
-    fn last_was_needless(&self, interval: usize, state: &M::State) -> bool {
+    /// Whether the last linearized call has an unknown outcome, and `interval` leads to the same state
+    /// without it.
+    fn last_was_redundant(&self, interval: usize, state: &M::State) -> bool {
         let Some(last) = self.frames.last().filter(|last| last.cursor.unknown) else { return false };
         if self.unknown.twin(interval) == Some(last.interval) {
             return false;
@@ -239,14 +242,15 @@ impl<'a, M: Model> Search<'a, M> {
         without.iter().flatten().any(|other| other == state)
     }
 
-    /// Takes back the call placed last and goes on behind it; where to go on, `None` if none is placed.
-    fn go_back(&mut self) -> Option<Cursor> {
-        let Frame { cursor, other, .. } = self.take_back()?;
+    /// Undoes the last linearized call and returns the cursor to continue from, or `None` if there is nothing
+    /// to undo.
+    fn backtrack(&mut self) -> Option<Cursor> {
+        let Frame { cursor, other, .. } = self.undo()?;
         let entered = other.is_some_and(|other| self.enter(cursor, other, None));
         Some(if entered { self.first() } else { self.next(cursor) })
     }
 
-    fn take_back(&mut self) -> Option<Frame<M::State>> {
+    fn undo(&mut self) -> Option<Frame<M::State>> {
         let mut frame = self.frames.pop()?;
         let Frame { cursor, interval, run, .. } = frame;
         std::mem::swap(&mut self.state, &mut frame.before);
@@ -259,7 +263,7 @@ impl<'a, M: Model> Search<'a, M> {
         Some(frame)
     }
 
-    fn note_stuck(&mut self) {
+    fn record_stuck(&mut self) {
         let count = self.frames.len();
         if self.best.as_ref().is_none_or(|best| count > best.placed.len()) {
             let placed = self.frames.iter().map(|frame| frame.interval).collect();
@@ -269,7 +273,7 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// The call at the cursor, as it is remembered.
+/// The memo's identifier for the call at the cursor.
 fn member(cursor: Cursor, interval: usize) -> Member {
     if cursor.unknown { Member::Unknown(cursor.at - 1) } else { Member::Known(interval) }
 }

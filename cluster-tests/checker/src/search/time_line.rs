@@ -1,19 +1,19 @@
-//! Calls and returns in time order, in doubly linked lists from which they are lifted and put back in constant
-//! time ("dancing links").
+//! Calls and returns in time order, in a doubly linked list with constant-time removal and reinsertion
+//! ("dancing links").
 
 use crate::model::Interval;
 
-/// The node before the first; also the end of each list, which is a ring.
+/// The sentinel node of the circular list.
 pub(super) const HEAD: usize = 0;
 
-/// A ring of nodes.
+/// A circular doubly linked list of node indices.
 #[derive(Debug)]
 pub(super) struct List {
     links: Vec<(usize, usize)>,
 }
 
 impl List {
-    /// Of so many nodes, the head among them.
+    /// A list of `count` nodes, including the sentinel.
     fn of(count: usize) -> Self {
         let links = (0..count).map(|at| ((at + count - 1) % count, (at + 1) % count)).collect();
         Self { links }
@@ -43,15 +43,15 @@ pub(super) struct Node {
     pub(super) interval: usize,
     pub(super) is_call: bool,
     pub(super) at_ns: u64,
-    /// The node of its return, for a call.
+    /// For a call, the node of its return.
     returned: usize,
 }
 
-/// The operations that certainly took effect: their calls and returns.
+/// The calls and returns of the operations that certainly took effect.
 #[derive(Debug)]
 pub(super) struct TimeLine {
     pub(super) list: List,
-    /// By their places in the list; the head's is not used.
+    /// Indexed like the list. The sentinel's entry is unused.
     pub(super) nodes: Vec<Node>,
     pub(super) returns_left: usize,
 }
@@ -64,14 +64,14 @@ impl TimeLine {
         self.returns_left -= 1;
     }
 
-    /// Puts back what was lifted last.
+    /// Reinserts the most recently lifted call and its return.
     pub(super) fn unlift(&mut self, call: usize) {
         self.list.relink(self.nodes[call].returned);
         self.list.relink(call);
         self.returns_left += 1;
     }
 
-    /// The interval that returns first of those left; there must be one.
+    /// The remaining interval that returns first. There must be one.
     pub(super) fn first_return(&self) -> usize {
         let mut at = self.list.next(HEAD);
         while self.nodes[at].is_call {
@@ -81,7 +81,7 @@ impl TimeLine {
     }
 }
 
-/// Calls and returns by time. Of equal times calls come first, so that operations that only touch count as
+/// Sorts calls and returns by time. On ties calls come first, so operations that merely touch count as
 /// concurrent.
 pub(super) fn known_list<Op>(intervals: &[Interval<'_, Op>]) -> TimeLine {
     let mut events = Vec::with_capacity(intervals.len() * 2);

@@ -1,12 +1,12 @@
-//! The operations of unknown outcome: a call each, and no return.
+//! The search's list of operations with unknown outcome, which have a call but no return.
 
 use crate::model::{Interval, Model};
 
-/// Their calls, by time, numbered from 1; 0 stands before the first.
+/// The calls in time order, numbered from 1. The number 0 means "before the first".
 #[derive(Debug)]
-pub(super) struct Unknown {
+pub(super) struct UnknownOps {
     calls: Vec<Call>,
-    /// Of each interval: the unknown one before it that does the same.
+    /// For each interval, the previous equivalent operation with unknown outcome.
     twins: Vec<Option<usize>>,
 }
 
@@ -16,7 +16,7 @@ struct Call {
     interval: usize,
 }
 
-impl Unknown {
+impl UnknownOps {
     pub(super) fn of<M: Model>(model: &M, intervals: &[Interval<'_, M::Op>]) -> Self {
         let call = |(interval, of): (usize, &Interval<'_, _>)| {
             of.return_ns.is_none().then_some(Call { at_ns: of.call_ns, interval })
@@ -31,7 +31,7 @@ impl Unknown {
         self.calls.len()
     }
 
-    /// The last call that is no later than this, ns; 0 if there is none.
+    /// The number of the last call at or before `until_ns`, or 0 if there is none.
     pub(super) fn called_until(&self, until_ns: u64) -> usize {
         self.calls.partition_point(|call| call.at_ns <= until_ns)
     }
@@ -41,7 +41,7 @@ impl Unknown {
         self.calls[number - 1].interval
     }
 
-    /// The last interval before this one that does the same, if this and that are of unknown outcome.
+    /// The previous equivalent interval, if both have an unknown outcome.
     pub(super) fn twin(&self, interval: usize) -> Option<usize> {
         self.twins[interval]
     }
@@ -51,7 +51,7 @@ fn twins<M: Model>(model: &M, intervals: &[Interval<'_, M::Op>], calls: &[Call])
     let mut twins = vec![None; intervals.len()];
     let mut kinds: Vec<usize> = Vec::new();
     for Call { interval, .. } in calls {
-        match kinds.iter_mut().find(|last| model.alike(intervals[**last].op, intervals[*interval].op)) {
+        match kinds.iter_mut().find(|last| model.equivalent(intervals[**last].op, intervals[*interval].op)) {
             Some(last) => twins[*interval] = Some(std::mem::replace(last, *interval)),
             None => kinds.push(*interval),
         }

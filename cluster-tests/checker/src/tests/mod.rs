@@ -1,4 +1,4 @@
-//! The checker accepts what is right and refuses what is wrong, each fault by its kind.
+//! Tests that the checker accepts valid histories and rejects invalid ones with the right kind of violation.
 
 mod deadlines;
 
@@ -12,28 +12,28 @@ fn accepted(history: &[Operation]) {
     assert!(verdict.is_ok(), "{verdict}");
 }
 
-/// Refused by the cheap check named, and by the search as well.
+/// Asserts that both the named cheap check and the search reject the history.
 #[track_caller]
-fn refused(kind: Kind, history: &[Operation]) {
+fn rejected(kind: Kind, history: &[Operation]) {
     let kinds: Vec<Kind> = check(history).violations.iter().map(|v| v.kind).collect();
     assert!(kinds.contains(&kind), "{kinds:?}");
     assert!(kinds.contains(&Kind::NotLinearizable), "{kinds:?}");
 }
 
-/// Refused by the search, though no cheap check sees anything.
+/// Asserts that the search rejects the history although no cheap check does.
 #[track_caller]
-fn refused_by_search_alone(history: &[Operation]) {
+fn rejected_by_search_only(history: &[Operation]) {
     let kinds: Vec<Kind> = check(history).violations.iter().map(|v| v.kind).collect();
     assert_eq!(kinds, [Kind::NotLinearizable]);
 }
 
 #[test]
-fn nothing_is_right() {
+fn empty_history_is_valid() {
     accepted(&[]);
 }
 
 #[test]
-fn one_after_the_other() {
+fn sequential_history_is_valid() {
     accepted(&[read(0, 1, None), set(2, 3, "a", 1), read(4, 5, Some(("a", 1))), delete(6, 7, true, 2)]);
 }
 
@@ -53,75 +53,75 @@ fn concurrent_reads_may_see_old_and_new() {
 fn new_then_old_is_stale_even_while_the_write_runs() {
     let history =
         [set(0, 1, "a", 1), set(2, 20, "b", 5), read(3, 4, Some(("b", 5))), read(5, 6, Some(("a", 1)))];
-    refused(Kind::StaleRead, &history);
+    rejected(Kind::StaleRead, &history);
 }
 
 #[test]
 fn stale_read() {
-    refused(Kind::StaleRead, &[set(0, 1, "a", 1), set(2, 3, "b", 2), read(4, 5, Some(("a", 1)))]);
+    rejected(Kind::StaleRead, &[set(0, 1, "a", 1), set(2, 3, "b", 2), read(4, 5, Some(("a", 1)))]);
 }
 
 #[test]
 fn stale_read_of_nothing_is_a_lost_write() {
-    refused(Kind::LostWrite, &[set(0, 1, "a", 1), read(2, 3, None)]);
+    rejected(Kind::LostWrite, &[set(0, 1, "a", 1), read(2, 3, None)]);
 }
 
 #[test]
-fn lost_write_under_a_later_one() {
-    // "b" was acknowledged between, yet the compare-and-set against "a" succeeds.
+fn lost_write_is_detected_by_later_cas() {
+    // "b" was acknowledged in between, yet the compare-and-set against "a" succeeds.
     let history = [set(0, 1, "a", 1), set(2, 3, "b", 2), cas(4, 5, 1, "c", written(3))];
-    refused_by_search_alone(&history);
+    rejected_by_search_only(&history);
 }
 
 #[test]
-fn failed_write_that_appears() {
+fn visible_failed_write_is_rejected() {
     let history = [set(0, 1, "a", 1), set_failed(2, 3, "b"), read(4, 5, Some(("b", 2)))];
-    refused(Kind::FailedWriteVisible, &history);
+    rejected(Kind::FailedWriteVisible, &history);
 }
 
 #[test]
-fn failed_write_that_does_not_appear() {
+fn invisible_failed_write_is_accepted() {
     accepted(&[set(0, 1, "a", 1), set_failed(2, 3, "b"), read(4, 5, Some(("a", 1)))]);
 }
 
 #[test]
-fn refused_condition_that_appears() {
+fn visible_failed_cas_is_rejected() {
     let mismatch = Output::Mismatch { current: Some(1) };
     let history = [set(0, 1, "a", 1), cas(2, 3, 9, "b", mismatch), read(4, 5, Some(("b", 2)))];
-    refused(Kind::FailedWriteVisible, &history);
+    rejected(Kind::FailedWriteVisible, &history);
 }
 
 #[test]
 fn phantom_value() {
-    refused(Kind::Phantom, &[set(0, 1, "a", 1), read(2, 3, Some(("z", 2)))]);
+    rejected(Kind::Phantom, &[set(0, 1, "a", 1), read(2, 3, Some(("z", 2)))]);
 }
 
 #[test]
 fn read_from_the_future() {
-    refused(Kind::Phantom, &[read(0, 1, Some(("a", 1))), set(2, 3, "a", 1)]);
+    rejected(Kind::Phantom, &[read(0, 1, Some(("a", 1))), set(2, 3, "a", 1)]);
 }
 
 #[test]
 fn resurrected_delete() {
     let history = [set(0, 1, "a", 1), delete(2, 3, true, 2), read(4, 5, Some(("a", 1)))];
-    refused(Kind::Resurrected, &history);
+    rejected(Kind::Resurrected, &history);
 }
 
 #[test]
-fn delete_of_nothing_that_says_it_deleted() {
-    refused_by_search_alone(&[delete(0, 1, true, 1)]);
+fn successful_delete_of_absent_key_is_rejected() {
+    rejected_by_search_only(&[delete(0, 1, true, 1)]);
 }
 
 #[test]
-fn version_must_grow_over_a_delete() {
+fn version_must_increase_across_a_delete() {
     let history = [set(0, 1, "a", 5), delete(2, 3, true, 6), set(4, 5, "b", 2)];
-    refused(Kind::VersionOrder, &history);
+    rejected(Kind::VersionOrder, &history);
 }
 
 #[test]
-fn version_stands_for_one_value() {
+fn version_identifies_one_value() {
     let history = [set(0, 9, "a", 5), set(1, 8, "b", 5)];
-    refused(Kind::VersionReused, &history);
+    rejected(Kind::VersionReused, &history);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn unknown_write_happens_once() {
         set(12, 13, "c", 3),
         read(14, 15, Some(("b", 4))),
     ];
-    refused(Kind::AppliedTwice, &history);
+    rejected(Kind::AppliedTwice, &history);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn unknown_delete_explains_a_miss() {
 
 #[test]
 fn unknown_write_cannot_precede_its_call() {
-    refused(Kind::Phantom, &[read(0, 1, Some(("b", 1))), set_unknown(2, "b")]);
+    rejected(Kind::Phantom, &[read(0, 1, Some(("b", 1))), set_unknown(2, "b")]);
 }
 
 #[test]
@@ -172,13 +172,13 @@ fn cas_succeeds_on_its_version_and_fails_on_others() {
 #[test]
 fn two_cas_on_one_version_cannot_both_succeed() {
     let history = [set(0, 1, "a", 1), cas(2, 9, 1, "b", written(2)), cas(2, 9, 1, "c", written(3))];
-    refused_by_search_alone(&history);
+    rejected_by_search_only(&history);
 }
 
 #[test]
-fn cas_refused_though_it_held() {
+fn cas_mismatch_despite_matching_version_is_rejected() {
     let mismatch = Output::Mismatch { current: None };
-    refused_by_search_alone(&[set(0, 1, "a", 1), cas(2, 3, 1, "b", mismatch)]);
+    rejected_by_search_only(&[set(0, 1, "a", 1), cas(2, 3, 1, "b", mismatch)]);
 }
 
 #[test]
@@ -194,21 +194,21 @@ fn incr_counts_every_time() {
 
 #[test]
 fn incr_applied_twice() {
-    refused(Kind::AppliedTwice, &[incr(0, 1, 1, Some((1, 1))), incr(2, 3, 1, Some((3, 3)))]);
+    rejected(Kind::AppliedTwice, &[incr(0, 1, 1, Some((1, 1))), incr(2, 3, 1, Some((3, 3)))]);
 }
 
 #[test]
 fn unknown_incr_counts_once_or_never() {
     accepted(&[incr(0, 1, 1, None), incr(2, 3, 1, Some((1, 1))), incr(4, 5, 1, Some((3, 3)))]);
-    refused(Kind::AppliedTwice, &[incr(0, 1, 1, None), incr(2, 3, 1, Some((3, 3)))]);
+    rejected(Kind::AppliedTwice, &[incr(0, 1, 1, None), incr(2, 3, 1, Some((3, 3)))]);
 }
 
 #[test]
-fn numbers_are_added_to_and_nothing_else_is() {
+fn incr_succeeds_only_on_numbers() {
     let refused_add = op(2, 3, Input::Incr { by: 1 }, Some(Output::NotANumber), Outcome::Ok);
     accepted(&[set(0, 1, "x", 1), refused_add.clone()]);
-    refused_by_search_alone(&[set(0, 1, "7", 1), refused_add]);
-    refused_by_search_alone(&[set(0, 1, "x", 1), incr(2, 3, 1, Some((1, 2)))]);
+    rejected_by_search_only(&[set(0, 1, "7", 1), refused_add]);
+    rejected_by_search_only(&[set(0, 1, "x", 1), incr(2, 3, 1, Some((1, 2)))]);
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn local_reads_may_be_stale_but_not_go_back() {
 }
 
 #[test]
-fn each_key_is_judged_alone() {
+fn keys_are_checked_independently() {
     let mut other = read(4, 5, None);
     other.key = "other".into();
     accepted(&[set(0, 1, "a", 1), other]);
@@ -235,15 +235,15 @@ fn each_key_is_judged_alone() {
 }
 
 #[test]
-fn bound_on_steps_is_kept() {
+fn step_limit_is_enforced() {
     let history: Vec<Operation> = (0..4).map(|i| set(0, 9, &i.to_string(), i + 1)).collect();
     let intervals: Vec<_> = history.iter().filter_map(interval).collect();
-    assert_eq!(search::search(&Register::default(), &intervals, 3), Answer::Undecided);
+    assert_eq!(search::search(&Register::default(), &intervals, 3), SearchResult::Undecided);
 }
 
-/// Many clients at once on one key, with a lost answer now and then: the search stays near linear.
+/// With many concurrent clients on one key and occasional lost responses, the search stays nearly linear.
 #[test]
-fn long_right_history_is_decided() {
+fn long_valid_history_is_decided() {
     let mut history = Vec::new();
     for round in 0..1000u64 {
         let (start, last) = (round * 100, round * 10 + 4);
@@ -256,5 +256,5 @@ fn long_right_history_is_decided() {
     }
     accepted(&history);
     history.push(read(200_000, 200_001, Some(("998-4", 9984))));
-    refused(Kind::StaleRead, &history);
+    rejected(Kind::StaleRead, &history);
 }

@@ -1,15 +1,15 @@
-//! Where bars stand: a lane for each process, and a column for each event.
+//! The timeline's layout: a lane for each process, and a column for each event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Operation, Outcome};
 
-/// The places of all bars.
+/// The positions of all bars.
 #[derive(Debug)]
 pub(super) struct Lanes {
     /// The processes, one lane each.
     pub(super) processes: Vec<u64>,
-    /// How many different moments there are.
+    /// The number of distinct timestamps.
     pub(super) events: usize,
     /// The bar of each operation.
     pub(super) bars: Vec<Bar>,
@@ -32,7 +32,8 @@ impl Lanes {
         let columns: BTreeMap<u64, usize> = moments.into_iter().zip(0..).collect();
         let bar = |op: &Operation| {
             let from = columns[&op.call_ns];
-            // What may still happen has no end.
+            // An operation with an unknown outcome may take effect at any later time, so its bar extends to
+            // the end.
             let to = if op.outcome == Outcome::Unknown { events } else { columns[&op.return_ns] };
             let lane = processes.binary_search(&op.process).unwrap_or_default();
             Bar { lane, from, to: to.max(from + 1) }

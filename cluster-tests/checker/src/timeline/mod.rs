@@ -1,8 +1,9 @@
-//! A failing history drawn for people: one HTML file, nothing else needed to read it.
+//! Renders a failing history as a self-contained HTML timeline.
 //!
-//! A lane for each process, a bar from each call to its return. The scale is the order of events and not time, so
-//! that what is concurrent is seen and pauses take no room; times stand at the bars. The longest order that the
-//! search found is numbered, and what it could not explain next is marked.
+//! Each process has a lane, and each operation is a bar from its call to its return. The horizontal axis is
+//! the order of events rather than time, so that concurrency is visible and pauses take no space; the times
+//! are listed with the operations. The longest linearization that the search found is numbered, and the
+//! operation that it could not linearize next is marked.
 
 mod lanes;
 #[cfg(test)]
@@ -14,27 +15,28 @@ use self::lanes::Lanes;
 use crate::{Stuck, Violation, describe};
 use crate::history::{Operation, Outcome, Output};
 
-/// Width of the time between two events, px.
+/// The horizontal distance between two events, in px.
 const STEP_PX: usize = 56;
 /// Height of a lane, px.
 const LANE_PX: usize = 40;
-/// Room for the names of lanes, px.
+/// The width of the lane labels, in px.
 const LEFT_PX: usize = 110;
 /// Longest label of a bar, characters.
 const LABEL_CHARS_MAX: usize = 28;
 
-/// What is drawn of one failing key.
+/// The timeline of one failing key.
 #[derive(Debug, Clone)]
 pub struct Drawing {
-    /// What is wrong.
+    /// The violation.
     pub violation: Violation,
-    /// Operations of the key: those that matter.
+    /// The key's operations that are relevant to the violation.
     pub operations: Vec<Operation>,
-    /// Where the search stood, if it was the search that failed: indices into `operations`.
+    /// Where the linearizability search got stuck, if it was the failing check. Its indices refer to
+    /// `operations`.
     pub stuck: Option<Stuck>,
 }
 
-/// The page, with a section for each drawing.
+/// Renders the HTML page, with a section for each drawing.
 pub fn page(title: &str, drawings: &[Drawing]) -> String {
     let mut page = String::new();
     let title = escape(title);
@@ -43,8 +45,8 @@ pub fn page(title: &str, drawings: &[Drawing]) -> String {
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
          <title>{title}</title><style>{}</style><h1>{title}</h1>\
          <p class=legend><span class=\"box ok\"></span>acknowledged <span class=\"box unknown\"></span>outcome \
-         unknown: at any time from its call on, or never <span class=\"box fail\"></span>certainly not carried out \
-         <span class=\"box stuck\"></span>not explained. ① … is the longest order that explains every answer.</p>",
+         unknown: at any time from its call on, or never <span class=\"box fail\"></span>certainly not applied \
+         <span class=\"box stuck\"></span>not explained. ① … is the longest order that explains every result.</p>",
         include_str!("style.css")
     );
     for drawing in drawings {
@@ -65,10 +67,10 @@ fn section(page: &mut String, drawing: &Drawing) {
             write!(page, "<p>After {} operations in this order the key is {state}.</p>", stuck.placed.len());
     }
     page.push_str("<table><tr><th>#<th>process<th>called … returned, µs<th>operation<th>group time, ms</tr>");
-    for (at, op) in drawing.operations.iter().enumerate() {
-        let rank = rank(drawing, at);
+    for (index, op) in drawing.operations.iter().enumerate() {
+        let rank = rank(drawing, index);
         let time = op.time_ms.map_or(String::new(), |ms| ms.to_string());
-        let (what, class) = (escape(&describe(op)), class(drawing, at));
+        let (what, class) = (escape(&describe(op)), class(drawing, index));
         let _ = write!(
             page,
             "<tr class=\"{class}\"><td>{rank}<td>{}<td>{} … {}<td>{what}<td>{time}</tr>",
@@ -94,19 +96,19 @@ fn svg(page: &mut String, drawing: &Drawing) {
              <line class=lane x1=0 x2={width} y1={line} y2={line} />"
         );
     }
-    for at in 0..drawing.operations.len() {
-        bar(page, drawing, &lanes, at);
+    for index in 0..drawing.operations.len() {
+        bar(page, drawing, &lanes, index);
     }
     page.push_str("</svg>");
 }
 
-fn bar(page: &mut String, drawing: &Drawing, lanes: &Lanes, at: usize) {
-    let op = &drawing.operations[at];
-    let bar = lanes.bars[at];
+fn bar(page: &mut String, drawing: &Drawing, lanes: &Lanes, index: usize) {
+    let op = &drawing.operations[index];
+    let bar = lanes.bars[index];
     let x = LEFT_PX + bar.from * STEP_PX;
     let width = (bar.to - bar.from) * STEP_PX - 4;
     let y = bar.lane * LANE_PX + 4;
-    let (hover, class, rank) = (escape(&describe(op)), class(drawing, at), rank(drawing, at));
+    let (hover, class, rank) = (escape(&describe(op)), class(drawing, index), rank(drawing, index));
     let label = escape(&label(op).chars().take(LABEL_CHARS_MAX).collect::<String>());
     let (text_y, high) = (LANE_PX / 2, LANE_PX - 10);
     let _ = write!(
@@ -117,32 +119,32 @@ fn bar(page: &mut String, drawing: &Drawing, lanes: &Lanes, at: usize) {
     );
 }
 
-/// The place in the longest order; `✗` for what it could not explain.
-fn rank(drawing: &Drawing, at: usize) -> String {
+/// Returns the operation's position in the longest linearization, or `✗` if it could not be linearized.
+fn rank(drawing: &Drawing, index: usize) -> String {
     let Some(stuck) = &drawing.stuck else { return String::new() };
-    let place = stuck.placed.iter().position(|placed| *placed == at);
-    match place {
-        _ if stuck.blocked == at => "✗".into(),
-        Some(place @ 0..20) => char::from_u32('①' as u32 + place as u32).map_or(String::new(), String::from),
-        Some(place) => format!("({})", place + 1),
+    let position = stuck.placed.iter().position(|placed| *placed == index);
+    match position {
+        _ if stuck.blocked == index => "✗".into(),
+        Some(position @ 0..20) => char::from_u32('①' as u32 + position as u32).map_or(String::new(), String::from),
+        Some(position) => format!("({})", position + 1),
         None => String::new(),
     }
 }
 
-fn class(drawing: &Drawing, at: usize) -> String {
-    let outcome = match drawing.operations[at].outcome {
+fn class(drawing: &Drawing, index: usize) -> String {
+    let outcome = match drawing.operations[index].outcome {
         Outcome::Ok => "ok",
         Outcome::Fail => "fail",
         Outcome::Unknown => "unknown",
     };
-    let stuck = drawing.stuck.as_ref().is_some_and(|stuck| stuck.blocked == at);
+    let stuck = drawing.stuck.as_ref().is_some_and(|stuck| stuck.blocked == index);
     if stuck { format!("{outcome} stuck") } else { outcome.to_owned() }
 }
 
-/// What was asked and answered, in few words.
+/// Returns a short label with the operation's input and result.
 fn label(op: &Operation) -> String {
     use crate::history::Input as I;
-    let asked = match &op.input {
+    let input = match &op.input {
         I::Get(_) => "get".to_owned(),
         I::Set { value, .. } => format!("set {value}"),
         I::Delete => "delete".to_owned(),
@@ -152,7 +154,7 @@ fn label(op: &Operation) -> String {
         I::Touch { ttl_ms } => format!("touch {ttl_ms}"),
         I::Persist => "persist".to_owned(),
     };
-    let answered = match &op.output {
+    let result = match &op.output {
         None => String::new(),
         Some(Output::Read(None) | Output::Missing) => " → absent".to_owned(),
         Some(Output::Read(Some(seen))) => format!(" → {}", seen.value),
@@ -162,10 +164,10 @@ fn label(op: &Operation) -> String {
         Some(Output::NotANumber) => " → no number".to_owned(),
         Some(Output::Deleted { deleted, .. }) => format!(" → {deleted}"),
     };
-    asked + &answered
+    input + &result
 }
 
-/// Text that means itself in HTML.
+/// Escapes text for HTML.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,4 +1,5 @@
-//! The page shows every operation, marks the stuck point, needs nothing from outside, and quotes what it shows.
+//! Tests that the timeline shows every operation, marks the stuck point, is self-contained, and escapes its
+//! content.
 
 use super::lanes::Bar;
 use super::*;
@@ -23,7 +24,7 @@ fn stuck_point_is_marked_and_the_order_numbered() {
 }
 
 #[test]
-fn page_stands_alone_and_quotes() {
+fn page_is_self_contained_and_escaped() {
     let page = page("a < b", &[drawing()]);
     for outside in ["http://", "https://", "<script", "<link", "src=", "@import", "url("] {
         assert!(!page.contains(outside), "{outside}");
@@ -32,7 +33,7 @@ fn page_stands_alone_and_quotes() {
 }
 
 #[test]
-fn bars_go_from_call_to_return_and_unknown_ones_to_the_end() {
+fn bars_span_call_to_return_and_unknown_ones_to_the_end() {
     let lanes = Lanes::of(&drawing().operations);
     assert_eq!(lanes.events, 8);
     let spans: Vec<(usize, usize)> = lanes.bars.iter().map(|Bar { from, to, .. }| (*from, *to)).collect();

@@ -1,13 +1,13 @@
-//! Judges reads of a bank's accounts: transfers move money, so the sum of all accounts never changes.
+//! Bank check: transfers only move money, so the sum of all accounts never changes.
 
 use std::collections::BTreeMap;
 
-/// What every account held, by its name, as one read saw it.
+/// The balance of every account in one read, by account name.
 pub type Balances = BTreeMap<String, i64>;
 
-/// Returns the first read that shows another sum than the first one of the same accounts, or a balance below
-/// zero if there must be none.
-pub fn first_wrong(reads: &[Balances], may_be_negative: bool) -> Option<&Balances> {
+/// Returns the first read whose total differs from the first read of the same accounts, or that has a
+/// negative balance when `may_be_negative` is false.
+pub fn first_invalid_read(reads: &[Balances], may_be_negative: bool) -> Option<&Balances> {
     let mut sums: BTreeMap<Vec<&String>, i64> = BTreeMap::new();
     reads.iter().find(|read| {
         let sum = read.values().sum();

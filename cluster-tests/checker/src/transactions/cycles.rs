@@ -1,7 +1,7 @@
-//! A short cycle for each component of the graph, with its name.
+//! Finds and classifies a short cycle in each strongly connected component of the dependency graph.
 //!
-//! A component may have cycles of many kinds. The worst one says most about what went wrong, so the search
-//! begins with the fewest kinds of edges, and takes real time in only when nothing else gives a cycle.
+//! A component may contain cycles of many kinds. The most severe is the most informative, so the search
+//! starts with the fewest edge types and adds real-time edges only if there is no cycle without them.
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,10 @@ use super::components::components;
 use super::graph::{Graph, Relation};
 use super::verdict::AnomalyKind;
 
-/// Nodes of a component from which a cycle is searched. More of them may give a shorter one.
+/// Maximum number of start nodes per component. More might give a shorter cycle.
 const STARTS_MAX: usize = 64;
 
-/// A transaction of a cycle, and why it comes before the next one. The last one comes before the first.
+/// A transaction in a cycle, and why it precedes the next one. The last precedes the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CycleStep {
     pub(super) transaction: usize,
@@ -23,19 +23,19 @@ pub(super) struct CycleStep {
 /// A cycle that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FoundCycle {
-    /// The name of the worst cycle of its component.
+    /// The kind of the most severe cycle in the component.
     pub(super) kind: AnomalyKind,
     /// The length of that cycle.
     pub(super) length: usize,
-    /// A cycle that explains the component to people: that one, or a shorter one with real time in it.
+    /// The cycle to report: the most severe one, or a shorter one that uses real-time edges.
     pub(super) steps: Vec<CycleStep>,
 }
 
 /// Returns a cycle of each component.
 pub(super) fn cycles(graph: &Graph) -> Vec<FoundCycle> {
-    let mut places = vec![0; graph.len()];
+    let mut index_map = vec![0; graph.len()];
     let of_component = |nodes: Vec<usize>| {
-        let component = graph.part(&nodes, &mut places);
+        let component = graph.subgraph(&nodes, &mut index_map);
         let worst = worst_cycle(&component);
         let (kind, length) = (kind(&worst), worst.len());
         let short = short_cycle(&component, false).filter(|short| short.len() < length);
@@ -69,13 +69,13 @@ fn worst_cycle(component: &Graph) -> Vec<CycleStep> {
         (Relation::ReadWrite, false),
     ];
     for with_real_time in [false, true] {
-        for (last, reads_once) in kinds {
-            let stays = |relation| match relation {
+        for (last, single_rw) in kinds {
+            let keep = |relation| match relation {
                 Relation::RealTime => with_real_time,
-                Relation::Onward => true,
+                Relation::FromJunction => true,
                 other => other <= last,
             };
-            if let Some(cycle) = short_cycle(&component.filtered(stays), reads_once) {
+            if let Some(cycle) = short_cycle(&component.filtered(keep), single_rw) {
                 return cycle;
             }
         }
@@ -83,26 +83,26 @@ fn worst_cycle(component: &Graph) -> Vec<CycleStep> {
     unreachable!("a component has a cycle")
 }
 
-/// Returns a short cycle of a graph, if it has one. With `reads_once` exactly one edge of it is a
-/// [`Relation::ReadWrite`]. If a component has more than [`STARTS_MAX`] transactions, such a cycle may be
-/// missed, and is then called by the name of another one.
-fn short_cycle(graph: &Graph, reads_once: bool) -> Option<Vec<CycleStep>> {
-    let mut places = vec![0; graph.len()];
+/// Returns a short cycle, if the graph has one. With `single_rw`, exactly one of its edges is a
+/// [`Relation::ReadWrite`]. In a component with more than [`STARTS_MAX`] transactions such a cycle may be
+/// missed, and the anomaly is then reported as another kind.
+fn short_cycle(graph: &Graph, single_rw: bool) -> Option<Vec<CycleStep>> {
+    let mut index_map = vec![0; graph.len()];
     let mut all = components(graph);
     all.sort_by_key(Vec::len);
     all.into_iter().find_map(|nodes| {
-        let part = graph.part(&nodes, &mut places);
-        let mut cycle = short_cycle_within(&part, reads_once)?;
+        let subgraph = graph.subgraph(&nodes, &mut index_map);
+        let mut cycle = short_cycle_within(&subgraph, single_rw)?;
         cycle.iter_mut().for_each(|step| step.transaction = nodes[step.transaction]);
         Some(cycle)
     })
 }
 
-/// Returns a short cycle of one component: the shortest one through some node of it, and then the shortest one
-/// through the nodes of that, as long as it gets shorter.
-fn short_cycle_within(graph: &Graph, reads_once: bool) -> Option<Vec<CycleStep>> {
+/// Returns a short cycle in one component: the shortest through a sample of start nodes, then repeatedly the
+/// shortest through that cycle's nodes until it stops shrinking.
+fn short_cycle_within(graph: &Graph, single_rw: bool) -> Option<Vec<CycleStep>> {
     let shortest = |starts: &mut dyn Iterator<Item = usize>| {
-        starts.filter_map(|start| CycleSearch::new(graph, start, reads_once).back()).min_by_key(Vec::len)
+        starts.filter_map(|start| CycleSearch::new(graph, start, single_rw).find_cycle()).min_by_key(Vec::len)
     };
     let transactions: Vec<usize> = (0..graph.len()).filter(|node| !graph.is_junction(*node)).collect();
     let step = transactions.len().div_ceil(STARTS_MAX).max(1);
@@ -115,64 +115,64 @@ fn short_cycle_within(graph: &Graph, reads_once: bool) -> Option<Vec<CycleStep>>
     Some(best)
 }
 
-/// A search for the shortest way from a node back to itself. It is breadth-first, but edges that lead away
-/// from a junction have no length.
+/// A 0-1 breadth-first search for the shortest path from a node back to itself. Edges leaving a junction have
+/// length zero.
 ///
-/// A place is a node, and whether a [`Relation::ReadWrite`] led there, if only one is allowed. The last place
-/// is the goal.
+/// A search state is a node plus, if only one is allowed, whether the path has used a
+/// [`Relation::ReadWrite`]. The last state is the goal.
 struct CycleSearch<'a> {
     graph: &'a Graph,
     start: usize,
-    reads_once: bool,
-    /// The length of the shortest known way to each place, and the step that ends it with the place before.
-    ways: Vec<(usize, Option<(usize, CycleStep)>)>,
+    single_rw: bool,
+    /// For each state, the length of the shortest known path, and that path's previous state and last step.
+    paths: Vec<(usize, Option<(usize, CycleStep)>)>,
     next: VecDeque<usize>,
 }
 
 impl<'a> CycleSearch<'a> {
-    fn new(graph: &'a Graph, start: usize, reads_once: bool) -> Self {
-        let mut ways = vec![(usize::MAX, None); 2 * graph.len() + 1];
-        ways[2 * start].0 = 0;
-        Self { graph, start, reads_once, ways, next: VecDeque::from([2 * start]) }
+    fn new(graph: &'a Graph, start: usize, single_rw: bool) -> Self {
+        let mut paths = vec![(usize::MAX, None); 2 * graph.len() + 1];
+        paths[2 * start].0 = 0;
+        Self { graph, start, single_rw, paths, next: VecDeque::from([2 * start]) }
     }
 
-    /// Returns the way back.
-    fn back(mut self) -> Option<Vec<CycleStep>> {
+    /// Returns the shortest cycle through the start node.
+    fn find_cycle(mut self) -> Option<Vec<CycleStep>> {
         let goal = 2 * self.graph.len();
-        while let Some(place) = self.next.pop_front() {
-            if place == goal {
+        while let Some(state) = self.next.pop_front() {
+            if state == goal {
                 return Some(self.steps_to(goal));
             }
-            self.go_on(place, goal);
+            self.relax_edges(state, goal);
         }
         None
     }
 
-    fn go_on(&mut self, place: usize, goal: usize) {
-        let (node, has_read) = (place / 2, place % 2 == 1);
+    fn relax_edges(&mut self, state: usize, goal: usize) {
+        let (node, has_rw) = (state / 2, state % 2 == 1);
         for edge in self.graph.edges_of(node) {
-            let reads = self.reads_once && edge.relation == Relation::ReadWrite;
-            if reads && has_read {
+            let is_rw = self.single_rw && edge.relation == Relation::ReadWrite;
+            if is_rw && has_rw {
                 continue;
             }
-            let (to, will_have_read) = (edge.to as usize, reads || has_read);
-            let is_back = to == self.start && will_have_read == self.reads_once;
-            let next = if is_back { goal } else { 2 * to + usize::from(will_have_read) };
-            let is_onward = edge.relation == Relation::Onward;
-            let length = self.ways[place].0 + usize::from(!is_onward);
-            if length < self.ways[next].0 {
+            let (to, will_have_rw) = (edge.to as usize, is_rw || has_rw);
+            let is_back = to == self.start && will_have_rw == self.single_rw;
+            let next = if is_back { goal } else { 2 * to + usize::from(will_have_rw) };
+            let is_onward = edge.relation == Relation::FromJunction;
+            let length = self.paths[state].0 + usize::from(!is_onward);
+            if length < self.paths[next].0 {
                 let step = CycleStep { transaction: node, relation: edge.relation, list: edge.list as usize };
-                self.ways[next] = (length, Some((place, step)));
+                self.paths[next] = (length, Some((state, step)));
                 if is_onward { self.next.push_front(next) } else { self.next.push_back(next) }
             }
         }
     }
 
     fn steps_to(&self, goal: usize) -> Vec<CycleStep> {
-        let before = |way: &(usize, CycleStep)| self.ways[way.0].1;
+        let before = |path: &(usize, CycleStep)| self.paths[path.0].1;
         let mut steps: Vec<CycleStep> =
-            std::iter::successors(self.ways[goal].1, before).map(|(_, step)| step).collect();
-        steps.retain(|step| step.relation != Relation::Onward);
+            std::iter::successors(self.paths[goal].1, before).map(|(_, step)| step).collect();
+        steps.retain(|step| step.relation != Relation::FromJunction);
         steps.reverse();
         steps
     }

@@ -1,7 +1,7 @@
-//! Histories of transactions that are right by construction, from one seed.
+//! Generates transaction histories that are valid by construction from a seed.
 //!
-//! Virtual clients ask one store that carries out one transaction at a time, at a moment between its call and its
-//! return. Some answers are lost. Such a transaction takes effect late or never.
+//! Virtual clients send transactions to one store, which executes each atomically between its call and
+//! return. Some responses are lost; such a transaction takes effect late or never.
 
 use std::collections::BTreeSet;
 
@@ -11,40 +11,42 @@ use rand::{Rng, SeedableRng};
 use super::{MicroOp, Transaction};
 use crate::history::Outcome;
 
-/// Most operations of one transaction.
+/// Maximum number of operations per transaction.
 const OPERATIONS_MAX: usize = 4;
-/// Appends to a list until another one takes its place. Reads show whole lists, so these must stay short.
+/// Number of appends after which a list is replaced by a new key. Reads return whole lists, so lists must
+/// stay short.
 const APPENDS_MAX: usize = 100;
 /// Longest time from a call to its return, ns. Ten times that for a transaction that takes effect late.
 const LATENCY_NS_MAX: u64 = 1000;
 /// Longest pause of a client, ns.
 const PAUSE_NS_MAX: u64 = 300;
 
-/// What a generated history is like.
+/// Parameters of a generated transaction history.
 #[derive(Debug, Clone, Copy)]
-pub struct TxnShape {
+pub struct TxnHistoryOptions {
     /// The number of transactions.
     pub transactions: usize,
     /// The number of lists in use at a time.
     pub lists: usize,
-    /// The number of clients. Each has one transaction at a time.
+    /// The number of clients. Each has one transaction in flight at a time.
     pub clients: usize,
-    /// The share of transactions without a certain `ok`. Half of them fail.
+    /// The fraction of transactions that are not acknowledged. Half of them fail; the rest have an unknown
+    /// outcome.
     pub lost: f64,
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
 }
 
-/// Returns a right history.
-pub fn generate(shape: &TxnShape) -> Vec<Transaction> {
-    let mut random = StdRng::seed_from_u64(shape.seed);
-    let mut planned = plan(shape, &mut random);
+/// Generates a valid history.
+pub fn generate(options: &TxnHistoryOptions) -> Vec<Transaction> {
+    let mut random = StdRng::seed_from_u64(options.seed);
+    let mut planned = plan(options, &mut random);
     planned.sort_by_key(|(at_ns, _)| *at_ns);
-    let mut store = ListStore { lists: vec![(0, Vec::new()); shape.lists], elements: 0 };
+    let mut store = ListStore { lists: vec![(0, Vec::new()); options.lists], elements: 0 };
     let mut history = Vec::with_capacity(planned.len());
     for (at_ns, mut transaction) in planned {
         for _ in 0..random.random_range(1..=OPERATIONS_MAX) {
-            let operation = store.carry_out(at_ns.is_some(), &mut random);
+            let operation = store.random_operation(at_ns.is_some(), &mut random);
             if transaction.outcome == Outcome::Ok || matches!(operation, MicroOp::Append { .. }) {
                 transaction.operations.push(operation);
             }
@@ -56,14 +58,14 @@ pub fn generate(shape: &TxnShape) -> Vec<Transaction> {
 }
 
 /// Returns transactions without operations, and when each takes effect, if it does.
-fn plan(shape: &TxnShape, random: &mut StdRng) -> Vec<(Option<u64>, Transaction)> {
-    let mut free: BTreeSet<(u64, u64)> = (0..shape.clients as u64).map(|client| (0, client)).collect();
+fn plan(options: &TxnHistoryOptions, random: &mut StdRng) -> Vec<(Option<u64>, Transaction)> {
+    let mut free: BTreeSet<(u64, u64)> = (0..options.clients as u64).map(|client| (0, client)).collect();
     let mut one = || {
         let (free_ns, client) = free.pop_first()?;
         let call_ns = free_ns + random.random_range(1..PAUSE_NS_MAX);
         let took_ns = random.random_range(2..LATENCY_NS_MAX);
         let return_ns = call_ns + took_ns;
-        let (outcome, at_ns) = match random.random_bool(shape.lost) {
+        let (outcome, at_ns) = match random.random_bool(options.lost) {
             false => (Outcome::Ok, Some(call_ns + random.random_range(1..took_ns))),
             true => match random.random_range(0..4) {
                 0 => (Outcome::Unknown, Some(call_ns + random.random_range(1..took_ns * 10))),
@@ -74,10 +76,10 @@ fn plan(shape: &TxnShape, random: &mut StdRng) -> Vec<(Option<u64>, Transaction)
         free.insert((return_ns, client));
         Some((at_ns, Transaction { client, call_ns, return_ns, outcome, operations: Vec::new() }))
     };
-    (0..shape.transactions).map_while(|_| one()).collect()
+    (0..options.transactions).map_while(|_| one()).collect()
 }
 
-/// Lists, each with the number of those that it took the place of.
+/// The current lists, each with its generation: how many lists it has replaced.
 struct ListStore {
     lists: Vec<(usize, Vec<u64>)>,
     /// The number of elements so far.
@@ -85,8 +87,8 @@ struct ListStore {
 }
 
 impl ListStore {
-    /// Draws an operation. Also carries it out, if `happens`.
-    fn carry_out(&mut self, happens: bool, random: &mut StdRng) -> MicroOp {
+    /// Picks a random operation, and applies it if `takes_effect`.
+    fn random_operation(&mut self, takes_effect: bool, random: &mut StdRng) -> MicroOp {
         let number = random.random_range(0..self.lists.len());
         let (replaced, list) = &mut self.lists[number];
         let key = format!("list-{number}-{replaced}");
@@ -94,7 +96,7 @@ impl ListStore {
             return MicroOp::Read { key, list: list.clone() };
         }
         self.elements += 1;
-        if happens {
+        if takes_effect {
             list.push(self.elements);
         }
         if list.len() >= APPENDS_MAX {

@@ -1,9 +1,9 @@
-//! A graph of transactions, with an edge from one to another that comes after it.
+//! The transaction dependency graph: an edge leads from a transaction to one that must come after it.
 //!
-//! The nodes are the transactions by their place in the history, and behind them the junctions. A junction
-//! stands for many edges at once: from everything that leads to it to everything that it leads to.
+//! The nodes are the transactions, by index in the history, followed by the junctions. A junction is a
+//! virtual node that stands for an edge from each of its predecessors to each of its successors.
 
-/// Why one transaction comes before another. A search prefers the first ones.
+/// The type of a dependency edge. The cycle search prefers earlier variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Relation {
     /// The other wrote the next version (ww).
@@ -14,21 +14,21 @@ pub(super) enum Relation {
     ReadWrite,
     /// This one had returned when the other was called.
     RealTime,
-    /// The edge leads away from a junction. What led to the junction says why.
-    Onward,
+    /// An edge leaving a junction. The edge into the junction gives the dependency type.
+    FromJunction,
 }
 
-/// One edge. Its nodes are small numbers, because a history has millions of edges.
+/// An edge. Node ids are 32-bit because a history has millions of edges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Dependency {
     pub(super) from: u32,
     pub(super) relation: Relation,
     pub(super) to: u32,
-    /// The number of the list that shows it. Real time has none.
+    /// The number of the list that implies the edge. Unused for real-time edges.
     pub(super) list: u32,
 }
 
-/// A graph to which edges are added.
+/// A builder for the dependency graph.
 #[derive(Debug)]
 pub(super) struct Dependencies {
     nodes: u32,
@@ -36,7 +36,7 @@ pub(super) struct Dependencies {
 }
 
 impl Dependencies {
-    /// Returns the graph of this many transactions, without an edge.
+    /// Creates a graph with this many transactions and no edges.
     pub(super) fn new(transactions: usize) -> Self {
         let nodes = u32::try_from(transactions).expect("a history has less than 2^32 transactions");
         Self { nodes, edges: Vec::new() }
@@ -53,10 +53,10 @@ impl Dependencies {
         }
     }
 
-    /// Puts each of `before` before each of `after`, but none before itself. Both are in ascending order.
+    /// Adds an edge from each of `before` to each of `after`, except self-loops. Both must be sorted.
     ///
-    /// One junction does this for those that are in one of the two only. If several are in both, they are in
-    /// a cycle with each other. Two of them show it, so the others are left out, which keeps the graph small.
+    /// One junction covers the transactions that are in only one of the two. If several are in both, they
+    /// form a cycle. Two of them are enough to show it, so the others are omitted to keep the graph small.
     pub(super) fn add_all(&mut self, before: &[usize], relation: Relation, after: &[usize], list: usize) {
         let is_after = |one: &usize| after.binary_search(one).is_ok();
         let (both, before): (Vec<usize>, Vec<usize>) = before.iter().partition(|one| is_after(one));
@@ -68,65 +68,65 @@ impl Dependencies {
         }
         let junction = self.junction();
         before.iter().for_each(|&one| self.add(one, relation, junction, list));
-        after.iter().for_each(|&one| self.add(junction, Relation::Onward, one, list));
+        after.iter().for_each(|&one| self.add(junction, Relation::FromJunction, one, list));
     }
 
-    pub(super) fn finished(self) -> Graph {
+    pub(super) fn build(self) -> Graph {
         Graph::new(self.nodes as usize, self.edges)
     }
 }
 
-/// A graph that is finished.
+/// An immutable dependency graph in compressed sparse row form.
 #[derive(Debug)]
 pub(super) struct Graph {
-    /// In ascending order, so that those of one node are together.
+    /// Sorted, so that the edges of each node are contiguous.
     edges: Vec<Dependency>,
-    /// Where the edges of each node begin, and the end of all.
-    begins: Vec<usize>,
+    /// The offset of each node's first edge, followed by the total number of edges.
+    offsets: Vec<usize>,
 }
 
 impl Graph {
     fn new(nodes: usize, mut edges: Vec<Dependency>) -> Self {
         edges.sort_unstable();
         edges.dedup_by_key(|edge| (edge.from, edge.relation, edge.to));
-        let mut begins = vec![0; nodes + 1];
-        edges.iter().for_each(|edge| begins[edge.from as usize + 1] += 1);
+        let mut offsets = vec![0; nodes + 1];
+        edges.iter().for_each(|edge| offsets[edge.from as usize + 1] += 1);
         for node in 0..nodes {
-            begins[node + 1] += begins[node];
+            offsets[node + 1] += offsets[node];
         }
-        Self { edges, begins }
+        Self { edges, offsets }
     }
 
     /// Returns the number of nodes.
     pub(super) fn len(&self) -> usize {
-        self.begins.len() - 1
+        self.offsets.len() - 1
     }
 
-    /// Returns the edges that lead away from a node.
+    /// Returns the outgoing edges of a node.
     pub(super) fn edges_of(&self, node: usize) -> &[Dependency] {
-        &self.edges[self.begins[node]..self.begins[node + 1]]
+        &self.edges[self.offsets[node]..self.offsets[node + 1]]
     }
 
-    /// Returns whether a node is a junction, if an edge leads away from it.
+    /// Returns whether a node is a junction. Only meaningful if it has an outgoing edge.
     pub(super) fn is_junction(&self, node: usize) -> bool {
-        self.edges_of(node).first().is_some_and(|edge| edge.relation == Relation::Onward)
+        self.edges_of(node).first().is_some_and(|edge| edge.relation == Relation::FromJunction)
     }
 
-    /// Returns the same nodes with some of the edges.
-    pub(super) fn filtered(&self, stays: impl Fn(Relation) -> bool) -> Self {
-        Self::new(self.len(), self.edges.iter().copied().filter(|edge| stays(edge.relation)).collect())
+    /// Returns a graph with the same nodes and only the edge types that `keep` accepts.
+    pub(super) fn filtered(&self, keep: impl Fn(Relation) -> bool) -> Self {
+        Self::new(self.len(), self.edges.iter().copied().filter(|edge| keep(edge.relation)).collect())
     }
 
-    /// Returns some of the nodes with the edges between them. They are numbered by their place in `nodes`.
-    /// `places` has room for a number for each node of this graph. What it holds does not matter.
-    pub(super) fn part(&self, nodes: &[usize], places: &mut [u32]) -> Self {
-        nodes.iter().zip(0..).for_each(|(&node, place)| places[node] = place);
-        let place_of = |node: u32| {
-            let place = places[node as usize];
-            (nodes.get(place as usize) == Some(&(node as usize))).then_some(place)
+    /// Returns the subgraph induced by `nodes`, renumbered by index in `nodes`. `index_map` is scratch space
+    /// with one element per node of this graph; its contents do not matter.
+    pub(super) fn subgraph(&self, nodes: &[usize], index_map: &mut [u32]) -> Self {
+        nodes.iter().zip(0..).for_each(|(&node, index)| index_map[node] = index);
+        let index_of = |node: u32| {
+            let index = index_map[node as usize];
+            (nodes.get(index as usize) == Some(&(node as usize))).then_some(index)
         };
         let edges = nodes.iter().flat_map(|&node| self.edges_of(node)).filter_map(|edge| {
-            Some(Dependency { from: place_of(edge.from)?, to: place_of(edge.to)?, ..*edge })
+            Some(Dependency { from: index_of(edge.from)?, to: index_of(edge.to)?, ..*edge })
         });
         Self::new(nodes.len(), edges.collect())
     }

@@ -1,4 +1,4 @@
-//! Whether each transaction agrees with itself: a read shows what the transaction knows already.
+//! Internal consistency check: a read must agree with the other operations of its own transaction.
 
 use super::transaction::{MicroOp, Transaction};
 use super::verdict::{Anomaly, AnomalyKind};
@@ -24,8 +24,8 @@ pub(super) fn check(history: &[Transaction], agrees: Agrees) -> Vec<Anomaly> {
     history.iter().filter(is_wrong).map(anomaly).collect()
 }
 
-/// A read of a list shows the last read, and then what was appended since. It does not show what the
-/// transaction appends later.
+/// A list read must equal the transaction's previous read plus its appends since then, and must not contain
+/// its later appends.
 pub(super) fn of_list(before: &[MicroOp], key: &str, list: &[u64], after: &[MicroOp]) -> bool {
     let appends_shown = |operation: &MicroOp| match operation {
         MicroOp::Append { key: other, element } => other == key && list.contains(element),
@@ -47,7 +47,7 @@ pub(super) fn of_list(before: &[MicroOp], key: &str, list: &[u64], after: &[Micr
     true
 }
 
-/// A read of a register shows the last write or the last read.
+/// A register read must return the value of the transaction's previous write or read.
 pub(super) fn of_register(before: &[MicroOp], key: &str, list: &[u64], _: &[MicroOp]) -> bool {
     match before.iter().rfind(|operation| operation.key() == key) {
         Some(MicroOp::Append { element, .. }) => *list == [*element],

@@ -1,15 +1,14 @@
-//! Judges histories of transactions over several keys: whether they are strictly serialisable.
+//! Checks histories of multi-key transactions for strict serialisability.
 //!
-//! Transactions append unique elements to lists and read whole lists. This is the method of Elle (Kingsbury and
-//! Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", VLDB 2020): reads show the order
-//! of the appends, that shows who came before whom, and if transactions come before each other in a cycle, then no
-//! order of them explains the answers. The work grows with the length of the history and of what was read, times
-//! a logarithm.
+//! Transactions append unique elements to lists and read whole lists, as in Elle (Kingsbury and Alvaro,
+//! "Elle: Inferring Isolation Anomalies from Experimental Observations", VLDB 2020). Reads reveal the order
+//! of the appends, which yields a dependency graph of the transactions. A cycle in it means that no serial
+//! order explains the results. The cost is O(n log n) in the size of the history, including the lists read.
 //!
-//! For lists the reverse holds as well. If nothing is found, the history is strictly serialisable, because every
-//! order that agrees with the graph explains every answer.
+//! For lists the check is also complete: if it finds nothing, the history is strictly serialisable, because
+//! every topological order of the graph explains every result.
 //!
-//! Pure: no clock, no file, no randomness.
+//! The checker is pure: no clock, I/O or randomness.
 
 pub mod bank;
 mod components;
@@ -31,54 +30,54 @@ pub use self::transaction::{MicroOp, Transaction};
 pub use self::verdict::{Anomaly, AnomalyKind, TxnVerdict};
 use crate::history::Outcome;
 
-/// Judges transactions over lists.
+/// Checks a list-append history.
 pub fn check(history: &[Transaction]) -> TxnVerdict {
     let mut anomalies = internal::check(history, internal::of_list);
-    let mut happened = acknowledged(history);
+    let mut committed = acknowledged(history);
     let mut lists = lists::by_key(history);
     for list in &mut lists {
-        list.find_order(&mut happened);
+        list.find_order(&mut committed);
         anomalies.append(&mut list.take_anomalies());
     }
     let mut graph = Dependencies::new(history.len());
     for (number, list) in lists.iter().enumerate() {
-        list.add_edges(&happened, number, &mut graph);
+        list.add_edges(&committed, number, &mut graph);
     }
     let keys: Vec<&str> = lists.iter().map(lists::ListHistory::key).collect();
-    anomalies.append(&mut cycles_of(history, &happened, graph, &keys));
+    anomalies.append(&mut cycles_of(history, &committed, graph, &keys));
     TxnVerdict { transactions: history.len(), anomalies }
 }
 
-/// Returns which transactions certainly happened. Others did if somebody saw them.
+/// Returns which transactions were acknowledged. Others count as committed only once a read observes them.
 fn acknowledged(history: &[Transaction]) -> Vec<bool> {
     history.iter().map(|transaction| transaction.outcome == Outcome::Ok).collect()
 }
 
-/// Adds real time to a graph, and returns its cycles. `keys` are those of the lists by their numbers.
+/// Adds real-time edges to the graph and returns its cycles. `keys` maps list numbers to keys.
 fn cycles_of(
     history: &[Transaction],
-    happened: &[bool],
+    committed: &[bool],
     mut graph: Dependencies,
     keys: &[&str],
 ) -> Vec<Anomaly> {
-    real_time::add_edges(history, happened, &mut graph);
+    real_time::add_edges(history, committed, &mut graph);
     let anomaly = |FoundCycle { kind, length, steps }: FoundCycle| {
-        let lines: Vec<String> = steps.iter().map(|step| explained(history, keys, *step)).collect();
+        let lines: Vec<String> = steps.iter().map(|step| explain_step(history, keys, *step)).collect();
         let longer =
             if length > steps.len() { format!(" ({length} without real time)") } else { String::new() };
-        let detail = format!("each of {} comes before the next, the last before the first", steps.len());
+        let detail = format!("cycle of {} transactions, each ordered before the next", steps.len());
         Anomaly { kind, detail: detail + &longer + &lines.concat() }
     };
-    cycles::cycles(&graph.finished()).into_iter().map(anomaly).collect()
+    cycles::cycles(&graph.build()).into_iter().map(anomaly).collect()
 }
 
-fn explained(history: &[Transaction], keys: &[&str], step: CycleStep) -> String {
+fn explain_step(history: &[Transaction], keys: &[&str], step: CycleStep) -> String {
     let key = keys.get(step.list).unwrap_or(&"");
     let why = match step.relation {
-        Relation::WriteWrite => format!("the next wrote {key} after it (ww)"),
-        Relation::WriteRead => format!("the next saw what it wrote to {key} (wr)"),
-        Relation::ReadWrite => format!("it did not see what the next wrote to {key} (rw)"),
-        Relation::RealTime | Relation::Onward => "it had returned when the next was called".to_owned(),
+        Relation::WriteWrite => format!("the next transaction wrote {key} after this one (ww)"),
+        Relation::WriteRead => format!("the next transaction read this one's write to {key} (wr)"),
+        Relation::ReadWrite => format!("this transaction did not see the next one's write to {key} (rw)"),
+        Relation::RealTime | Relation::FromJunction => "this transaction returned before the next was called".to_owned(),
     };
     format!("\n{}\n  {why}", history[step.transaction])
 }

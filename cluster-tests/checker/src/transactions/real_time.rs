@@ -1,19 +1,20 @@
-//! Real time in the graph: a transaction comes before all that are called after its return.
+//! Real-time edges: a transaction precedes all transactions called after it returned.
 //!
-//! These are up to n² edges. A chain of junctions stands for them, one for each moment at which returns are
-//! followed by calls. A return leads to the next junction, a junction to the next one and to the calls behind it.
+//! That is up to n² edges, so they are encoded as a chain of junctions, one for each point where returns are
+//! followed by calls. A return leads to the next junction, and a junction leads to the next junction and to
+//! the calls after it.
 
 use super::graph::{Dependencies, Relation};
 use super::transaction::Transaction;
 use crate::history::Outcome;
 
-/// Adds real time between the transactions that happened.
-pub(super) fn add_edges(history: &[Transaction], happened: &[bool], graph: &mut Dependencies) {
+/// Adds real-time edges between the committed transactions.
+pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut Dependencies) {
     let mut events = Vec::with_capacity(2 * history.len());
-    for (number, transaction) in history.iter().enumerate().filter(|(number, _)| happened[*number]) {
+    for (number, transaction) in history.iter().enumerate().filter(|(number, _)| committed[*number]) {
         // Calls come first, so a call and a return at the same time are concurrent.
         events.push((transaction.call_ns, false, number));
-        // A transaction without an answer may take effect at any later time.
+        // A transaction without a response may take effect at any later time.
         if transaction.outcome == Outcome::Ok {
             events.push((transaction.return_ns, true, number));
         }
@@ -24,14 +25,14 @@ pub(super) fn add_edges(history: &[Transaction], happened: &[bool], graph: &mut 
     for (_, is_return, number) in events {
         match junction {
             Some(last) if !is_return => {
-                graph.add(last, Relation::Onward, number, 0);
+                graph.add(last, Relation::FromJunction, number, 0);
                 has_calls = true;
             }
             None if !is_return => {}
             last => {
                 let next = last.filter(|_| !has_calls).unwrap_or_else(|| graph.junction());
                 if let Some(last) = last {
-                    graph.add(last, Relation::Onward, next, 0);
+                    graph.add(last, Relation::FromJunction, next, 0);
                 }
                 graph.add(number, Relation::RealTime, next, 0);
                 (junction, has_calls) = (Some(next), false);

@@ -1,11 +1,11 @@
-//! Judges transactions over registers, which hold one value each.
+//! Checks transactions over read-write registers.
 //!
-//! They are told in the same words as those over lists: a write is an append, and a read shows only the last
-//! element. No two writes of a register have the same value.
+//! They use the same types as list transactions: a write is an append, and a read returns only the last
+//! element. Values written to a register are unique.
 //!
-//! A read does not show the order of the writes here. Two things are known of it: every write comes after the
-//! empty register, and what a transaction writes comes directly after what it read. As in Elle, a value that
-//! nobody wrote is no anomaly. Somebody outside of the history wrote it.
+//! Reads do not reveal the order of writes here. Only two facts are known: every write follows the empty
+//! register, and a transaction's write directly follows the value it read. As in Elle, a value without a
+//! writer is not an anomaly; it is assumed to come from outside the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,38 +15,38 @@ use super::verdict::{Anomaly, AnomalyKind, TxnVerdict};
 use super::{acknowledged, cycles_of, internal};
 use crate::history::Outcome;
 
-/// Everything that happened to one register. Transactions are in the order of the history.
+/// All operations on one register, with transactions in history order.
 #[derive(Debug, Default)]
 struct RegisterHistory {
-    /// Who wrote each value, and whether the transaction wrote another one after it.
+    /// The writer of each value, and whether the same transaction overwrote it.
     writes: BTreeMap<u64, (usize, bool)>,
-    /// Who read each value without having written one before.
+    /// The transactions that read each value before writing the register themselves.
     reads: BTreeMap<Option<u64>, Vec<usize>>,
 }
 
-/// Judges transactions over registers.
+/// Checks a history of register transactions.
 pub fn check(history: &[Transaction]) -> TxnVerdict {
     let transactions = history.len();
-    let history = &with_others(history);
+    let history = &with_external_writes(history);
     let mut anomalies = internal::check(history, internal::of_register);
-    let mut happened = acknowledged(history);
+    let mut committed = acknowledged(history);
     let registers = by_key(history);
     for (key, register) in &registers {
-        anomalies.extend(register.wrong_reads(key, history));
+        anomalies.extend(register.invalid_reads(key, history));
         let written = |value: &Option<u64>| Some(register.writes.get(&(*value)?)?.0);
-        register.reads.keys().filter_map(written).for_each(|writer| happened[writer] = true);
+        register.reads.keys().filter_map(written).for_each(|writer| committed[writer] = true);
     }
     let mut graph = Dependencies::new(history.len());
     for (number, register) in registers.values().enumerate() {
-        register.add_edges(&happened, number, &mut graph);
+        register.add_edges(&committed, number, &mut graph);
     }
     let keys: Vec<&str> = registers.keys().copied().collect();
-    anomalies.append(&mut cycles_of(history, &happened, graph, &keys));
+    anomalies.append(&mut cycles_of(history, &committed, graph, &keys));
     TxnVerdict { transactions, anomalies }
 }
 
 /// Adds a write of unknown outcome for each value that was read and not written.
-fn with_others(history: &[Transaction]) -> Vec<Transaction> {
+fn with_external_writes(history: &[Transaction]) -> Vec<Transaction> {
     let (mut written, mut read) = (BTreeSet::new(), BTreeSet::new());
     for operation in history.iter().flat_map(|transaction| &transaction.operations) {
         match operation {
@@ -91,8 +91,8 @@ fn by_key(history: &[Transaction]) -> BTreeMap<&str, RegisterHistory> {
 }
 
 impl RegisterHistory {
-    /// Returns the reads of values that no transaction left behind.
-    fn wrong_reads(&self, key: &str, history: &[Transaction]) -> Vec<Anomaly> {
+    /// Returns the aborted reads (G1a) and intermediate reads (G1b).
+    fn invalid_reads(&self, key: &str, history: &[Transaction]) -> Vec<Anomaly> {
         let wrong = |(value, readers): (&Option<u64>, &Vec<usize>)| {
             let (writer, is_overwritten) = *self.writes.get(&(*value)?)?;
             let reader = *readers.iter().find(|reader| **reader != writer)?;
@@ -101,15 +101,15 @@ impl RegisterHistory {
                 _ if is_overwritten => (AnomalyKind::G1b, "the middle of a transaction"),
                 _ => return None,
             };
-            let detail = format!("{key} shows a value of {what}\n{}\n{}", history[reader], history[writer]);
+            let detail = format!("{key} was read with a value from {what}\n{}\n{}", history[reader], history[writer]);
             Some(Anomaly { kind, detail })
         };
         self.reads.iter().filter_map(wrong).collect()
     }
 
-    fn add_edges(&self, happened: &[bool], number: usize, graph: &mut Dependencies) {
+    fn add_edges(&self, committed: &[bool], number: usize, graph: &mut Dependencies) {
         let writers: BTreeSet<usize> =
-            self.writes.values().map(|(writer, _)| *writer).filter(|writer| happened[*writer]).collect();
+            self.writes.values().map(|(writer, _)| *writer).filter(|writer| committed[*writer]).collect();
         for (value, readers) in &self.reads {
             let mut readers = readers.clone();
             readers.dedup();

@@ -1,10 +1,10 @@
-//! Transactions as their clients saw them.
+//! Transactions as observed by their clients.
 
 use std::fmt;
 
 use crate::history::Outcome;
 
-/// Elements of a list that are shown to people: the last ones, since the next append follows them.
+/// How many elements of a list to display. The last ones are shown, since the next append follows them.
 const SHOWN_MAX: usize = 6;
 
 /// One operation of a transaction.
@@ -38,15 +38,15 @@ impl MicroOp {
 /// One transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
-    /// The client that asked for it.
+    /// The client that issued the transaction.
     pub client: u64,
     /// When it was called, ns on a clock that all clients share.
     pub call_ns: u64,
-    /// When its answer came, or when the client gave up, ns.
+    /// When the response arrived or the client timed out, in ns.
     pub return_ns: u64,
-    /// What is certain about it. It happens whole or not at all.
+    /// Whether the transaction took effect. It does so atomically or not at all.
     pub outcome: Outcome,
-    /// What it did, in order. Without an answer nobody knows what it read, so only `ok` ones have reads.
+    /// The operations, in order. Only `ok` transactions have reads, since read results need a response.
     pub operations: Vec<MicroOp>,
 }
 

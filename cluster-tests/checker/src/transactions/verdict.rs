@@ -1,12 +1,12 @@
-//! What a judgement on transactions says.
+//! The verdict of the transaction checker.
 
 use std::fmt;
 
-/// Anomalies that are shown to people. The others are counted.
+/// How many anomalies to display. The rest are only counted.
 const SHOWN_MAX: usize = 5;
 
-/// What is wrong. The names that begin with G are Adya's ("Weak Consistency", 1999). A `RealTime` at the end
-/// says that the transactions could be put in some order, but not in one that agrees with the clock.
+/// The kind of an anomaly. Names that start with G are Adya's ("Weak Consistency", 1999). The suffix
+/// `RealTime` means that a serial order exists, but none that agrees with real time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AnomalyKind {
     /// A transaction contradicts itself.
@@ -17,11 +17,11 @@ pub enum AnomalyKind {
     Duplicate,
     /// An append was acknowledged, and a later read lacks it.
     LostAppend,
-    /// A read shows an element that nobody appended.
+    /// A read contains an element that was never appended.
     Phantom,
-    /// A read shows what a failed transaction wrote.
+    /// Aborted read: a read sees a write of a failed transaction.
     G1a,
-    /// A read shows a transaction half done.
+    /// Intermediate read: a read sees only part of a transaction's writes to a key.
     G1b,
     /// Transactions overwrote each other in a cycle.
     G0,
@@ -31,13 +31,13 @@ pub enum AnomalyKind {
     GSingle,
     /// A cycle in which several transactions did not see what others wrote.
     G2,
-    /// As [`Self::G0`].
+    /// [`Self::G0`] with a real-time edge.
     G0RealTime,
-    /// As [`Self::G1c`].
+    /// [`Self::G1c`] with a real-time edge.
     G1cRealTime,
-    /// As [`Self::GSingle`]. A stale read is of this kind.
+    /// [`Self::GSingle`] with a real-time edge, such as a stale read.
     GSingleRealTime,
-    /// As [`Self::G2`].
+    /// [`Self::G2`] with a real-time edge.
     G2RealTime,
 }
 
@@ -67,23 +67,23 @@ impl AnomalyKind {
 /// One anomaly that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Anomaly {
-    /// What is wrong.
+    /// The kind of anomaly.
     pub kind: AnomalyKind,
-    /// The transactions that show it, for people.
+    /// A human-readable description of the transactions involved.
     pub detail: String,
 }
 
-/// The judgement on a history of transactions.
+/// The result of checking a transaction history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TxnVerdict {
-    /// The number of transactions judged.
+    /// The number of transactions checked.
     pub transactions: usize,
-    /// The anomalies found. There are none exactly if the history is strictly serialisable.
+    /// The anomalies found. Empty if and only if the history is strictly serialisable.
     pub anomalies: Vec<Anomaly>,
 }
 
 impl TxnVerdict {
-    /// Returns whether the history is right.
+    /// Returns whether the history is valid.
     pub fn is_ok(&self) -> bool {
         self.anomalies.is_empty()
     }

@@ -1,4 +1,5 @@
-//! redis-rs against Quorate: `redis-rs-against-quorate plain|cluster PORT`. What it is to do stands in `run`.
+//! Compatibility test of redis-rs against Quorate: `redis-rs-against-quorate plain|cluster PORT`. It writes
+//! keys until stdin is closed, and then verifies that no acknowledged write was lost.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -11,12 +12,12 @@ use tokio::io::AsyncReadExt;
 
 const PIPELINE: usize = 20;
 const LAST_WRITES: usize = 100;
-/// Keys read back at once.
-const READ_AT_ONCE: usize = 500;
-/// Together with the longest pause about ten seconds: a node is killed and started again meanwhile.
+/// The number of keys read back per `MGET`.
+const BATCH_KEYS: usize = 500;
+/// With `PAUSE_MAX`, this allows about ten seconds of retries, during which a node is killed and restarted.
 const RETRIES: u32 = 40;
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -27,21 +28,21 @@ async fn main() -> Outcome<()> {
     let address = format!("redis://127.0.0.1:{port}");
     if mode == "cluster" {
         let client = ClusterClientBuilder::new([address])
-            .retries(RETRIES)
+            .backtrack_stack(RETRIES)
             .max_retry_wait(PAUSE_MAX.as_millis() as u64)
-            .response_timeout(ANSWER_TIMEOUT)
+            .response_timeout(RESPONSE_TIMEOUT)
             .build()?;
         return run(client.get_async_connection().await?, &mode).await;
     }
     let config = ConnectionManagerConfig::new()
         .set_number_of_retries(RETRIES as usize)
         .set_max_delay(PAUSE_MAX)
-        .set_response_timeout(Some(ANSWER_TIMEOUT));
+        .set_response_timeout(Some(RESPONSE_TIMEOUT));
     run(ConnectionManager::new_with_config(Client::open(address)?, config).await?, &mode).await
 }
 
 async fn run(mut client: impl ConnectionLike + Send + Sync, mode: &str) -> Outcome<()> {
-    look_around(&mut client).await?;
+    smoke_test(&mut client).await?;
     let mut writer = Writer {
         client,
         prefix: format!("rs-{mode}"),
@@ -64,8 +65,8 @@ async fn run(mut client: impl ConnectionLike + Send + Sync, mode: &str) -> Outco
     if lost.is_empty() { Ok(()) } else { Err(format!("lost: {lost:?}").into()) }
 }
 
-/// A little of everything that applications do.
-async fn look_around(client: &mut (impl ConnectionLike + Send + Sync)) -> Outcome<()> {
+/// Smoke-tests the commands that applications commonly use.
+async fn smoke_test(client: &mut (impl ConnectionLike + Send + Sync)) -> Outcome<()> {
     client.set("{rs}a", 1).await?;
     assert_eq!(client.get("{rs}a").await?.as_deref(), Some("1"));
     assert_eq!(client.get("{rs}none").await?, None);
@@ -79,7 +80,7 @@ async fn look_around(client: &mut (impl ConnectionLike + Send + Sync)) -> Outcom
     Ok(())
 }
 
-/// Sets keys, each once and to a value of its own.
+/// Writes distinct keys, each once and with a unique value.
 struct Writer<C> {
     client: C,
     prefix: String,
@@ -101,7 +102,7 @@ impl<C: ConnectionLike + Send + Sync> Writer<C> {
         Ok(())
     }
 
-    /// One key by itself, then a pipeline of them. In a cluster a pipeline is for the keys of one slot.
+    /// Writes one key, then a pipeline of keys. In cluster mode, a pipeline's keys must share a slot.
     async fn write(&mut self) -> RedisResult<()> {
         self.one().await?;
         let tag = self.number;
@@ -113,19 +114,19 @@ impl<C: ConnectionLike + Send + Sync> Writer<C> {
             pipeline.set(&key, &value);
             entries.push((key, value));
         }
-        let answers: Vec<Value> = pipeline.query_async(&mut self.client).await?;
-        for (entry, answer) in entries.into_iter().zip(answers) {
-            if answer == Value::Okay { self.acknowledged.extend([entry]) } else { self.troubles += 1 }
+        let replies: Vec<Value> = pipeline.query_async(&mut self.client).await?;
+        for (entry, reply) in entries.into_iter().zip(replies) {
+            if reply == Value::Okay { self.acknowledged.extend([entry]) } else { self.troubles += 1 }
         }
         Ok(())
     }
 
-    /// Acknowledged writes that are not there.
+    /// Returns the keys of acknowledged writes that are missing or have the wrong value.
     async fn lost(&mut self) -> RedisResult<Vec<String>> {
         let mut lost = Vec::new();
         let keys: Vec<&String> = self.acknowledged.keys().collect();
-        for some in keys.chunks(READ_AT_ONCE) {
-            // A cluster's client takes it apart by slot.
+        for some in keys.chunks(BATCH_KEYS) {
+            // The cluster client splits the command by slot.
             let found: Vec<Option<String>> = cmd("MGET").arg(some).query_async(&mut self.client).await?;
             let wrong =
                 some.iter().zip(found).filter(|(key, found)| found.as_ref() != self.acknowledged.get(**key));

@@ -1,8 +1,8 @@
-//! A client of the HTTP API that says of every operation what is certain: `ok`, `fail` or `unknown`.
+//! An HTTP API client that classifies every operation as `ok`, `fail` or `unknown`.
 //!
-//! 2xx is `ok`, and so are a miss and a refused condition, which are answers; a problem with outcome
-//! `not_applied`, or a refused connection, is `fail`; all else is `unknown`. A read without an answer is `fail`:
-//! it has no effect.
+//! A 2xx response is `ok`, as are a miss and a failed condition, which are definite results. An error with
+//! outcome `not_applied` or a refused connection is `fail`. Everything else is `unknown`, except that a read
+//! without a response is `fail`, since it has no effect.
 
 mod response;
 mod request;
@@ -17,69 +17,70 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Request;
 
-pub use self::response::judge;
-pub use self::resp::{ListOperation, Resp, Together};
+pub use self::response::classify;
+pub use self::resp::{ListOperation, RespClient, TxnMethod};
 use quorate_checker::history::{Expires, Input, Outcome, Output};
-use crate::http::{Answer, Http, Lost};
+use crate::http::{HttpResponse, HttpClient, SendError};
 
 /// How long an operation may take.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What became of one operation.
+/// The classified result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Judged {
-    /// What is certain.
+pub struct OperationResult {
+    /// Whether the operation took effect.
     pub outcome: Outcome,
-    /// The answer, if the outcome is `ok`.
+    /// The result, if the outcome is `ok`.
     pub output: Option<Output>,
-    /// Group time of the answer, ms.
+    /// The group time in the response, in ms.
     pub time_ms: Option<u64>,
-    /// How old what a local read saw may be, ms, where the answer promised it.
+    /// The staleness bound of a local read, in ms, if the response gave one.
     pub age_ms: Option<u64>,
-    /// What the answer told of the key's deadline.
+    /// The key's expiry, as reported in the response.
     pub expires: Expires,
-    /// The group that answered.
+    /// The group that served the operation.
     pub group: Option<u64>,
-    /// Why it did not succeed.
+    /// The error, if the operation did not succeed.
     pub error: String,
 }
 
-/// A client with one connection to each node it speaks to.
+/// An HTTP client with one connection per node.
 #[derive(Debug, Default)]
 pub struct Client {
-    http: Http,
+    http: HttpClient,
     requests: u64,
 }
 
 impl Client {
-    /// Carries out one operation at one node, once.
-    pub async fn operate(&mut self, node: SocketAddr, key: &str, input: &Input) -> Judged {
-        let bound = self.asks_for_bound();
-        let answer = self.http.send(node, request::one(key, input, bound), OPERATION_TIMEOUT).await;
-        judge(input, answer)
+    /// Executes one operation at one node, without retries.
+    pub async fn execute(&mut self, node: SocketAddr, key: &str, input: &Input) -> OperationResult {
+        let limit_staleness = self.should_limit_staleness();
+        let response = self.http.send(node, request::one(key, input, limit_staleness), OPERATION_TIMEOUT).await;
+        classify(input, response)
     }
 
-    /// Carries out independent operations in one batch; they are judged one by one. Its reads are as fresh as the
-    /// first of them asks: a batch has one consistency. Of conditions it can say `Absent` and `Version`.
-    pub async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<Judged> {
-        let bound = self.asks_for_bound();
-        let sent = self.http.send(node, request::batch(operations, bound), OPERATION_TIMEOUT).await;
-        response::judge_batch(operations, sent)
+    /// Executes independent operations in one batch and classifies each separately. A batch has one
+    /// consistency level, taken from its first read. The only supported conditions are `Absent` and
+    /// `Version`.
+    pub async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<OperationResult> {
+        let limit_staleness = self.should_limit_staleness();
+        let sent = self.http.send(node, request::batch(operations, limit_staleness), OPERATION_TIMEOUT).await;
+        response::classify_batch(operations, sent)
     }
 
-    /// Any other request.
-    pub async fn send(&mut self, node: SocketAddr, request: Request<Full<Bytes>>) -> Result<Answer, Lost> {
+    /// Sends an arbitrary request.
+    pub async fn send(&mut self, node: SocketAddr, request: Request<Full<Bytes>>) -> Result<HttpResponse, SendError> {
         self.http.send(node, request, OPERATION_TIMEOUT).await
     }
 
-    /// Connections opened to a node so far: the number of the one in use.
+    /// The number of connections opened to a node so far, which identifies the current one.
     pub fn connections(&self, node: SocketAddr) -> u64 {
         self.http.opened(node)
     }
 
-    /// A node that cannot bound an age refuses who names one that would be too much, and answers others without: every
-    /// second request names one.
-    fn asks_for_bound(&mut self) -> bool {
+    /// Whether this request sets `max_staleness`; every second one does. A node that cannot bound its
+    /// staleness rejects those and serves the others without a bound, so both cases are tested.
+    fn should_limit_staleness(&mut self) -> bool {
         self.requests += 1;
         self.requests.is_multiple_of(2)
     }

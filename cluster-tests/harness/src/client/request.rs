@@ -1,4 +1,4 @@
-//! Operations as requests.
+//! Builds the HTTP requests for history operations.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 use quorate_checker::history::{Consistency, Expect, Input};
 use crate::http::request;
 
-/// The age that is too much for a local read which wants a promise: any promise will do.
+/// A `max_staleness` so large that any staleness bound satisfies it.
 const STALENESS_ANY: &str = "24h";
 
-/// One operation. `bound`: a local read asks for a promise of its age.
-pub(super) fn one(key: &str, input: &Input, bound: bool) -> Request<Full<Bytes>> {
+/// The request for one operation. With `limit_staleness`, a local read requires a staleness bound.
+pub(super) fn one(key: &str, input: &Input, limit_staleness: bool) -> Request<Full<Bytes>> {
     let path = format!("/v1/kv/default/{key}");
     let patch = |body: Value| request(Method::PATCH, &path, &body);
     match input {
-        Input::Get(how) => {
-            request(Method::GET, &format!("{path}?{}", consistency(*how, bound)), &Value::Null)
+        Input::Get(level) => {
+            request(Method::GET, &format!("{path}?{}", consistency(*level, limit_staleness)), &Value::Null)
         }
         Input::Set { value, ttl_ms } => {
             request(Method::PUT, &path, &json!({"value": value, "ttl_ms": ttl_ms}))
@@ -34,22 +34,22 @@ pub(super) fn one(key: &str, input: &Input, bound: bool) -> Request<Full<Bytes>>
     }
 }
 
-/// Several operations in one batch. `bound` as in [`one`].
-pub(super) fn batch(operations: &[(String, Input)], bound: bool) -> Request<Full<Bytes>> {
+/// The request for a batch of operations. `limit_staleness` is as in [`one`].
+pub(super) fn batch(operations: &[(String, Input)], limit_staleness: bool) -> Request<Full<Bytes>> {
     let reads = operations.iter().find_map(|(_, input)| match input {
-        Input::Get(how) => Some(*how),
+        Input::Get(level) => Some(*level),
         _ => None,
     });
     let list: Vec<Value> = operations.iter().map(|(key, input)| item(key, input)).collect();
-    let path = format!("/v1/batch?{}", consistency(reads.unwrap_or_default(), bound));
+    let path = format!("/v1/batch?{}", consistency(reads.unwrap_or_default(), limit_staleness));
     request(Method::POST, &path, &json!({ "operations": list }))
 }
 
-fn consistency(how: Consistency, bound: bool) -> String {
-    match how {
+fn consistency(level: Consistency, limit_staleness: bool) -> String {
+    match level {
         Consistency::Linearizable => "consistency=linearizable".into(),
         Consistency::Lease => "consistency=lease".into(),
-        Consistency::Local if bound => format!("consistency=local&max_staleness={STALENESS_ANY}"),
+        Consistency::Local if limit_staleness => format!("consistency=local&max_staleness={STALENESS_ANY}"),
         Consistency::Local => "consistency=local".into(),
     }
 }
@@ -59,7 +59,7 @@ fn conditional(mut request: Request<Full<Bytes>>, expect: &Expect) -> Request<Fu
         Expect::Absent => (IF_NONE_MATCH, "*".into()),
         Expect::Present => (IF_MATCH, "*".into()),
         Expect::Version(version) => (IF_MATCH, format!("\"{version}\"")),
-        // Neither is compared over HTTP; a version that never is makes the operation fail cleanly.
+        // HTTP supports neither condition. Version 0 never exists, so the operation fails cleanly.
         Expect::AbsentSince(_) | Expect::Value(_) => (IF_MATCH, "\"0\"".into()),
     };
     if let Ok(value) = HeaderValue::try_from(value) {
@@ -79,7 +79,8 @@ fn item(key: &str, input: &Input) -> Value {
         Input::Cas { expect: Expect::Absent, value, ttl_ms } => {
             json!({"op": "set", "key": key, "value": value, "ttl_ms": ttl_ms, "if_absent": true})
         }
-        // A batch has no such condition: it is refused as a field that nobody knows, and so certainly not applied.
+        // Batches have no such condition. The unknown field is rejected, so the operation is certainly not
+        // applied.
         Input::Cas { expect: Expect::Present | Expect::AbsentSince(_) | Expect::Value(_), value, ttl_ms } => {
             json!({"op": "set", "key": key, "value": value, "ttl_ms": ttl_ms, "if_present": true})
         }

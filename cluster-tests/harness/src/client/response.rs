@@ -1,27 +1,27 @@
-//! Answers, or the lack of one, as what is certain.
+//! Classifies HTTP responses and transport errors as operation outcomes.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use super::Judged;
+use super::OperationResult;
 use quorate_checker::history::{Expires, Input, Outcome, Output, Seen};
-use crate::http::{Answer, Lost};
+use crate::http::{HttpResponse, SendError};
 
-/// What an answer, or the lack of one, says of an operation.
-pub fn judge(input: &Input, answer: Result<Answer, Lost>) -> Judged {
+/// Classifies an operation by its response or transport error.
+pub fn classify(input: &Input, response: Result<HttpResponse, SendError>) -> OperationResult {
     let is_read = matches!(input, Input::Get(_));
-    let answer = match answer {
-        Ok(answer) => answer,
-        Err(lost @ Lost::NotSent(_)) => return unanswered(Outcome::Fail, &lost),
-        Err(lost) if is_read => return unanswered(Outcome::Fail, &lost),
-        Err(lost) => return unanswered(Outcome::Unknown, &lost),
+    let response = match response {
+        Ok(response) => response,
+        Err(lost @ SendError::NotSent(_)) => return without_response(Outcome::Fail, &lost),
+        Err(lost) if is_read => return without_response(Outcome::Fail, &lost),
+        Err(lost) => return without_response(Outcome::Unknown, &lost),
     };
-    let body = answer.json();
-    let told = |header, field: &str| answer.number(header).or(body[field].as_u64());
-    let output = output(input, &answer, &body);
-    let outcome = match (&output, answer.outcome().as_deref()) {
+    let body = response.json();
+    let header_or_field = |header, field: &str| response.number(header).or(body[field].as_u64());
+    let output = output(input, &response, &body);
+    let outcome = match (&output, response.outcome().as_deref()) {
         (Some(_), _) => Outcome::Ok,
         (None, Some("not_applied")) => Outcome::Fail,
         (None, _) if is_read => Outcome::Fail,
@@ -29,47 +29,47 @@ pub fn judge(input: &Input, answer: Result<Answer, Lost>) -> Judged {
     };
     let error = match output {
         Some(_) => String::new(),
-        None => format!("{} {} {}", answer.status.as_u16(), answer.problem(), body["detail"]),
+        None => format!("{} {} {}", response.status.as_u16(), response.problem(), body["detail"]),
     };
-    Judged {
+    OperationResult {
         outcome,
         output,
-        time_ms: told("x-quorate-time-ms", "time_ms"),
-        age_ms: told("x-quorate-staleness-ms", "staleness_ms"),
+        time_ms: header_or_field("x-quorate-time-ms", "time_ms"),
+        age_ms: header_or_field("x-quorate-staleness-ms", "staleness_ms"),
         expires: expires(&body),
-        group: told("x-quorate-group", "group"),
+        group: header_or_field("x-quorate-group", "group"),
         error,
     }
 }
 
-/// The same for each operation of a batch. An operation without a result of its own has no answer.
-pub(super) fn judge_batch(operations: &[(String, Input)], sent: Result<Answer, Lost>) -> Vec<Judged> {
+/// Classifies each operation of a batch. An operation without its own result counts as having no response.
+pub(super) fn classify_batch(operations: &[(String, Input)], sent: Result<HttpResponse, SendError>) -> Vec<OperationResult> {
     let results = match &sent {
-        Ok(answer) if answer.status.is_success() => answer.json()["results"].take(),
-        _ => return operations.iter().map(|(_, input)| judge(input, sent.clone())).collect(),
+        Ok(response) if response.status.is_success() => response.json()["results"].take(),
+        _ => return operations.iter().map(|(_, input)| classify(input, sent.clone())).collect(),
     };
-    let one = |(place, (_, input)): (usize, &(String, Input))| {
-        let result = results.get(place).unwrap_or(&Value::Null);
-        judge(input, from_item(result))
+    let one = |(index, (_, input)): (usize, &(String, Input))| {
+        let result = results.get(index).unwrap_or(&Value::Null);
+        classify(input, from_item(result))
     };
     operations.iter().enumerate().map(one).collect()
 }
 
-/// One result of a batch as an answer of its own.
-fn from_item(item: &Value) -> Result<Answer, Lost> {
+/// Converts one batch result into a response of its own.
+fn from_item(item: &Value) -> Result<HttpResponse, SendError> {
     let status = item["status"].as_u64().and_then(|s| u16::try_from(s).ok());
     let status = status.and_then(|s| StatusCode::from_u16(s).ok());
-    let status = status.ok_or_else(|| Lost::NoAnswer("a batch without this result".into()))?;
-    Ok(Answer { status, headers: Default::default(), body: item.to_string().into() })
+    let status = status.ok_or_else(|| SendError::NoResponse("the batch response has no result for this operation".into()))?;
+    Ok(HttpResponse { status, headers: Default::default(), body: item.to_string().into() })
 }
 
-fn unanswered(outcome: Outcome, lost: &Lost) -> Judged {
-    Judged {
+fn without_response(outcome: Outcome, lost: &SendError) -> OperationResult {
+    OperationResult {
         outcome,
         output: None,
         time_ms: None,
         age_ms: None,
-        expires: Expires::Untold,
+        expires: Expires::Unreported,
         group: None,
         error: lost.to_string(),
     }
@@ -77,17 +77,17 @@ fn unanswered(outcome: Outcome, lost: &Lost) -> Judged {
 
 fn expires(body: &Value) -> Expires {
     match body.get("expires_in_ms") {
-        None => Expires::Untold,
+        None => Expires::Unreported,
         Some(Value::Null) => Expires::Never,
-        Some(left) => left.as_u64().map_or(Expires::Untold, Expires::In),
+        Some(left) => left.as_u64().map_or(Expires::Unreported, Expires::In),
     }
 }
 
-/// The output of an answer that is one.
-fn output(input: &Input, answer: &Answer, body: &Value) -> Option<Output> {
-    let version = answer.number("etag").or(body["version"].as_u64());
-    let problem = answer.problem();
-    match (input, answer.status) {
+/// The operation's output, if the response is a definite result.
+fn output(input: &Input, response: &HttpResponse, body: &Value) -> Option<Output> {
+    let version = response.number("etag").or(body["version"].as_u64());
+    let problem = response.problem();
+    match (input, response.status) {
         (Input::Get(_), StatusCode::OK) => Some(Output::Read(Some(Seen { value: content(body), version }))),
         (Input::Get(_), StatusCode::NOT_FOUND) if problem == "miss" => Some(Output::Read(None)),
         (Input::Delete, StatusCode::OK) => {
@@ -95,7 +95,7 @@ fn output(input: &Input, answer: &Answer, body: &Value) -> Option<Output> {
         }
         (Input::Get(_) | Input::Delete, _) => None,
         (Input::Cas { .. }, StatusCode::PRECONDITION_FAILED) if problem == "version-mismatch" => {
-            Some(Output::Mismatch { current: answer.number("etag").or(body["current_version"].as_u64()) })
+            Some(Output::Mismatch { current: response.number("etag").or(body["current_version"].as_u64()) })
         }
         (Input::Touch { .. } | Input::Persist, StatusCode::NOT_FOUND) if problem == "miss" => {
             Some(Output::Missing)
@@ -108,7 +108,7 @@ fn output(input: &Input, answer: &Answer, body: &Value) -> Option<Output> {
     }
 }
 
-/// A success that tells no version, or of an addition no sum, is none.
+/// The output of a successful write. `None` if an increment's response lacks the new value.
 fn written(input: &Input, version: u64, body: &Value) -> Option<Output> {
     let value = match input {
         Input::Incr { .. } => Some(body["value"].as_i64()?.to_string()),

@@ -1,4 +1,4 @@
-//! Nodes that move: to other ports or, where they have names, to another address behind the same name.
+//! Node address changes: new ports or, for nodes with host names, a new IP address behind the same name.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,49 +7,49 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 
 use super::Cluster;
-use super::launch::seeing_as;
+use super::launch::bind_mount_wrapper;
 use crate::ports;
 
 impl Cluster {
-    /// Gives a node that does not run other addresses.
+    /// Assigns new addresses to a stopped node.
     pub fn relocate(&mut self, id: u64) -> anyhow::Result<()> {
         let named = self.options.names;
         let member = self.member_mut(id)?;
-        ensure!(member.process.is_none(), "node {id} runs");
+        ensure!(member.process.is_none(), "node {id} is still running");
         for addr in [&mut member.http, &mut member.peer].into_iter().chain(&mut member.resp) {
             match addr.ip() {
-                // Ports are known to others as the name is.
+                // Other nodes know the port along with the name, so only the IP address changes.
                 IpAddr::V4(ip) if named => addr.set_ip(Ipv4Addr::from_bits(ip.to_bits() + 1).into()),
                 _ => *addr = ports::free()?,
             }
         }
-        if named { self.write_names() } else { Ok(()) }
+        if named { self.write_hosts() } else { Ok(()) }
     }
 
-    /// Where others are told to find what listens at `addr` of a node.
-    pub(super) fn told(&self, id: u64, addr: SocketAddr) -> String {
+    /// The address that a node advertises for its listener at `addr`.
+    pub(super) fn advertised(&self, id: u64, addr: SocketAddr) -> String {
         if self.options.names { format!("{}:{}", name(id), addr.port()) } else { addr.to_string() }
     }
 
-    /// What to start a node through, so that it knows the names.
-    pub(super) fn through_names(&self) -> Vec<String> {
+    /// The wrapper command that gives a node the cluster's hosts file.
+    pub(super) fn hosts_wrapper(&self) -> Vec<String> {
         if !self.options.names {
             return Vec::new();
         }
-        seeing_as(&self.hosts(), "/etc/hosts")
+        bind_mount_wrapper(&self.hosts(), "/etc/hosts")
     }
 
-    /// Writes where the names lead now, into the same file: running nodes see it too.
-    pub(super) fn write_names(&self) -> anyhow::Result<()> {
+    /// Rewrites the hosts file in place, so that running nodes see the change.
+    pub(super) fn write_hosts(&self) -> anyhow::Result<()> {
         let mut hosts = String::new();
         for (&id, member) in &self.members {
             writeln!(hosts, "{} {}", member.peer.ip(), name(id))?;
         }
-        std::fs::write(self.hosts(), hosts).context("write the names of the nodes")
+        std::fs::write(self.hosts(), hosts).context("write the hosts file")
     }
 
     fn hosts(&self) -> PathBuf {
-        self.folder().join("hosts")
+        self.dir().join("hosts")
     }
 }
 

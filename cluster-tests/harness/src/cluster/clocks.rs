@@ -1,14 +1,14 @@
-//! What a process believes the time to be.
+//! Clock fault injection for node processes.
 //!
-//! The wall clock is libfaketime's, which a process loads before libc and which reads a file each time it is asked:
-//! it can step while the process runs. The boot clock is that of a time namespace: its distance from the machine's
-//! is fixed when the process starts. The monotonic clock is the machine's: `quorate` asks the kernel without libc.
+//! The wall clock comes from libfaketime, which is preloaded and reads a file on every call, so it can jump
+//! while the process runs. The boot clock comes from a time namespace, whose offset is fixed when the process
+//! starts. The monotonic clock is not faked, because `quorate` reads it from the kernel without libc.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// Where Debian's package `libfaketime` puts it, by machine.
+/// Where Debian's `libfaketime` package installs the library, by architecture.
 const FAKE_TIME: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -18,23 +18,23 @@ const FAKE_TIME: [&str; 3] = [
 /// Where libfaketime shares memory between a process and its children.
 const SHARED_MEMORY: [&str; 2] = ["/dev/shm/faketime_shm_", "/dev/shm/sem.faketime_sem_"];
 
-/// What is wrong with a process's clocks; by default nothing.
+/// The clock faults of a process. None by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// The boot clock is so far ahead of the machine's, s.
+    /// How far the boot clock is ahead of the machine's, in seconds.
     pub boot_ahead_s: Option<u32>,
-    /// The file that says how far the wall clock is off ([`step_wall`]).
+    /// The file that contains the wall clock offset; see [`step_wall`].
     pub wall: Option<PathBuf>,
 }
 
 impl Clocks {
-    /// Commands to start a process through.
-    pub(super) fn through(&self) -> Vec<String> {
+    /// The wrapper command that applies the boot clock offset.
+    pub(super) fn wrapper(&self) -> Vec<String> {
         let Some(ahead) = self.boot_ahead_s else { return Vec::new() };
         ["unshare", "--time", "--boottime", &ahead.to_string(), "--"].map(str::to_owned).to_vec()
     }
 
-    /// Variables to start a process with.
+    /// The environment variables that enable libfaketime.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         let (Some(library), Some(file)) = (fake_time(), &self.wall) else { return Vec::new() };
         let file = file.display().to_string();
@@ -47,21 +47,22 @@ impl Clocks {
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
     }
 
-    /// What libfaketime makes for each process, and leaves when the process is killed.
-    pub(super) fn litter(&self) -> Vec<&'static str> {
+    /// Path prefixes of the files that libfaketime creates per process and leaves behind when the process is
+    /// killed.
+    pub(super) fn leftover_prefixes(&self) -> Vec<&'static str> {
         if self.wall.is_some() { SHARED_MEMORY.to_vec() } else { Vec::new() }
     }
 }
 
-/// libfaketime, where it is installed.
+/// The path of libfaketime, if it is installed.
 pub fn fake_time() -> Option<&'static str> {
     FAKE_TIME.into_iter().find(|path| Path::new(path).is_file())
 }
 
-/// Sets how far the wall clocks that follow `file` are off, s.
-pub fn step_wall(file: &Path, off_s: i64) -> anyhow::Result<()> {
+/// Sets the offset of the wall clocks that read `file`, in seconds.
+pub fn step_wall(file: &Path, offset_s: i64) -> anyhow::Result<()> {
     let new = file.with_extension("new");
-    // Renamed into place: a process never reads half a number.
-    std::fs::write(&new, format!("{off_s:+}\n")).with_context(|| format!("write {}", new.display()))?;
+    // Rename atomically, so that a process never reads a partial number.
+    std::fs::write(&new, format!("{offset_s:+}\n")).with_context(|| format!("write {}", new.display()))?;
     std::fs::rename(&new, file).with_context(|| format!("write {}", file.display()))
 }

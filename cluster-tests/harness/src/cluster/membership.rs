@@ -1,4 +1,4 @@
-//! Nodes come and go.
+//! Adds nodes to a test cluster and removes them.
 
 use anyhow::Context;
 
@@ -7,8 +7,8 @@ use super::{Cluster, Member};
 use crate::ports;
 
 impl Cluster {
-    /// Makes place for one more node, under an id never used before.
-    pub fn enlist(&mut self) -> anyhow::Result<u64> {
+    /// Allocates addresses and storage for one more node under a new id, without starting it.
+    pub fn provision(&mut self) -> anyhow::Result<u64> {
         self.last_id += 1;
         let id = self.last_id;
         let (http, peer, resp) = match &mut self.network {
@@ -23,20 +23,20 @@ impl Cluster {
         let limit = self.options.memory_limit.map(|bytes| MemoryLimit::new(&name, bytes)).transpose()?;
         self.members.insert(id, Member { http, peer, resp, process: None, limit, disk, clocks });
         if self.options.names {
-            self.write_names()?;
+            self.write_hosts()?;
         }
         Ok(id)
     }
 
-    /// Forgets a node: what runs of it is killed, its disk and its place in the network are gone for good.
+    /// Permanently removes a node: kills its process and deletes its disk and network namespace.
     pub fn discard(&mut self, id: u64) -> anyhow::Result<()> {
         self.members.remove(&id).with_context(|| format!("there is no node {id}"))?;
         self.network.as_mut().map_or(Ok(()), |network| network.remove(id))
     }
 
-    /// Starts one more node under the next id, which joins through the others; waits until it is ready.
+    /// Starts a new node, which joins through the others, and waits until it is ready.
     pub async fn add_node(&mut self) -> anyhow::Result<u64> {
-        let id = self.enlist()?;
+        let id = self.provision()?;
         self.restart(id).await?;
         Ok(id)
     }

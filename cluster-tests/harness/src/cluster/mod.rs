@@ -1,8 +1,8 @@
-//! A cluster of real `quorate` processes on this machine, and what tests do to it.
+//! A test cluster of real `quorate` processes on this machine, with fault injection.
 //!
-//! Guarantees that no process outlives it. Few clusters run at a time: the machine is small, and a test that
-//! waits for an election must not wait for another test. When a test fails, the end of every node's log is
-//! printed and the folder, with the data, is kept.
+//! No process outlives the cluster. Only a few clusters run at a time, so that on a small machine one test
+//! does not delay another's elections. When a test fails, the tail of every node's log is printed and the
+//! directory with the data is kept.
 
 pub mod clocks;
 mod failure_artifacts;
@@ -38,44 +38,45 @@ use crate::workload::Protocol;
 
 use self::clocks::Clocks;
 use self::memory_limit::MemoryLimit;
-pub use self::options::{Options, Storage, Wires};
+pub use self::options::{Options, Storage, NetworkMode};
 
 /// How long nodes may take to become ready.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a whole test may take: a hang is a failure too.
+/// Timeout for a whole test, so that a hang fails it.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Tests that run processes at the same time: one waits while another computes. With more, elections would fail for want
-/// of processor time.
-const AT_ONCE: u32 = 3;
-static TURNS: Semaphore = Semaphore::const_new(AT_ONCE as usize);
+/// Maximum number of tests that run processes concurrently. A few overlap well because they mostly wait; with
+/// more, elections would fail for lack of CPU time.
+const CONCURRENT_TESTS_MAX: u32 = 3;
+static PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_TESTS_MAX as usize);
 
-/// Waits until few enough other tests run processes.
-pub async fn turn() -> anyhow::Result<SemaphorePermit<'static>> {
-    turns(1).await
+/// Waits for a permit to run processes.
+pub async fn acquire_permit() -> anyhow::Result<SemaphorePermit<'static>> {
+    acquire_permits(1).await
 }
 
-async fn turns(count: u32) -> anyhow::Result<SemaphorePermit<'static>> {
-    Ok(TURNS.acquire_many(count).await?)
+async fn acquire_permits(count: u32) -> anyhow::Result<SemaphorePermit<'static>> {
+    Ok(PERMITS.acquire_many(count).await?)
 }
 
 #[derive(Debug)]
 struct Member {
     http: SocketAddr,
     peer: SocketAddr,
-    /// Where it speaks the Redis protocol, plain and cluster.
+    /// The addresses of the standalone port and the cluster port.
     resp: [SocketAddr; 2],
-    // Before the disk: it must not be taken away under a running process.
+    // Declared before the disk so that it is dropped first: the disk must not be unmounted under a running
+    // process.
     process: Option<Process>,
-    /// The limit for its memory, which is removed after the process has gone.
+    /// The memory limit, which is removed after the process has exited.
     limit: Option<MemoryLimit>,
     disk: Option<FaultDisk>,
-    /// What is wrong with the clocks of its next process.
+    /// The clock faults for the next process.
     clocks: Clocks,
 }
 
 impl Member {
-    fn speaks_at(&self, protocol: Protocol) -> SocketAddr {
+    fn addr(&self, protocol: Protocol) -> SocketAddr {
         match protocol {
             Protocol::Http => self.http,
             Protocol::Resp => self.resp[0],
@@ -84,65 +85,68 @@ impl Member {
     }
 }
 
-/// The cluster.
+/// A cluster of local `quorate` processes.
 #[derive(Debug)]
 pub struct Cluster {
-    // Before the network and the folder: processes run in the one, disks are mounted in the other.
+    // Declared first so that it is dropped before the network that the processes use and the directory that
+    // the disks are mounted in.
     members: BTreeMap<u64, Member>,
     network: Option<Network>,
-    folder: Option<TempDir>,
+    dir: Option<TempDir>,
     options: Options,
-    founders: u64,
-    /// The last id given out; none is used again.
+    bootstrap_nodes: u64,
+    /// The last node id assigned. Ids are never reused.
     last_id: u64,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-/// Runs a test on a cluster of `nodes` nodes, numbered from 1. Shows and keeps what is needed when it fails.
+/// Runs a test on a cluster of `nodes` nodes, numbered from 1. On failure, prints the logs and keeps the
+/// data.
 pub async fn with_cluster(
     nodes: u64,
     options: Options,
     test: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    // Disks and networks that fail by a plan do so at certain times, which neighbours would shift.
-    let is_plain = (options.storage, options.wires) == (Storage::Plain, Wires::Loopback);
-    let turn = turns(if is_plain { 1 } else { AT_ONCE }).await?;
-    // Outside the limit: it may have to be compiled first.
+    // Scheduled disk and network faults are timing-sensitive, so such tests run alone.
+    let can_share_machine = (options.storage, options.network) == (Storage::Plain, NetworkMode::Loopback);
+    let permit = acquire_permits(if can_share_machine { 1 } else { CONCURRENT_TESTS_MAX }).await?;
+    // Not subject to the timeout, since the binary may have to be compiled first.
     binary::quorate()?;
-    let limit = options.limit.unwrap_or(TEST_TIMEOUT);
-    let mut cluster = Cluster::prepare(nodes, options, turn)?;
-    let whole = async {
-        cluster.form().await?;
+    let limit = options.timeout.unwrap_or(TEST_TIMEOUT);
+    let mut cluster = Cluster::prepare(nodes, options, permit)?;
+    let run = async {
+        cluster.bootstrap().await?;
         test(&mut cluster).await
     };
-    let result = timeout(limit, whole).await.unwrap_or_else(|_| Err(anyhow!("over {limit:?}")));
+    let result = timeout(limit, run).await.unwrap_or_else(|_| Err(anyhow!("timed out after {limit:?}")));
     if let Err(error) = &result {
-        cluster.show();
-        // Past the capture of tests, beside the logs: whoever gets only a part of the output needs this line most.
+        cluster.save_failure_artifacts();
+        // Bypass the test output capture and print next to the logs, so that the error survives truncated
+        // output.
         let _ = writeln!(std::io::stderr(), "=== failed: {error:#}");
     }
     result
 }
 
 impl Cluster {
-    fn prepare(nodes: u64, options: Options, turn: SemaphorePermit<'static>) -> anyhow::Result<Self> {
+    fn prepare(nodes: u64, options: Options, permit: SemaphorePermit<'static>) -> anyhow::Result<Self> {
         let parent = options.keep.clone().unwrap_or_else(std::env::temp_dir);
         std::fs::create_dir_all(&parent).with_context(|| format!("create {}", parent.display()))?;
-        let folder = Some(TempDir::with_prefix_in("quorate-test-", parent)?);
-        let network = match options.wires {
-            Wires::Loopback => None,
-            Wires::Namespaces { seed } => Some(Network::new(seed)?),
+        let dir = Some(TempDir::with_prefix_in("quorate-test-", parent)?);
+        let network = match options.network {
+            NetworkMode::Loopback => None,
+            NetworkMode::Namespaces { seed } => Some(Network::new(seed)?),
         };
         let members = BTreeMap::new();
         let mut cluster =
-            Self { members, network, folder, options, founders: nodes, last_id: 0, _turn: turn };
+            Self { members, network, dir, options, bootstrap_nodes: nodes, last_id: 0, _permit: permit };
         for _ in 1..=nodes {
-            cluster.enlist()?;
+            cluster.provision()?;
         }
         Ok(cluster)
     }
 
-    async fn form(&mut self) -> anyhow::Result<()> {
+    async fn bootstrap(&mut self) -> anyhow::Result<()> {
         for id in self.ids() {
             self.start(id)?;
         }
@@ -156,22 +160,22 @@ impl Cluster {
 
     /// The running nodes and their HTTP addresses.
     pub fn endpoints(&self) -> Vec<(u64, SocketAddr)> {
-        self.speaking(Protocol::Http)
+        self.endpoints_for(Protocol::Http)
     }
 
-    /// The running nodes and where they speak this protocol.
-    pub fn speaking(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
+    /// The running nodes and their addresses for this protocol.
+    pub fn endpoints_for(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
         let running = self.members.iter().filter(|(_, member)| member.process.is_some());
-        running.map(|(id, member)| (*id, member.speaks_at(protocol))).collect()
+        running.map(|(id, member)| (*id, member.addr(protocol))).collect()
     }
 
-    /// Every node, running or not, and where it speaks this protocol when it does.
-    pub fn everyone(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
-        self.members.iter().map(|(id, member)| (*id, member.speaks_at(protocol))).collect()
+    /// All nodes, running or not, and their addresses for this protocol.
+    pub fn all_endpoints_for(&self, protocol: Protocol) -> Vec<(u64, SocketAddr)> {
+        self.members.iter().map(|(id, member)| (*id, member.addr(protocol))).collect()
     }
 
-    /// Whether a node's process runs, or did when last looked after.
-    pub fn runs(&self, id: u64) -> bool {
+    /// Whether a node's process was running when last checked.
+    pub fn is_running(&self, id: u64) -> bool {
         self.members.get(&id).is_some_and(|member| member.process.is_some())
     }
 
@@ -190,17 +194,17 @@ impl Cluster {
         Ok(self.member(id)?.peer)
     }
 
-    /// Starts a node that does not run; does not wait.
+    /// Starts a stopped node without waiting for it.
     pub fn start(&mut self, id: u64) -> anyhow::Result<()> {
         let launch = self.launch(id)?;
         let log = self.log(id);
         let member = self.member_mut(id)?;
-        ensure!(member.process.is_none(), "node {id} runs already");
+        ensure!(member.process.is_none(), "node {id} is already running");
         member.process = Some(Process::start(&launch, &log)?);
         Ok(())
     }
 
-    /// Starts a node that does not run and waits until it is ready.
+    /// Starts a stopped node and waits until it is ready.
     pub async fn restart(&mut self, id: u64) -> anyhow::Result<()> {
         self.start(id)?;
         self.node_ready(id).await
@@ -220,10 +224,10 @@ impl Cluster {
         let process = self.process(id)?;
         wait::until(&format!("node {id} is ready"), READY_TIMEOUT, async || {
             if let Ok(Some(status)) = process.try_exited() {
-                return Some(Err(anyhow!("node {id} ended while starting: {status}")));
+                return Some(Err(anyhow!("node {id} exited while starting: {status}")));
             }
-            let answer = client.send(http, request(Method::GET, "/readyz", &Value::Null)).await;
-            answer.is_ok_and(|answer| answer.status.is_success()).then_some(Ok(()))
+            let response = client.send(http, request(Method::GET, "/readyz", &Value::Null)).await;
+            response.is_ok_and(|response| response.status.is_success()).then_some(Ok(()))
         })
         .await?
     }
@@ -252,11 +256,11 @@ impl Cluster {
     }
 
     /// SIGTERM; does not wait.
-    pub fn ask_to_end(&mut self, id: u64) -> anyhow::Result<()> {
-        self.process(id)?.ask_to_end()
+    pub fn send_sigterm(&mut self, id: u64) -> anyhow::Result<()> {
+        self.process(id)?.send_sigterm()
     }
 
-    /// SIGTERM, and waits for a clean end.
+    /// Sends SIGTERM and waits for a clean exit.
     pub async fn terminate(&mut self, id: u64) -> anyhow::Result<()> {
         let status = self.process(id)?.terminate(READY_TIMEOUT).await?;
         self.member_mut(id)?.process = None;
@@ -264,14 +268,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for a node to end by itself; its exit status and its whole log.
+    /// Waits for a node to exit on its own, and returns its exit status and full log.
     pub async fn exited(&mut self, id: u64) -> anyhow::Result<(ExitStatus, String)> {
         let status = self.process(id)?.exited(READY_TIMEOUT).await?;
         self.member_mut(id)?.process = None;
         Ok((status, std::fs::read_to_string(self.log(id))?))
     }
 
-    /// How a node ended by itself, if it has; it does not run then.
+    /// If the node has exited on its own, marks it as stopped and returns its exit status.
     pub fn try_exited(&mut self, id: u64) -> anyhow::Result<Option<ExitStatus>> {
         let member = self.member_mut(id)?;
         let Some(process) = &mut member.process else { return Ok(None) };
@@ -282,25 +286,25 @@ impl Cluster {
         Ok(ended)
     }
 
-    /// Deletes the data of a node that does not run.
+    /// Deletes the data of a stopped node.
     pub fn wipe(&mut self, id: u64) -> anyhow::Result<()> {
-        ensure!(self.member(id)?.process.is_none(), "node {id} runs");
-        std::fs::remove_dir_all(self.data(id)).with_context(|| format!("wipe node {id}"))
+        ensure!(self.member(id)?.process.is_none(), "node {id} is still running");
+        std::fs::remove_dir_all(self.data_dir(id)).with_context(|| format!("wipe node {id}"))
     }
 
-    /// The folder of logs and data, for what a test wants to keep beside them.
-    pub fn folder(&self) -> &Path {
-        self.folder.as_ref().map_or(Path::new("."), TempDir::path)
+    /// The directory of logs and data. Tests may store their own artifacts in it.
+    pub fn dir(&self) -> &Path {
+        self.dir.as_ref().map_or(Path::new("."), TempDir::path)
     }
 
     /// The network of a cluster whose nodes have namespaces.
     pub fn network(&self) -> anyhow::Result<&Network> {
-        self.network.as_ref().context("the nodes speak over the loopback device")
+        self.network.as_ref().context("the cluster uses the loopback device, not network namespaces")
     }
 
     /// The file a node's log lines go to.
     pub fn log(&self, id: u64) -> PathBuf {
-        self.folder().join(format!("node-{id}.log"))
+        self.dir().join(format!("node-{id}.log"))
     }
 
     fn member(&self, id: u64) -> anyhow::Result<&Member> {
@@ -312,16 +316,17 @@ impl Cluster {
     }
 
     fn process(&mut self, id: u64) -> anyhow::Result<&mut Process> {
-        self.member_mut(id)?.process.as_mut().with_context(|| format!("node {id} does not run"))
+        self.member_mut(id)?.process.as_mut().with_context(|| format!("node {id} is not running"))
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.show();
+            self.save_failure_artifacts();
         }
-        // All end before any disk goes: a process with mounts of its own keeps the disks of the others too.
+        // Kill all processes before unmounting any disk: a process with its own mount namespace also keeps
+        // the other nodes' disks mounted.
         self.members.values_mut().for_each(|member| member.process = None);
     }
 }

@@ -1,35 +1,35 @@
-//! How a cluster is started.
+//! Options for starting a test cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What nodes store their data on.
+/// The storage that nodes use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Storage {
-    /// A folder of this machine.
+    /// An ordinary local directory.
     #[default]
     Plain,
-    /// A [`crate::disk::FaultDisk`] for each node, under everything it stores.
+    /// A [`crate::disk::FaultDisk`] per node, for all its data.
     Faulty {
-        /// Decides what is random about the disks.
+        /// The random seed for the disks.
         seed: u64,
     },
 }
 
-/// What nodes speak to each other over.
+/// The network that connects the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Wires {
+pub enum NetworkMode {
     /// The loopback device of this machine.
     #[default]
     Loopback,
     /// A [`crate::netns::Network`]: every node in a namespace of its own.
     Namespaces {
-        /// Decides what is random about the network.
+        /// The random seed for the network.
         seed: u64,
     },
 }
 
-/// How a cluster is started.
+/// Options for starting a test cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// Data groups; `None`: one for each node.
@@ -38,27 +38,27 @@ pub struct Options {
     pub snapshot_log: Option<u64>,
     /// Bytes of a log segment.
     pub log_segment: Option<u64>,
-    /// Bytes of snapshots a node sends in a second.
+    /// Snapshot bytes that a node may send per second.
     pub snapshot_rate: Option<u64>,
-    /// Bytes that a node's maps and log may take.
+    /// Memory limit for a node's maps and log, in bytes.
     pub memory_max: Option<u64>,
-    /// Bytes of memory from which on the kernel kills a node ([`super::memory_limit`]).
+    /// The cgroup memory limit at which the kernel kills a node, in bytes; see [`super::memory_limit`].
     pub memory_limit: Option<u64>,
     /// Milliseconds after which others replace a node that is down. `None`: replicas and leaders stay where the test puts them.
     pub replace_after: Option<u64>,
-    /// What nodes store their data on.
+    /// The storage that nodes use.
     pub storage: Storage,
-    /// What nodes speak over.
-    pub wires: Wires,
-    /// Whether nodes know each other by names, which a file resolves that only they see. Needs root.
+    /// The network that connects the nodes.
+    pub network: NetworkMode,
+    /// Whether nodes address each other by host name, resolved through a private hosts file. Needs root.
     pub names: bool,
     /// Whether each node sees a boot id of its own, which changes when it loses power. Needs mount namespaces.
     pub boot_ids: bool,
     /// Whether the nodes' wall clocks can be stepped ([`super::clocks::fake_time`]).
     pub fake_wall: bool,
-    /// How long the whole test may take; `None`: [`super::TEST_TIMEOUT`].
-    pub limit: Option<Duration>,
-    /// Where the folder of logs and data is made; `None`: among the temporary files.
+    /// Timeout for the whole test; `None` means [`super::TEST_TIMEOUT`].
+    pub timeout: Option<Duration>,
+    /// Where to create the directory of logs and data; `None` means the system's temporary directory.
     pub keep: Option<PathBuf>,
 }
 

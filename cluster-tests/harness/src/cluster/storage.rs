@@ -1,4 +1,4 @@
-//! What a cluster's nodes store on, and power cuts.
+//! Node storage and power-loss injection for a test cluster.
 
 use std::path::PathBuf;
 
@@ -10,19 +10,19 @@ use crate::disk::{FaultDisk, PowerLoss};
 impl Cluster {
     /// The faulty disk under a node.
     pub fn disk(&self, id: u64) -> anyhow::Result<&FaultDisk> {
-        self.member(id)?.disk.as_ref().with_context(|| format!("node {id} stores in a plain folder"))
+        self.member(id)?.disk.as_ref().with_context(|| format!("node {id} has no fault-injecting disk"))
     }
 
     fn disks(&self, ids: &[u64]) -> anyhow::Result<Vec<&FaultDisk>> {
         ids.iter().map(|&id| self.disk(id)).collect()
     }
 
-    /// kill -9 of running nodes at once: all are stopped before any is killed. With `power` their disks lose power
-    /// at the same moment; it is back when this returns. A node that ended by itself before is an error.
+    /// Kills running nodes simultaneously: all are paused before any gets SIGKILL. With `power`, their disks
+    /// lose power at the same moment and have it back on return. Fails if a node had already exited.
     pub fn crash(&mut self, ids: &[u64], power: Option<PowerLoss>) -> anyhow::Result<()> {
         for &id in ids {
             let ended = self.process(id)?.try_exited()?;
-            ensure!(ended.is_none(), "node {id} ended by itself: {ended:?}");
+            ensure!(ended.is_none(), "node {id} exited unexpectedly: {ended:?}");
             self.pause(id)?;
         }
         if power.is_some() {
@@ -36,9 +36,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Cuts the power of the disk of a node that does not run.
+    /// Cuts the power to the disk of a stopped node.
     pub fn lose_power(&mut self, id: u64, how: PowerLoss) -> anyhow::Result<()> {
-        ensure!(self.member(id)?.process.is_none(), "node {id} runs");
+        ensure!(self.member(id)?.process.is_none(), "node {id} is still running");
         let disk = self.disk(id)?;
         disk.power_off();
         disk.power_on(how);
@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     pub(super) fn boot_id_file(&self, id: u64) -> PathBuf {
-        self.folder().join(format!("boot-{id}"))
+        self.dir().join(format!("boot-{id}"))
     }
 
     /// Everything a node has logged so far.
@@ -60,20 +60,20 @@ impl Cluster {
         Ok(std::fs::read_to_string(self.log(id))?)
     }
 
-    /// The folder of a node's data.
-    pub fn data(&self, id: u64) -> PathBuf {
+    /// A node's data directory.
+    pub fn data_dir(&self, id: u64) -> PathBuf {
         match self.member(id).ok().and_then(|member| member.disk.as_ref()) {
-            Some(disk) => disk.folder().join("data"),
-            None => self.folder().join(format!("node-{id}")),
+            Some(disk) => disk.dir().join("data"),
+            None => self.dir().join(format!("node-{id}")),
         }
     }
 
-    /// Mounts the disk of a new node, if it is to have one of its own.
+    /// Mounts a new node's fault-injecting disk, if the options require one.
     pub(super) fn make_disk(&self, id: u64) -> anyhow::Result<Option<FaultDisk>> {
         let Storage::Faulty { seed } = self.options.storage else { return Ok(None) };
         self.boot(id)?;
-        let folder = self.folder().join(format!("disk-{id}"));
-        std::fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
-        Ok(Some(FaultDisk::mount(&folder, seed.wrapping_add(id))?))
+        let dir = self.dir().join(format!("disk-{id}"));
+        std::fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
+        Ok(Some(FaultDisk::mount(&dir, seed.wrapping_add(id))?))
     }
 }

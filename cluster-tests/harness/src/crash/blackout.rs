@@ -1,4 +1,5 @@
-//! All nodes lose power while a client writes with `semi-sync`: the loss stays within its bound, and the cluster says so.
+//! Power loss on all nodes under `semi-sync` writes: the loss must stay within its window, and the cluster
+//! must report it.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use hyper::Method;
 use quorate_common::config::Config;
 use serde_json::{Value, json};
 
-use super::SERVED_AGAIN;
+use super::RECOVERY_TIMEOUT;
 use quorate_checker::losses;
 use quorate_checker::losses::{AcknowledgedWrite, Losses};
 use crate::client::Client;
@@ -16,8 +17,8 @@ use crate::disk::PowerLoss;
 use quorate_checker::history::{Consistency, Input, Output};
 use crate::{admin, wait};
 
-/// How long the client writes before the power goes, and after it is back: several syncs long.
-const WRITES_FOR: Duration = Duration::from_millis(450);
+/// How long the client writes before and after the power loss. Spans several syncs.
+const WRITE_DURATION: Duration = Duration::from_millis(450);
 
 /// Makes the default namespace `semi-sync`.
 pub(super) async fn choose_semi_sync(cluster: &Cluster) -> anyhow::Result<()> {
@@ -27,45 +28,45 @@ pub(super) async fn choose_semi_sync(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Waits until no replica is recovering, so that the next one to lose power is in a minority again.
 pub(super) async fn await_recovery(cluster: &Cluster) -> anyhow::Result<()> {
-    wait::until("all replicas have recovered", SERVED_AGAIN, async || {
+    wait::until("all replicas have recovered", RECOVERY_TIMEOUT, async || {
         (sum_of(cluster, "quorate_replicas_recovering").await.ok()? == 0).then_some(())
     })
     .await
 }
 
-/// Cuts the power of all nodes. Returns what that lost.
-pub(super) async fn strike(cluster: &mut Cluster) -> anyhow::Result<Losses> {
-    let (began, everyone) = (Instant::now(), cluster.ids());
-    let mut writes = write(cluster, began).await;
-    cluster.crash(&everyone, Some(PowerLoss::Dropped))?;
-    everyone.iter().try_for_each(|&id| cluster.start(id))?;
+/// Cuts the power to all nodes and returns the writes lost.
+pub(super) async fn cut_all_power(cluster: &mut Cluster) -> anyhow::Result<Losses> {
+    let (started, all_ids) = (Instant::now(), cluster.ids());
+    let mut writes = write(cluster, started).await;
+    cluster.crash(&all_ids, Some(PowerLoss::Dropped))?;
+    all_ids.iter().try_for_each(|&id| cluster.start(id))?;
     cluster.ready().await?;
     await_recovery(cluster).await?;
-    ensure!(sum_of(cluster, "quorate_majority_power_losses_total").await? > 0, "no node tells of the loss");
-    writes.extend(write(cluster, began).await);
+    ensure!(sum_of(cluster, "quorate_majority_power_losses_total").await? > 0, "no node reported the loss");
+    writes.extend(write(cluster, started).await);
     let (mut client, node) = (Client::default(), cluster.endpoints()[0].1);
     for write in &mut writes {
-        write.is_kept = wait::until("a key is read", SERVED_AGAIN, async || {
-            let read = client.operate(node, &key(write.called), &Input::Get(Consistency::Linearizable)).await;
+        write.survived = wait::until("a key is read", RECOVERY_TIMEOUT, async || {
+            let read = client.execute(node, &key(write.called), &Input::Get(Consistency::Linearizable)).await;
             if let Some(Output::Read(seen)) = read.output { Some(seen.is_some()) } else { None }
         })
         .await?;
     }
-    losses::judge(&writes, Some(Duration::from_millis(Config::default().sync_within)))
+    losses::check_losses(&writes, Some(Duration::from_millis(Config::default().sync_within)))
         .map_err(|why| anyhow!(why))
 }
 
-/// Writes one new key after the other for a while. The last one was just acknowledged when this returns.
-async fn write(cluster: &Cluster, began: Instant) -> Vec<AcknowledgedWrite> {
+/// Writes new keys sequentially for a while. Returns immediately after the last acknowledgement.
+async fn write(cluster: &Cluster, started: Instant) -> Vec<AcknowledgedWrite> {
     let (mut client, node, until) =
-        (Client::default(), cluster.endpoints()[0].1, began.elapsed() + WRITES_FOR);
+        (Client::default(), cluster.endpoints()[0].1, started.elapsed() + WRITE_DURATION);
     let mut writes: Vec<AcknowledgedWrite> = Vec::new();
-    while writes.last().is_none_or(|last| last.answered < until) {
-        let called = began.elapsed();
+    while writes.last().is_none_or(|last| last.acknowledged_at < until) {
+        let called = started.elapsed();
         let done =
-            client.operate(node, &key(called), &Input::Set { value: "v".to_owned(), ttl_ms: None }).await;
+            client.execute(node, &key(called), &Input::Set { value: "v".to_owned(), ttl_ms: None }).await;
         if let Some(Output::Written { version, .. }) = done.output {
-            writes.push(AcknowledgedWrite { called, answered: began.elapsed(), version, is_kept: false });
+            writes.push(AcknowledgedWrite { called, acknowledged_at: started.elapsed(), version, survived: false });
         }
     }
     writes

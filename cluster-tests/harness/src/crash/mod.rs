@@ -1,9 +1,9 @@
-//! Crash rounds: real nodes die again and again, with or without their power, while clients write.
+//! Crash testing: real nodes are killed repeatedly, with or without power loss, while clients write.
 //!
-//! One cluster lives through all rounds. A few rounds share a history, which is judged as a whole: nothing
-//! acknowledged may be lost, versions must grow, and every answer must fit one order. Meanwhile a watcher sees to it
-//! that no node's vote goes back ([`votes`]). After each history the replicas must hold the same state, and in
-//! the end every key of every history must still be as it was last read.
+//! One cluster runs through all rounds. Several rounds share one history, which must be linearizable, with no
+//! lost acknowledged writes and with increasing versions. A monitor checks that no node's vote goes backwards
+//! ([`votes`]). After each history the replicas must converge, and at the end every key must still have the
+//! value last read.
 
 pub mod audit;
 mod blackout;
@@ -18,19 +18,19 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use self::audit::Audit;
-use self::plan::{Fault, Plan, Strike};
-use self::votes::Watch;
+use self::plan::{Fault, Plan, CrashRound};
+use self::votes::VoteMonitor;
 use crate::cluster::{Cluster, Options, Storage, with_cluster};
 use crate::disk::Failing;
-use crate::workload::{Mix, Running, Workload};
+use crate::workload::{Mix, RunningWorkload, Workload};
 use crate::admin;
 use quorate_checker::history;
 
-/// Rounds that share one history: long enough for a loss to be seen rounds later, short enough to be judged.
+/// Rounds per history: enough to detect a loss several rounds later, but few enough to check quickly.
 const ROUNDS_PER_HISTORY: u64 = 5;
 /// Keys of one history.
 const KEYS: u64 = 24;
-/// Bytes of each value: batches span sectors, and snapshots are taken every few rounds.
+/// Value size in bytes, large enough that batches span sectors and snapshots are taken every few rounds.
 const VALUE_BYTES: usize = 400;
 /// Bytes of log after which a group takes a snapshot.
 const SNAPSHOT_LOG: u64 = 256 << 10;
@@ -38,11 +38,11 @@ const SNAPSHOT_LOG: u64 = 256 << 10;
 const LOG_SEGMENT: u64 = 1 << 20;
 /// Data groups.
 const GROUPS: u32 = 2;
-/// Longest sync of a faulty disk, so that nodes often die with something not synced.
+/// Maximum extra sync latency, so that nodes often crash with unsynced data.
 const SYNC_EXTRA: Duration = Duration::from_millis(8);
-/// Within this, writes must go on after a round.
-const SERVED_AGAIN: Duration = Duration::from_secs(30);
-/// What a round may take at most.
+/// Writes must resume within this time after a round.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit per round.
 const ROUND_MAX: Duration = Duration::from_secs(60);
 
 /// Runs all rounds; prints progress to `out`.
@@ -53,13 +53,13 @@ pub async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()> {
         log_segment: Some(LOG_SEGMENT),
         storage: plan.storage,
         boot_ids: plan.semi_sync,
-        limit: Some(ROUND_MAX * (plan.rounds as u32 + 1)),
+        timeout: Some(ROUND_MAX * (plan.rounds as u32 + 1)),
         keep: plan.keep.clone(),
         ..Options::default()
     };
     with_cluster(plan.nodes, options, async |cluster| rounds(cluster, plan, out).await)
         .await
-        .with_context(|| format!("to try again: {}", plan.command()))
+        .with_context(|| format!("to reproduce: {}", plan.command()))
 }
 
 async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> anyhow::Result<()> {
@@ -71,13 +71,13 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
     if plan.semi_sync {
         blackout::choose_semi_sync(cluster).await?;
     }
-    let watch = Watch::start(cluster).await?;
+    let watch = VoteMonitor::start(cluster).await?;
     let mut audit = Audit::default();
     let mut round = 0;
     while round < plan.rounds {
         let until = plan.rounds.min(round + ROUNDS_PER_HISTORY);
         let first_key = round * KEYS;
-        let began = Instant::now();
+        let started = Instant::now();
         let seed = plan.seed.wrapping_add(round);
         let workload = Workload {
             keys: KEYS,
@@ -88,27 +88,27 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
             ..Workload::default()
         };
         let running = workload.start(cluster.endpoints());
-        let mut struck = Vec::new();
+        let mut descriptions = Vec::new();
         for round in round..until {
-            struck.push(one(cluster, plan, round, &running).await.with_context(|| format!("round {round}"))?);
+            descriptions.push(run_round(cluster, plan, round, &running).await.with_context(|| format!("round {round}"))?);
             watch.verdict().with_context(|| format!("round {round}"))?;
         }
         let history =
-            running.judge(cluster, KEYS).await.with_context(|| format!("rounds {round}..{until}"))?;
+            running.stop_and_check(cluster, KEYS).await.with_context(|| format!("rounds {round}..{until}"))?;
         admin::all_converged(cluster, &cluster.ids()).await?;
         let unknown = history.iter().filter(|op| op.outcome == history::Outcome::Unknown).count();
         writeln!(
             out,
             "rounds {round}..{until}: {}; {} operations, {unknown} unknown; {:.1} s",
-            struck.join(", "),
+            descriptions.join(", "),
             history.len(),
-            began.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         )?;
         audit.remember(&history);
         round = until;
     }
     if plan.semi_sync {
-        writeln!(out, "all lost power: {}", blackout::strike(cluster).await?)?;
+        writeln!(out, "all lost power: {}", blackout::cut_all_power(cluster).await?)?;
     }
     audit.check(cluster).await?;
     watch.verdict()?;
@@ -116,49 +116,49 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
     Ok(())
 }
 
-/// What clients do: everything but bursts, whose huge values would have snapshots taken all the time, and the set,
-/// whose many keys would all have to be read again in the end.
+/// All workloads except bursts, whose huge values would trigger constant snapshots, and set, whose many keys
+/// would all have to be reread at the end.
 fn mix() -> anyhow::Result<Mix> {
     Ok("register=3,cas,counter,append,ttl,lease,batch".parse()?)
 }
 
-/// One round; what was done, in a few words.
-async fn one(cluster: &mut Cluster, plan: &Plan, round: u64, running: &Running) -> anyhow::Result<String> {
+/// Runs one round and returns a short description of it.
+async fn run_round(cluster: &mut Cluster, plan: &Plan, round: u64, running: &RunningWorkload) -> anyhow::Result<String> {
     let mut random = StdRng::seed_from_u64(plan.seed ^ round.wrapping_mul(plan::SEED_STEP));
-    let strike = plan.strike(&cluster.ids(), &mut random);
-    running.acknowledges(strike.after_writes, SERVED_AGAIN).await?;
-    tokio::time::sleep(strike.after).await;
-    down(cluster, &strike).await?;
-    if strike.victims.len() * 2 < cluster.ids().len() {
-        running.acknowledges(strike.after_writes / 4, SERVED_AGAIN).await.context("the majority goes on")?;
+    let crash = plan.sample_round(&cluster.ids(), &mut random);
+    running.await_writes(crash.after_writes, RECOVERY_TIMEOUT).await?;
+    tokio::time::sleep(crash.after).await;
+    crash_victims(cluster, &crash).await?;
+    if crash.victims.len() * 2 < cluster.ids().len() {
+        running.await_writes(crash.after_writes / 4, RECOVERY_TIMEOUT).await.context("the majority must keep accepting writes")?;
     }
-    strike.victims.iter().try_for_each(|&id| cluster.start(id))?;
-    if let Some(again) = strike.again {
+    crash.victims.iter().try_for_each(|&id| cluster.start(id))?;
+    if let Some(again) = crash.again {
         tokio::time::sleep(again).await;
-        let everyone = cluster.ids();
-        cluster.crash(&everyone, strike.fault.power().filter(|_| !plan.semi_sync))?;
-        everyone.iter().try_for_each(|&id| cluster.start(id))?;
+        let all_ids = cluster.ids();
+        cluster.crash(&all_ids, crash.fault.power().filter(|_| !plan.semi_sync))?;
+        all_ids.iter().try_for_each(|&id| cluster.start(id))?;
     }
     cluster.ready().await?;
     if plan.semi_sync {
         blackout::await_recovery(cluster).await?;
     }
-    running.acknowledges(1, SERVED_AGAIN).await.context("writes go on")?;
-    Ok(strike.to_string())
+    running.await_writes(1, RECOVERY_TIMEOUT).await.context("writes must resume")?;
+    Ok(crash.to_string())
 }
 
 /// Takes the victims down.
-async fn down(cluster: &mut Cluster, strike: &Strike) -> anyhow::Result<()> {
-    let Fault::Error { call, after } = strike.fault else {
-        return cluster.crash(&strike.victims, strike.fault.power());
+async fn crash_victims(cluster: &mut Cluster, crash: &CrashRound) -> anyhow::Result<()> {
+    let Fault::Error { call, after } = crash.fault else {
+        return cluster.crash(&crash.victims, crash.fault.power());
     };
-    for &id in &strike.victims {
+    for &id in &crash.victims {
         cluster.disk(id)?.fault(|faults| {
             faults.failing = Some(Failing { call, path: "", after, times: None });
         });
-        let (status, log) = cluster.exited(id).await.context("a node whose disk fails stops")?;
-        ensure!(!status.success(), "node {id} ended with {status} after its disk failed");
-        ensure!(log.contains("os error 5"), "node {id} does not say that its disk failed");
+        let (status, log) = cluster.exited(id).await.context("a node must stop when its disk fails")?;
+        ensure!(!status.success(), "node {id} exited with {status} after its disk failed");
+        ensure!(log.contains("os error 5"), "node {id} did not log its disk failure");
         cluster.disk(id)?.fault(|faults| faults.failing = None);
         cluster.lose_power(id, crate::disk::PowerLoss::Dropped)?;
     }

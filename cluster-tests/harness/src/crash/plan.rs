@@ -1,4 +1,4 @@
-//! What is done in each round: drawn from the seed, so that a plan can be run again.
+//! The crash test's plan. Each round is derived from the seed, so a run can be reproduced.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,17 +11,18 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use crate::cluster::Storage;
 use crate::disk::{Call, PowerLoss};
 
-/// Spreads one seed over the rounds.
+/// Multiplier that derives a seed for each round.
 pub(super) const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-/// Most writes acknowledged before a round strikes.
+/// Maximum number of acknowledged writes before a round's fault.
 const WRITES_MAX: u64 = 150;
-/// Longest pause after them, ms.
+/// Maximum pause between those writes and the fault, in ms.
 const PAUSE_MS_MAX: u64 = 60;
-/// One round in so many kills everybody again while they start.
+/// One round in this many kills all nodes again during the restart.
 const AGAIN_ONE_IN: u32 = 3;
-/// Latest moment of that, ms after the start: into recovery, the elections after it, or the first writes.
+/// Maximum delay of that second crash after the restart, in ms. It hits recovery, the elections or the first
+/// writes.
 const AGAIN_MS_MAX: u64 = 2000;
-/// Most calls that still succeed before a disk fails.
+/// Maximum number of disk calls that succeed before the disk fails.
 const GOOD_CALLS_MAX: u64 = 200;
 
 /// What happens to a round's victims, as named on the command line.
@@ -29,37 +30,37 @@ const GOOD_CALLS_MAX: u64 = 200;
 pub enum FaultKind {
     /// kill -9.
     Kill,
-    /// kill -9 and power loss: nothing that was not synced is left.
+    /// kill -9 and power loss: all unsynced data is lost.
     Power,
-    /// kill -9 and power loss: a random part of what was not synced is left.
+    /// kill -9 and power loss: a random part of the unsynced data survives.
     Torn,
-    /// Writes or syncs of one node's disk fail with EIO until the node has stopped by itself; then power loss.
+    /// Writes or syncs on one node's disk fail with EIO until the node stops, followed by power loss.
     Eio,
 }
 
 impl FaultKind {
-    /// Those a plain disk can have.
+    /// The faults possible with ordinary directories.
     pub const PLAIN: [Self; 1] = [Self::Kill];
-    /// Those a faulty disk can have.
+    /// The faults possible with fault-injecting disks.
     pub const FAULTY: [Self; 4] = [Self::Kill, Self::Power, Self::Torn, Self::Eio];
 }
 
-/// All rounds.
+/// The parameters of a crash test.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// How many.
+    /// Number of rounds.
     pub rounds: u64,
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
-    /// Nodes of the cluster.
+    /// Number of nodes.
     pub nodes: u64,
-    /// What may happen.
+    /// The faults to choose from.
     pub faults: Vec<FaultKind>,
     /// Whether writes are `semi-sync`. Then only minorities lose power, until all do in the end.
     pub semi_sync: bool,
-    /// What nodes store on.
+    /// The storage that nodes use.
     pub storage: Storage,
-    /// Where a failed cluster's folder is kept.
+    /// Where to keep the cluster's directory on failure.
     pub keep: Option<PathBuf>,
 }
 
@@ -83,16 +84,16 @@ impl Fault {
 
 /// One round.
 #[derive(Debug)]
-pub(super) struct Strike {
+pub(super) struct CrashRound {
     pub(super) fault: Fault,
     pub(super) victims: Vec<u64>,
     pub(super) after_writes: u64,
     pub(super) after: Duration,
-    /// Everybody dies once more, so long after the victims were started.
+    /// If set, all nodes crash again this long after the victims restart.
     pub(super) again: Option<Duration>,
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for CrashRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fault = match self.fault {
             Fault::Kill => "kill",
@@ -119,8 +120,8 @@ impl Plan {
         )
     }
 
-    /// Draws a round.
-    pub(super) fn strike(&self, ids: &[u64], random: &mut StdRng) -> Strike {
+    /// Samples a round.
+    pub(super) fn sample_round(&self, ids: &[u64], random: &mut StdRng) -> CrashRound {
         let kind = *self.faults.choose(random).unwrap_or(&FaultKind::Kill);
         let fault = match kind {
             FaultKind::Kill => Fault::Kill,
@@ -133,7 +134,8 @@ impl Plan {
         };
         let majority = ids.len() / 2 + 1;
         let count = match (kind, random.random_range(0..3)) {
-            // Without a majority nothing is written any more, and a second disk might never come to fail.
+            // Only one disk may fail: without a majority nothing is written, so a second one might never hit
+            // its error.
             (FaultKind::Eio, _) | (_, 0) => 1,
             (FaultKind::Power | FaultKind::Torn, _) if self.semi_sync => ids.len() - majority,
             (_, 1) => majority,
@@ -143,7 +145,7 @@ impl Plan {
         victims.shuffle(random);
         victims.truncate(count);
         let millis = |random: &mut StdRng, max| Duration::from_millis(random.random_range(0..max));
-        Strike {
+        CrashRound {
             fault,
             victims,
             after_writes: random.random_range(1..WRITES_MAX),
@@ -159,7 +161,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn a_seed_draws_the_same_rounds_and_all_kinds_of_them() {
+    fn rounds_are_deterministic_and_cover_all_faults() {
         let plan = Plan {
             rounds: 1,
             seed: 1,
@@ -169,11 +171,11 @@ mod tests {
             semi_sync: false,
             keep: None,
         };
-        let draw = |seed| plan.strike(&[1, 2, 3], &mut StdRng::seed_from_u64(seed)).to_string();
-        assert_eq!(draw(5), draw(5));
-        let all: Vec<String> = (0..200).map(draw).collect();
-        for part in ["kill [", "power [", "torn [", "eio [", "[1]", "[2, 3]", "[3, 2, 1]", " + all"] {
-            assert!(all.iter().any(|strike| strike.contains(part)), "no {part}");
+        let sample = |seed| plan.sample_round(&[1, 2, 3], &mut StdRng::seed_from_u64(seed)).to_string();
+        assert_eq!(sample(5), sample(5));
+        let all: Vec<String> = (0..200).map(sample).collect();
+        for fragment in ["kill [", "power [", "torn [", "eio [", "[1]", "[2, 3]", "[3, 2, 1]", " + all"] {
+            assert!(all.iter().any(|round| round.contains(fragment)), "no {fragment}");
         }
         assert!(plan.command().ends_with("--seed 1 --nodes 3 --faults kill,power,torn,eio --disk faulty"));
     }

@@ -1,8 +1,8 @@
-//! Watches from outside that no node forgets a vote.
+//! Monitors from outside that no node forgets a vote.
 //!
-//! What can be seen of a vote is a replica's term and the leader it follows in it. openraft's votes are ordered
-//! by term and then by node, and a replica stores a vote before it shows it. So what one replica shows must
-//! never go back, across crashes least of all.
+//! The visible part of a vote is a replica's term and the leader it follows. openraft orders votes by term
+//! and then by node, and a replica persists a vote before reporting it. A replica's reported vote must
+//! therefore never go backwards, even across crashes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,26 +21,26 @@ use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::http::request;
 
-/// How often every replica is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long one look may take.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often every replica is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout of one poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A vote as far as it shows: term, and the leader if there is one.
+/// The visible part of a vote: the term, and the leader if there is one.
 type Vote = (u64, Option<u64>);
 
-/// The largest vote each replica showed.
+/// The highest vote that each replica has reported.
 #[derive(Debug, Default)]
 pub struct Votes {
     /// By node and group.
     largest: BTreeMap<(u64, u64), Vote>,
     seen: u64,
-    wrong: Vec<String>,
+    regressions: Vec<String>,
 }
 
 impl Votes {
-    /// Takes in what a node shows of a group.
-    pub fn saw(&mut self, node: u64, group: &GroupSummary) {
+    /// Records a node's view of a group.
+    pub fn observe(&mut self, node: u64, group: &GroupSummary) {
         let Some(term) = group.term else { return };
         let now = (term, group.leader);
         let key = (node, u64::from(group.id));
@@ -48,7 +48,7 @@ impl Votes {
         // Without a leader only the term is known.
         let back = now.0 < largest.0 || (now.0 == largest.0 && now.1.is_some() && now.1 < largest.1);
         if back {
-            self.wrong.push(format!(
+            self.regressions.push(format!(
                 "node {node}, group {}: term and leader went back from {largest:?} to {now:?}",
                 group.id
             ));
@@ -57,65 +57,65 @@ impl Votes {
         self.seen += 1;
     }
 
-    /// The highest term any replica showed.
+    /// The highest term that any replica has reported.
     pub fn highest_term(&self) -> u64 {
         self.largest.values().map(|(term, _)| *term).max().unwrap_or(0)
     }
 
-    /// An error once any vote went back.
+    /// Returns an error if any vote went backwards.
     pub fn verdict(&self) -> anyhow::Result<()> {
-        ensure!(self.wrong.is_empty(), "a vote was forgotten: {}", self.wrong.join("; "));
+        ensure!(self.regressions.is_empty(), "a vote was forgotten: {}", self.regressions.join("; "));
         Ok(())
     }
 }
 
-/// A watch under way; ends when dropped.
+/// A background task that monitors votes. It stops when dropped.
 #[derive(Debug)]
-pub struct Watch {
+pub struct VoteMonitor {
     votes: Arc<Mutex<Votes>>,
     task: AbortHandle,
 }
 
-impl Watch {
-    /// Watches every replica of every group on all nodes there are.
+impl VoteMonitor {
+    /// Starts monitoring every replica of every group on all running nodes.
     pub async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let mut groups = admin::data_groups(cluster).await?;
         groups.push(0);
         let votes = Arc::new(Mutex::new(Votes::default()));
-        let task = tokio::spawn(look(cluster.endpoints(), groups, votes.clone())).abort_handle();
+        let task = tokio::spawn(poll_votes(cluster.endpoints(), groups, votes.clone())).abort_handle();
         Ok(Self { votes, task })
     }
 
-    /// An error once any vote went back.
+    /// Returns an error if any vote went backwards.
     pub fn verdict(&self) -> anyhow::Result<()> {
         self.votes.lock().unwrap_or_else(PoisonError::into_inner).verdict()
     }
 
-    /// How often a replica was seen.
+    /// The number of votes observed so far.
     pub fn seen(&self) -> u64 {
         self.votes.lock().unwrap_or_else(PoisonError::into_inner).seen
     }
 }
 
-impl Drop for Watch {
+impl Drop for VoteMonitor {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn look(nodes: Vec<(u64, SocketAddr)>, groups: Vec<u64>, votes: Arc<Mutex<Votes>>) {
+async fn poll_votes(nodes: Vec<(u64, SocketAddr)>, groups: Vec<u64>, votes: Arc<Mutex<Votes>>) {
     let mut client = Client::default();
-    let mut ticks = interval(LOOK_INTERVAL);
+    let mut ticks = interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
         for (id, node) in &nodes {
             for group in &groups {
                 let path = format!("/v1/cluster/groups/{group}?local=true");
-                let asked = client.send(*node, request(Method::GET, &path, &Value::Null));
-                // A node that is down shows nothing.
-                let Ok(Ok(answer)) = timeout(LOOK_TIMEOUT, asked).await else { break };
-                let Ok(view) = answer.parse::<GroupView>() else { continue };
-                votes.lock().unwrap_or_else(PoisonError::into_inner).saw(*id, &view.summary);
+                let pending = client.send(*node, request(Method::GET, &path, &Value::Null));
+                // Skip a node that is down.
+                let Ok(Ok(response)) = timeout(POLL_TIMEOUT, pending).await else { break };
+                let Ok(view) = response.parse::<GroupView>() else { continue };
+                votes.lock().unwrap_or_else(PoisonError::into_inner).observe(*id, &view.summary);
             }
         }
     }
@@ -125,20 +125,20 @@ async fn look(nodes: Vec<(u64, SocketAddr)>, groups: Vec<u64>, votes: Arc<Mutex<
 mod tests {
     use super::*;
 
-    fn wrong(shown: &[(u64, u64, Option<u64>)]) -> usize {
+    fn regressions(shown: &[(u64, u64, Option<u64>)]) -> usize {
         let mut votes = Votes::default();
         for &(node, term, leader) in shown {
             let (voters, learners) = (vec![], vec![]);
-            votes.saw(node, &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0 });
+            votes.observe(node, &GroupSummary { id: 1, leader, term: Some(term), voters, learners, slots: 0 });
         }
-        votes.wrong.len()
+        votes.regressions.len()
     }
 
     #[test]
-    fn a_vote_may_grow_and_not_go_back() {
-        assert_eq!(wrong(&[(1, 1, None), (1, 1, Some(2)), (1, 1, None), (1, 1, Some(3)), (1, 2, None)]), 0);
-        assert_eq!(wrong(&[(1, 2, None), (2, 1, None)]), 0, "other replicas may be behind");
-        assert_eq!(wrong(&[(1, 2, None), (1, 1, Some(3))]), 1);
-        assert_eq!(wrong(&[(1, 2, Some(3)), (1, 2, None), (1, 2, Some(2))]), 1);
+    fn vote_regressions_are_detected() {
+        assert_eq!(regressions(&[(1, 1, None), (1, 1, Some(2)), (1, 1, None), (1, 1, Some(3)), (1, 2, None)]), 0);
+        assert_eq!(regressions(&[(1, 2, None), (2, 1, None)]), 0, "other replicas may be behind");
+        assert_eq!(regressions(&[(1, 2, None), (1, 1, Some(3))]), 1);
+        assert_eq!(regressions(&[(1, 2, Some(3)), (1, 2, None), (1, 2, Some(2))]), 1);
     }
 }

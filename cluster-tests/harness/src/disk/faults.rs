@@ -1,11 +1,11 @@
-//! What is wrong with a disk at the moment. Switched by tests while it is in use.
+//! The active faults of a disk. Tests switch them while the disk is in use.
 
 use std::path::Path;
 use std::time::Duration;
 
 use rustix::io::Errno;
 
-/// What a program asks of a disk, as far as faults tell it apart.
+/// The kinds of system call that faults distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// Writing into a file.
@@ -14,36 +14,36 @@ pub enum Call {
     Sync,
 }
 
-/// Calls that fail with EIO.
+/// A rule that makes calls fail with EIO.
 #[derive(Debug, Clone)]
 pub struct Failing {
-    /// Which calls.
+    /// The kind of call that fails.
     pub call: Call,
-    /// Only on files whose path contains this; empty: on all.
+    /// Only files whose path contains this are affected. The empty string matches all.
     pub path: &'static str,
-    /// How many of them still succeed first.
+    /// The number of matching calls that succeed first.
     pub after: u64,
-    /// How many fail then; `None`: all.
+    /// The number of calls that then fail; `None` for all.
     pub times: Option<u64>,
 }
 
-/// What is wrong with a disk; by default nothing.
+/// The active faults of a disk. The default has none.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     /// Calls that fail with EIO.
     pub failing: Option<Failing>,
-    /// Bytes there is room for; beyond it ENOSPC.
+    /// The disk's capacity in bytes. Writes beyond it fail with ENOSPC.
     pub capacity: Option<u64>,
-    /// Whatever would change anything fails with EROFS.
+    /// Whether all modifications fail with EROFS.
     pub read_only: bool,
-    /// Each sync takes this long at least.
+    /// The minimum duration of a sync.
     pub sync_min: Duration,
-    /// Each sync takes up to this much longer, at random.
+    /// The maximum random extra duration of a sync.
     pub sync_extra: Duration,
 }
 
 impl Faults {
-    /// Counts a call, and fails it if it is its turn.
+    /// Counts a call, and fails it if the `failing` rule applies.
     pub(super) fn count(&mut self, call: Call, path: &Path) -> Result<(), Errno> {
         let Some(failing) = &mut self.failing else { return Ok(()) };
         if failing.call != call || !path.to_string_lossy().contains(failing.path) {
@@ -67,8 +67,8 @@ impl Faults {
         if self.read_only { Err(Errno::ROFS) } else { Ok(()) }
     }
 
-    /// Refuses what would need more room than there is.
-    pub(super) fn room(&self, used: u64, more: u64) -> Result<(), Errno> {
+    /// Fails with ENOSPC if `more` bytes would exceed the capacity.
+    pub(super) fn check_capacity(&self, used: u64, more: u64) -> Result<(), Errno> {
         let full = more > 0 && self.capacity.is_some_and(|capacity| used + more > capacity);
         if full { Err(Errno::NOSPC) } else { Ok(()) }
     }

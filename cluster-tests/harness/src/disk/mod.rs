@@ -1,19 +1,21 @@
-//! A disk that fails on command, under real processes: a file system served by this process through FUSE.
+//! Disk fault injection for real processes: an in-memory file system that this process serves through FUSE.
 //!
-//! It keeps every byte in memory and knows of each file and directory what was synced and what was only written.
-//! At a power loss what was not synced is gone, or a random part of it is kept ([`PowerLoss`]). Other faults are
-//! switched while it is in use ([`Faults`]). Nothing is cached by the kernel, so every call of a program arrives.
+//! For each file and directory, it tracks what was synced and what was only written. A power loss discards
+//! the unsynced data, or keeps a random part of it ([`PowerLoss`]). Other faults can be switched while the
+//! disk is in use ([`Faults`]). Kernel caching is disabled, so every system call reaches this file system.
 //!
-//! What it models, and how strictly:
-//! - a write lasts once its file was synced after it; until then any of its 512-byte sectors may or may not
-//!   (`content.rs`); a file's length lasts with it;
-//! - a name lasts once its directory was synced after it (`names.rs`);
-//! - a sync that failed has lost what it was to write, although reads show it and later syncs succeed (`content.rs`).
+//! The durability model:
+//! - A write, and the file's length, are durable once the file has been synced. Until then, each of its
+//!   512-byte sectors may or may not survive.
+//! - A directory entry is durable once its directory has been synced.
+//! - A failed sync loses the data that it should have written, although reads still show it and later syncs
+//!   succeed.
 //!
-//! It does not model: reordering between completed syncs, disks that lie about a sync, renames between
-//! directories (refused, as between two file systems), and mapped files.
+//! Not modelled: reordering between completed syncs, disks that acknowledge a sync falsely, renames between
+//! directories (rejected, as between two file systems), and memory-mapped files.
 //!
-//! Needs root and `/dev/fuse` ([`available`]). The file system is unmounted when its [`FaultDisk`] is dropped.
+//! Requires root and `/dev/fuse` ([`available`]). The file system is unmounted when its [`FaultDisk`] is
+//! dropped.
 
 mod content;
 mod faults;
@@ -38,10 +40,10 @@ pub use self::faults::{Call, Failing, Faults};
 use self::state::State;
 pub use self::tree::PowerLoss;
 
-/// Threads that answer the kernel, so that a slow call does not hold up the others.
+/// The number of FUSE threads, so that a slow call does not block the others.
 const THREADS: usize = 2;
 
-/// Whether disks can be made here; if not, why.
+/// Checks that fault disks can be mounted on this machine. The error says what is missing.
 pub fn available() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("mounting a file system needs root".to_owned());
@@ -52,11 +54,11 @@ pub fn available() -> Result<(), String> {
     }
 }
 
-/// What the kernel's requests and the test share.
+/// The state shared between the FUSE threads and the test.
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// Told when the power goes: a slow sync waits no longer.
+    /// Notified on power loss, to wake up slow syncs.
     power: Condvar,
 }
 
@@ -65,51 +67,52 @@ impl Shared {
         Self { state: Mutex::new(State::new(seed)), power: Condvar::new() }
     }
 
-    /// A panic elsewhere has been reported there; the state is changed by whole steps.
+    /// Ignores poisoning: the panic has already been reported, and updates never leave the state
+    /// inconsistent.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A disk, mounted until dropped. Drop it after the processes that use it have ended.
+/// A fault-injecting disk, mounted until dropped. Drop it after the processes that use it have exited.
 #[derive(Debug)]
 pub struct FaultDisk {
     shared: Arc<Shared>,
     session: Option<BackgroundSession>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl FaultDisk {
-    /// Mounts an empty disk at `folder`, which must exist. `seed` decides everything random.
-    pub fn mount(folder: &Path, seed: u64) -> anyhow::Result<Self> {
+    /// Mounts an empty disk at `dir`, which must exist. `seed` determines all its random choices.
+    pub fn mount(dir: &Path, seed: u64) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared::new(seed));
         let mut config = Config::default();
         config.mount_options =
             vec![MountOption::FSName("quorate-fault-disk".to_owned()), MountOption::NoAtime];
         config.n_threads = Some(THREADS);
-        let session = fuser::spawn_mount(serve::Adapter(shared.clone()), folder, &config)
-            .with_context(|| format!("mount a faulty disk at {}", folder.display()))?;
-        Ok(Self { shared, session: Some(session), folder: folder.to_owned() })
+        let session = fuser::spawn_mount(serve::Adapter(shared.clone()), dir, &config)
+            .with_context(|| format!("mount a faulty disk at {}", dir.display()))?;
+        Ok(Self { shared, session: Some(session), dir: dir.to_owned() })
     }
 
-    /// Where it is mounted.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    /// Returns the mount point.
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// Changes what is wrong with it.
+    /// Modifies the disk's active faults.
     pub fn fault(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.shared.lock().faults);
     }
 
-    /// Cuts the power: from now on every call fails and nothing reaches the disk. To be followed by the death of
-    /// the processes that use it, and by [`FaultDisk::power_on`].
+    /// Cuts the power: from now on every call fails and nothing becomes durable. The caller must then kill
+    /// the processes that use the disk, and call [`FaultDisk::power_on`].
     pub fn power_off(&self) {
         self.shared.lock().off = true;
         self.shared.power.notify_all();
     }
 
-    /// Power is back: what was not synced is lost as `how` says. Faults stay as they are.
+    /// Restores the power. Unsynced data is lost according to `how`. The active faults are unchanged.
     pub fn power_on(&self, how: PowerLoss) {
         let mut state = self.shared.lock();
         let State { tree, random, off, .. } = &mut *state;
@@ -117,7 +120,7 @@ impl FaultDisk {
         *off = false;
     }
 
-    /// Flips bits of one byte of a file, its path being relative to [`FaultDisk::folder`].
+    /// Flips the bits `mask` in one byte of a file. `path` is relative to [`FaultDisk::dir`].
     pub fn flip(&self, path: &Path, offset: usize, mask: u8) -> anyhow::Result<()> {
         let mut state = self.shared.lock();
         let inode = state.tree.resolve(path)?;
@@ -125,24 +128,24 @@ impl FaultDisk {
         Ok(())
     }
 
-    /// The bytes of a file, its path being relative to [`FaultDisk::folder`].
+    /// Returns the contents of a file. `path` is relative to [`FaultDisk::dir`].
     pub fn read(&self, path: &Path) -> anyhow::Result<Vec<u8>> {
         let state = self.shared.lock();
         let inode = state.tree.resolve(path)?;
         Ok(state.tree.file(inode)?.bytes().to_owned())
     }
 
-    /// Every file: its path relative to [`FaultDisk::folder`], its length, and its bytes that are not on disk yet.
+    /// Returns each file's length and number of unsynced bytes, by path relative to [`FaultDisk::dir`].
     pub fn files(&self) -> BTreeMap<PathBuf, (usize, usize)> {
         self.shared.lock().tree.files()
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.shared.lock().tree.used_bytes()
     }
 
-    /// Writes every file into a real folder, for people to look at.
+    /// Copies every file into a real directory, for debugging.
     pub fn export(&self, to: &Path) -> io::Result<()> {
         let state = self.shared.lock();
         for path in state.tree.files().keys() {
@@ -159,8 +162,8 @@ impl Drop for FaultDisk {
     fn drop(&mut self) {
         let unmounted = self.session.take().map(BackgroundSession::umount_and_join);
         if !matches!(unmounted, Some(Ok(()))) {
-            // Somebody still has a file open: the mount goes now, the rest with its last user.
-            let _ = unmount(&self.folder, UnmountFlags::DETACH);
+            // A process still has a file open, so unmount lazily.
+            let _ = unmount(&self.dir, UnmountFlags::DETACH);
         }
     }
 }

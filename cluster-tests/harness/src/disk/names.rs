@@ -1,13 +1,13 @@
-//! The names in one directory: as programs see them, and as they are when the power goes. Pure.
+//! The entries of one directory: as processes see them, and as they survive a power loss. Performs no I/O.
 //!
-//! Creating, removing and renaming are durable once the directory was synced, and not before: syncing the file
-//! alone does not do it, which is all that POSIX promises. Changes reach the disk in order, as through the
-//! journal of ext4 or XFS, and a rename whole or not at all.
+//! Creating, removing and renaming are durable only once the directory has been synced. Syncing the file
+//! alone is not enough, since POSIX promises no more. Changes reach the disk in order, as through the journal
+//! of ext4 or XFS, and a rename is atomic.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
-/// Number of a file or directory.
+/// An inode number.
 pub(super) type Inode = u64;
 
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ enum Change {
     Rename(OsString, OsString),
 }
 
-/// The names in one directory.
+/// The entries of one directory.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     now: BTreeMap<OsString, Inode>,
@@ -28,12 +28,12 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// What programs see.
+    /// Returns the entries that processes see.
     pub(super) fn now(&self) -> &BTreeMap<OsString, Inode> {
         &self.now
     }
 
-    /// Every inode that has a name here, had one on disk, or may get one.
+    /// Returns every inode that a visible, durable or pending entry refers to.
     pub(super) fn referenced(&self) -> impl Iterator<Item = Inode> {
         let pending = self.pending.iter().filter_map(|(_, change)| match change {
             Change::Put(_, inode) => Some(*inode),
@@ -42,22 +42,22 @@ impl Names {
         self.now.values().chain(self.durable.values()).copied().chain(pending)
     }
 
-    /// Gives an inode a name.
+    /// Adds an entry.
     pub(super) fn put(&mut self, name: &OsStr, inode: Inode) {
         self.change(Change::Put(name.to_owned(), inode));
     }
 
-    /// Takes a name away.
+    /// Removes an entry.
     pub(super) fn remove(&mut self, name: &OsStr) {
         self.change(Change::Remove(name.to_owned()));
     }
 
-    /// Renames; what had the new name loses it.
+    /// Renames an entry, replacing any entry called `to`.
     pub(super) fn rename(&mut self, from: &OsStr, to: &OsStr) {
         self.change(Change::Rename(from.to_owned(), to.to_owned()));
     }
 
-    /// Begins a sync of every change so far; its ticket.
+    /// Begins a sync of all changes so far, and returns its ticket.
     pub(super) fn begin_sync(&self) -> u64 {
         self.next
     }
@@ -73,7 +73,7 @@ impl Names {
         self.pending.len()
     }
 
-    /// The power goes: the first `kept` of the changes not durable yet still reached the disk.
+    /// Simulates a power loss in which only the first `kept` pending changes reached the disk.
     pub(super) fn lose_power(&mut self, kept: usize) {
         self.persist(kept);
         self.pending.clear();

@@ -1,4 +1,5 @@
-//! Answers the kernel's requests: each is one step of [`super::state`], and nothing is decided here.
+//! The FUSE adapter: translates each kernel request to one call of [`super::state`], and contains no logic of
+//! its own.
 
 use std::ffi::OsStr;
 use std::sync::{Arc, PoisonError};
@@ -17,22 +18,22 @@ use super::names::{Inode, Names};
 use super::state::BLOCK_BYTES;
 use super::tree::Node;
 
-/// Nothing is cached: names and lengths change at a power loss without the kernel's knowing.
+/// Disables kernel caching, because a power loss changes names and lengths without the kernel's knowledge.
 const TTL: Duration = Duration::ZERO;
 /// Size of the disk when no capacity is set.
 const CAPACITY_BYTES: u64 = 1 << 40;
 const NAME_BYTES_MAX: u32 = 255;
 
-/// The disk as the kernel sees it.
+/// The FUSE file system of a fault disk.
 pub(super) struct Adapter(pub(super) Arc<Shared>);
 
-/// How a fuser error is made of one of ours.
+/// Converts an errno to fuser's type.
 fn errno(error: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(error.raw_os_error())
 }
 
 impl Adapter {
-    /// Syncs a file or directory. One that takes long does so on a thread of its own.
+    /// Syncs a file or directory. A slow sync runs on its own thread.
     fn sync(&self, inode: Inode, reply: ReplyEmpty) {
         let sync = match self.0.lock().begin_sync(inode) {
             Ok(sync) => sync,
@@ -42,7 +43,7 @@ impl Adapter {
         let end = move || {
             let waited = shared.power.wait_timeout_while(shared.lock(), sync.pause, |state| !state.off);
             let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            answer(reply, state.end_sync(sync));
+            send_result(reply, state.end_sync(sync));
         };
         if sync.pause.is_zero() {
             end();
@@ -52,7 +53,7 @@ impl Adapter {
     }
 }
 
-fn answer(reply: ReplyEmpty, outcome: Result<(), Errno>) {
+fn send_result(reply: ReplyEmpty, outcome: Result<(), Errno>) {
     match outcome {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(error)),
@@ -151,15 +152,15 @@ impl Filesystem for Adapter {
             0 => self.0.lock().reserve(inode.0, offset.saturating_add(length)),
             _ => Err(Errno::OPNOTSUPP),
         };
-        answer(reply, done);
+        send_result(reply, done);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(reply, self.0.lock().writable().and_then(|state| state.tree.remove(parent.0, name)));
+        send_result(reply, self.0.lock().writable().and_then(|state| state.tree.remove(parent.0, name)));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(reply, self.0.lock().writable().and_then(|state| state.tree.remove(parent.0, name)));
+        send_result(reply, self.0.lock().writable().and_then(|state| state.tree.remove(parent.0, name)));
     }
 
     fn rename(
@@ -175,7 +176,7 @@ impl Filesystem for Adapter {
         let mut state = self.0.lock();
         let renamed =
             state.writable().and_then(|state| state.tree.rename((parent.0, name), (newparent.0, newname)));
-        answer(reply, renamed);
+        send_result(reply, renamed);
     }
 
     fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {

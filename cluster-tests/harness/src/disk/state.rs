@@ -1,4 +1,5 @@
-//! A disk: its files, what is wrong with it, and every call on it as one step. No kernel, no thread.
+//! The state machine of a fault disk: its files, its faults, and each system call as one atomic step.
+//! Independent of FUSE and threads.
 
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
@@ -13,10 +14,10 @@ use super::faults::{Call, Faults};
 use super::names::Inode;
 use super::tree::{Node, Tree};
 
-/// What a program is told to write at once.
+/// The preferred I/O block size that is reported to processes.
 pub(super) const BLOCK_BYTES: u32 = 4096;
 
-/// A disk.
+/// The state of a fault disk.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) tree: Tree,
@@ -26,14 +27,14 @@ pub(super) struct State {
     pub(super) off: bool,
 }
 
-/// A sync under way.
+/// A sync in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sync {
     inode: Inode,
-    /// It covers what was written before this.
+    /// The sync covers the writes before this ticket.
     ticket: u64,
     outcome: Result<(), Errno>,
-    /// How long it takes.
+    /// The duration of the sync.
     pub(super) pause: Duration,
 }
 
@@ -48,7 +49,7 @@ impl State {
         if self.off { Err(Errno::IO) } else { Ok(self) }
     }
 
-    /// Refuses changes also of a disk that is read-only.
+    /// Fails if the power is off or the disk is read-only.
     pub(super) fn writable(&mut self) -> Result<&mut Self, Errno> {
         self.powered()?;
         self.faults.writable()?;
@@ -82,15 +83,15 @@ impl State {
 
     pub(super) fn create(&mut self, parent: Inode, name: &OsStr, node: Node) -> Result<FileAttr, Errno> {
         let State { tree, faults, .. } = self.writable()?;
-        // A new name needs room for itself: as good as a block on a full disk.
-        faults.room(tree.used_bytes(), 1)?;
+        // A directory entry needs space too, so creating one fails on a full disk.
+        faults.check_capacity(tree.used_bytes(), 1)?;
         let inode = tree.create(parent, name, node)?;
         self.attributes(inode)
     }
 
     pub(super) fn link(&mut self, inode: Inode, parent: Inode, name: &OsStr) -> Result<FileAttr, Errno> {
         let State { tree, faults, .. } = self.writable()?;
-        faults.room(tree.used_bytes(), 1)?;
+        faults.check_capacity(tree.used_bytes(), 1)?;
         tree.link(inode, parent, name)?;
         self.attributes(inode)
     }
@@ -112,7 +113,7 @@ impl State {
         Ok(())
     }
 
-    /// Makes room for a file up to `end`; what is new is zeros.
+    /// Extends a file with zeros to at least `end` bytes, like `fallocate`.
     pub(super) fn reserve(&mut self, inode: Inode, end: u64) -> Result<(), Errno> {
         let length = self.tree.file(inode)?.bytes().len() as u64;
         if end > length { self.resize(inode, end) } else { self.writable().map(drop) }
@@ -132,7 +133,7 @@ impl State {
         Ok(Sync { inode, ticket: tree.begin_sync(inode)?, outcome, pause })
     }
 
-    /// Ends it.
+    /// Completes a sync with the outcome that was decided when it began.
     pub(super) fn end_sync(&mut self, sync: Sync) -> Result<(), Errno> {
         self.powered()?;
         match sync.outcome {
@@ -143,8 +144,8 @@ impl State {
     }
 }
 
-/// Refuses to make a file larger than there is room for.
+/// Fails with ENOSPC if growing the file to `end` bytes would exceed the capacity.
 fn grow(tree: &Tree, faults: &Faults, inode: Inode, end: usize) -> Result<(), Errno> {
     let more = end.saturating_sub(tree.file(inode)?.bytes().len());
-    faults.room(tree.used_bytes(), more as u64)
+    faults.check_capacity(tree.used_bytes(), more as u64)
 }

@@ -1,4 +1,4 @@
-//! What was synced survives, what was not may not; and the same through a real mount.
+//! Tests of the durability model, both directly and through a real mount.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -6,14 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::content::{Content, Fate};
+use super::content::{Content, SurvivalPolicy};
 use super::names::Names;
 use super::*;
 
 /// Keeps everything, nothing, or some sectors.
 struct Keep(fn(usize) -> bool, bool);
 
-impl Fate for Keep {
+impl SurvivalPolicy for Keep {
     fn keeps(&mut self, sector: usize) -> bool {
         self.0(sector)
     }
@@ -35,8 +35,8 @@ fn synced(bytes: &[u8]) -> Content {
     content
 }
 
-fn after_loss(mut content: Content, mut fate: Keep) -> Vec<u8> {
-    content.lose_power(&mut fate);
+fn after_loss(mut content: Content, mut policy: Keep) -> Vec<u8> {
+    content.lose_power(&mut policy);
     content.bytes().to_owned()
 }
 
@@ -50,7 +50,7 @@ fn synced_bytes_survive_and_others_do_not() {
 }
 
 #[test]
-fn what_is_written_during_a_sync_is_not_part_of_it() {
+fn writes_during_sync_are_not_covered_by_it() {
     let mut content = synced(b"old");
     content.write(0, b"mid");
     let ticket = content.begin_sync();
@@ -61,7 +61,7 @@ fn what_is_written_during_a_sync_is_not_part_of_it() {
 }
 
 #[test]
-fn power_loss_during_a_sync_loses_what_it_was_to_write() {
+fn power_loss_during_sync_loses_its_data() {
     let mut content = synced(b"old");
     content.write(0, b"new");
     let ticket = content.begin_sync();
@@ -81,14 +81,14 @@ fn torn_writes_keep_whole_sectors() {
 }
 
 #[test]
-fn a_length_kept_without_its_bytes_shows_zeros() {
+fn surviving_length_without_data_reads_zeros() {
     let mut content = synced(b"");
     content.write(0, b"never");
     assert_eq!(after_loss(content, Keep(|_| false, true)), [0; 5]);
 }
 
 #[test]
-fn a_cut_that_was_not_synced_is_taken_back() {
+fn unsynced_truncation_is_rolled_back() {
     let mut content = synced(&[7; 2000]);
     content.resize(10);
     assert_eq!(content.bytes().len(), 10);
@@ -96,7 +96,7 @@ fn a_cut_that_was_not_synced_is_taken_back() {
 }
 
 #[test]
-fn a_failed_sync_is_not_made_good_by_the_next() {
+fn later_sync_does_not_recover_failed_sync() {
     let mut content = synced(&[1; 2 * SECTOR_BYTES]);
     content.write(0, &[2; 2 * SECTOR_BYTES]);
     let ticket = content.begin_sync();
@@ -107,13 +107,13 @@ fn a_failed_sync_is_not_made_good_by_the_next() {
     content.write(SECTOR_BYTES, &[3; SECTOR_BYTES]);
     let ticket = content.begin_sync();
     content.end_sync(ticket);
-    assert_eq!(content.bytes()[0], 2, "reads show it all the same");
+    assert_eq!(content.bytes()[0], 2, "reads still show the lost data");
     let left = after_loss(content, Keep(|_| true, true));
     assert_eq!((left[0], left[SECTOR_BYTES]), (1, 3));
 }
 
 #[test]
-fn names_last_once_their_directory_was_synced() {
+fn entries_are_durable_after_directory_sync() {
     let mut names = Names::default();
     names.put("a".as_ref(), 2);
     let ticket = names.begin_sync();
@@ -131,7 +131,7 @@ fn names_last_once_their_directory_was_synced() {
     assert_eq!(left(copy(&names), 3), ["c"]);
 }
 
-/// The names of the test above, made anew.
+/// Rebuilds the directory entries of the test above.
 fn copy(names: &Names) -> Names {
     assert_eq!(names.pending(), 3);
     let mut made = Names::default();
@@ -143,11 +143,11 @@ fn copy(names: &Names) -> Names {
     made
 }
 
-/// A mounted disk and the folder it is mounted in; `None` where that is not possible.
+/// Returns a mounted disk and its mount point, or `None` where mounting is not possible.
 fn mounted() -> Option<(FaultDisk, tempfile::TempDir)> {
     available().ok()?;
-    let folder = tempfile::tempdir().unwrap();
-    Some((FaultDisk::mount(folder.path(), 1).unwrap(), folder))
+    let dir = tempfile::tempdir().unwrap();
+    Some((FaultDisk::mount(dir.path(), 1).unwrap(), dir))
 }
 
 fn lose_power(disk: &FaultDisk, how: PowerLoss) {
@@ -163,13 +163,13 @@ fn write_synced(path: &Path, bytes: &[u8]) -> File {
 }
 
 #[test]
-fn a_mounted_disk_is_a_file_system_and_forgets_what_was_not_synced() {
-    let Some((disk, folder)) = mounted() else { return };
-    let at = |name: &str| folder.path().join(name);
+fn mounted_disk_loses_unsynced_data_on_power_loss() {
+    let Some((disk, dir)) = mounted() else { return };
+    let at = |name: &str| dir.path().join(name);
     fs::create_dir(at("sub")).unwrap();
     let file = write_synced(&at("sub/kept"), b"synced");
     File::open(at("sub")).unwrap().sync_all().unwrap();
-    File::open(folder.path()).unwrap().sync_all().unwrap();
+    File::open(dir.path()).unwrap().sync_all().unwrap();
     file.write_all_at(b"S", 0).unwrap();
     drop(write_synced(&at("sub/nameless"), b"its directory was not synced"));
     fs::rename(at("sub/kept"), at("sub/renamed")).unwrap();
@@ -185,11 +185,11 @@ fn a_mounted_disk_is_a_file_system_and_forgets_what_was_not_synced() {
 }
 
 #[test]
-fn a_file_with_two_names_is_one_file() {
-    let Some((disk, folder)) = mounted() else { return };
-    let at = |name: &str| folder.path().join(name);
+fn hard_links_share_contents() {
+    let Some((disk, dir)) = mounted() else { return };
+    let at = |name: &str| dir.path().join(name);
     let file = write_synced(&at("one"), b"old");
-    File::open(folder.path()).unwrap().sync_all().unwrap();
+    File::open(dir.path()).unwrap().sync_all().unwrap();
     fs::hard_link(at("one"), at("two")).unwrap();
     file.write_all_at(b"new", 0).unwrap();
     fs::remove_file(at("one")).unwrap();
@@ -202,9 +202,9 @@ fn a_file_with_two_names_is_one_file() {
 }
 
 #[test]
-fn room_can_be_reserved() {
-    let Some((disk, folder)) = mounted() else { return };
-    let file = write_synced(&folder.path().join("file"), b"old");
+fn fallocate_respects_capacity() {
+    let Some((disk, dir)) = mounted() else { return };
+    let file = write_synced(&dir.path().join("file"), b"old");
     let reserve = |bytes| rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
     disk.fault(|faults| faults.capacity = Some(1000));
     reserve(1000).unwrap();
@@ -213,9 +213,9 @@ fn room_can_be_reserved() {
 }
 
 #[test]
-fn faults_of_a_mounted_disk_are_seen_by_programs() {
-    let Some((disk, folder)) = mounted() else { return };
-    let path = folder.path().join("file");
+fn injected_faults_reach_system_calls() {
+    let Some((disk, dir)) = mounted() else { return };
+    let path = dir.path().join("file");
     let mut file = write_synced(&path, b"12345678");
     let failing = |call| Some(Failing { call, path: "file", after: 1, times: Some(1) });
     for call in [Call::Write, Call::Sync] {
@@ -238,13 +238,13 @@ fn faults_of_a_mounted_disk_are_seen_by_programs() {
 }
 
 #[test]
-fn a_slow_sync_holds_nobody_else_up_and_ends_with_the_power() {
-    let Some((disk, folder)) = mounted() else { return };
-    let path = folder.path().join("file");
+fn slow_sync_does_not_block_reads_and_fails_on_power_loss() {
+    let Some((disk, dir)) = mounted() else { return };
+    let path = dir.path().join("file");
     let file = write_synced(&path, b"old");
     disk.fault(|faults| faults.sync_min = Duration::from_secs(60));
     file.write_all_at(b"new", 0).unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         let sync = scope.spawn(|| file.sync_data());
         while disk.files().values().all(|(_, unsynced)| *unsynced == 0) {}
@@ -252,19 +252,19 @@ fn a_slow_sync_holds_nobody_else_up_and_ends_with_the_power() {
         disk.power_off();
         assert!(sync.join().unwrap().is_err());
     });
-    assert!(began.elapsed() < Duration::from_secs(30));
+    assert!(started.elapsed() < Duration::from_secs(30));
     disk.fault(|faults| faults.sync_min = Duration::ZERO);
     disk.power_on(PowerLoss::Dropped);
 }
 
 #[test]
-fn the_same_seed_tears_the_same_way() {
+fn torn_writes_are_deterministic_per_seed() {
     let Some(_) = mounted() else { return };
     let left = |seed| {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FaultDisk::mount(folder.path(), seed).unwrap();
-        let file = write_synced(&folder.path().join("file"), &[1; 64 * SECTOR_BYTES]);
-        File::open(folder.path()).unwrap().sync_all().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FaultDisk::mount(dir.path(), seed).unwrap();
+        let file = write_synced(&dir.path().join("file"), &[1; 64 * SECTOR_BYTES]);
+        File::open(dir.path()).unwrap().sync_all().unwrap();
         file.write_all_at(&[2; 64 * SECTOR_BYTES], 0).unwrap();
         drop(file);
         lose_power(&disk, PowerLoss::Torn);
@@ -275,16 +275,16 @@ fn the_same_seed_tears_the_same_way() {
 }
 
 #[test]
-fn a_panic_unmounts() {
+fn panic_unmounts_disk() {
     if available().is_ok() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().to_owned();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_owned();
         let thread = std::thread::spawn(move || {
             let _disk = FaultDisk::mount(&path, 1).unwrap();
             panic!("on purpose");
         });
         assert!(thread.join().is_err());
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-        assert!(!mounts.contains(&*folder.path().to_string_lossy()), "{mounts}");
+        assert!(!mounts.contains(&*dir.path().to_string_lossy()), "{mounts}");
     }
 }

@@ -1,4 +1,5 @@
-//! Files and directories by number, and what is left of all of them when the power goes. Pure.
+//! The inode table of a fault disk, and the effect of a power loss on all its files and directories. Performs
+//! no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -8,12 +9,12 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::io::Errno;
 
-use super::content::{Content, Fate};
+use super::content::{Content, SurvivalPolicy};
 use super::names::{Inode, Names};
 
-/// The top directory.
+/// The root directory.
 pub(super) const ROOT: Inode = 1;
-/// Sectors of a page: what the kernel writes at once, if it can.
+/// The number of sectors in a page, the kernel's usual unit of write-back.
 const PAGE_SECTORS: usize = 8;
 
 /// A file or a directory.
@@ -23,12 +24,13 @@ pub(super) enum Node {
     Directory(Names),
 }
 
-/// How the power goes.
+/// The effect of a power loss on unsynced data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PowerLoss {
-    /// Nothing that was not synced reached the disk.
+    /// All unsynced data is lost.
     Dropped,
-    /// A random part of it did: sectors or whole pages in no order, of names the first few changes.
+    /// A random part survives: arbitrary sectors or entire pages of files, and a prefix of each directory's
+    /// changes.
     Torn,
 }
 
@@ -36,9 +38,9 @@ pub enum PowerLoss {
 #[derive(Debug)]
 pub(super) struct Tree {
     nodes: BTreeMap<Inode, Node>,
-    /// Where each was last seen, relative to the top.
+    /// The last known path of each inode, relative to the root.
     paths: BTreeMap<Inode, PathBuf>,
-    /// How often each is open.
+    /// The number of open handles of each inode.
     open: BTreeMap<Inode, u64>,
     next: Inode,
 }
@@ -90,7 +92,7 @@ impl Tree {
         self.directory(parent)?.now().get(name).copied().ok_or(Errno::NOENT)
     }
 
-    /// The inode of a path relative to the top.
+    /// Resolves a path, relative to the root, to its inode.
     pub(super) fn resolve(&self, path: &Path) -> Result<Inode, Errno> {
         path.components()
             .filter(|part| matches!(part, Component::Normal(_)))
@@ -109,7 +111,7 @@ impl Tree {
         Ok(inode)
     }
 
-    /// Gives a file one more name.
+    /// Creates a hard link.
     pub(super) fn link(&mut self, inode: Inode, parent: Inode, name: &OsStr) -> Result<(), Errno> {
         self.file(inode)?;
         if self.directory(parent)?.now().contains_key(name) {
@@ -129,7 +131,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Renames within one directory; between two it is as between two file systems.
+    /// Renames within one directory. Between two directories it fails with EXDEV, as between two file
+    /// systems.
     pub(super) fn rename(&mut self, from: (Inode, &OsStr), to: (Inode, &OsStr)) -> Result<(), Errno> {
         if from.0 != to.0 {
             return Err(Errno::XDEV);
@@ -150,7 +153,7 @@ impl Tree {
             *count -= 1;
         }
         self.open.retain(|_, count| *count > 0);
-        self.forget();
+        self.free_unreferenced();
     }
 
     pub(super) fn begin_sync(&mut self, inode: Inode) -> Result<u64, Errno> {
@@ -166,10 +169,11 @@ impl Tree {
             Some(Node::Directory(names)) => names.end_sync(ticket),
             None => {}
         }
-        self.forget();
+        self.free_unreferenced();
     }
 
-    /// Names whose sync failed stay as they were, to be synced by a later one: a journal is written in order.
+    /// Fails a sync. A directory's changes stay pending for a later sync, because a journal is written in
+    /// order.
     pub(super) fn fail_sync(&mut self, inode: Inode, ticket: u64) {
         if let Some(Node::File(content)) = self.nodes.get_mut(&inode) {
             content.fail_sync(ticket);
@@ -179,8 +183,8 @@ impl Tree {
     /// Bytes of all files that have a name or are open.
     pub(super) fn used_bytes(&self) -> u64 {
         let named: BTreeSet<_> = self.names().flat_map(|names| names.now().values()).collect();
-        let held = |inode: &Inode| named.contains(inode) || self.open.contains_key(inode);
-        let files = self.nodes.iter().filter(|(inode, _)| held(inode));
+        let is_live = |inode: &Inode| named.contains(inode) || self.open.contains_key(inode);
+        let files = self.nodes.iter().filter(|(inode, _)| is_live(inode));
         files.map(|(_, node)| if let Node::File(file) = node { file.bytes().len() as u64 } else { 0 }).sum()
     }
 
@@ -202,18 +206,18 @@ impl Tree {
         found
     }
 
-    /// The power goes, with every program that had anything open.
+    /// Simulates a power loss on all files and directories.
     pub(super) fn lose_power(&mut self, how: PowerLoss, random: &mut StdRng) {
         for node in self.nodes.values_mut() {
             match (node, how) {
-                (Node::File(content), _) => content.lose_power(&mut Coins::new(how, random)),
+                (Node::File(content), _) => content.lose_power(&mut RandomSurvival::new(how, random)),
                 (Node::Directory(names), PowerLoss::Dropped) => names.lose_power(0),
                 (Node::Directory(names), PowerLoss::Torn) => {
                     names.lose_power(random.random_range(0..=names.pending()));
                 }
             }
         }
-        self.forget();
+        self.free_unreferenced();
     }
 
     fn names(&self) -> impl Iterator<Item = &Names> {
@@ -222,8 +226,8 @@ impl Tree {
             .filter_map(|node| if let Node::Directory(names) = node { Some(names) } else { None })
     }
 
-    /// Gives up what has no name, on disk neither, and is not open.
-    fn forget(&mut self) {
+    /// Frees the inodes that are not open and that no visible, durable or pending entry refers to.
+    fn free_unreferenced(&mut self) {
         let mut needed: BTreeSet<Inode> = self.names().flat_map(Names::referenced).collect();
         needed.extend(self.open.keys());
         needed.insert(ROOT);
@@ -232,28 +236,28 @@ impl Tree {
     }
 }
 
-/// Tosses a coin for each sector, or for each page, of one file.
-struct Coins<'a> {
+/// Randomly decides which sectors or pages of one file survive.
+struct RandomSurvival<'a> {
     random: &'a mut StdRng,
-    chance: f64,
+    probability: f64,
     unit: usize,
-    tossed: BTreeMap<usize, bool>,
+    decided: BTreeMap<usize, bool>,
 }
 
-impl<'a> Coins<'a> {
+impl<'a> RandomSurvival<'a> {
     fn new(how: PowerLoss, random: &'a mut StdRng) -> Self {
-        let chance = if how == PowerLoss::Dropped { 0.0 } else { random.random_range(0..=4) as f64 / 4.0 };
+        let probability = if how == PowerLoss::Dropped { 0.0 } else { random.random_range(0..=4) as f64 / 4.0 };
         let unit = if random.random() { 1 } else { PAGE_SECTORS };
-        Self { random, chance, unit, tossed: BTreeMap::new() }
+        Self { random, probability, unit, decided: BTreeMap::new() }
     }
 }
 
-impl Fate for Coins<'_> {
+impl SurvivalPolicy for RandomSurvival<'_> {
     fn keeps(&mut self, sector: usize) -> bool {
-        *self.tossed.entry(sector / self.unit).or_insert_with(|| self.random.random_bool(self.chance))
+        *self.decided.entry(sector / self.unit).or_insert_with(|| self.random.random_bool(self.probability))
     }
 
     fn keeps_length(&mut self) -> bool {
-        self.random.random_bool(self.chance)
+        self.random.random_bool(self.probability)
     }
 }

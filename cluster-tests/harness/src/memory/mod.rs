@@ -1,5 +1,5 @@
-//! Whether nodes keep to their memory: clients write far more than fits, while one node after the other is killed and
-//! catches up. The kernel kills a node that takes more than it may.
+//! Checks that nodes stay within their memory limit. Clients write far more than fits, while each node in
+//! rotation is killed and catches up. The kernel kills any node that exceeds the limit.
 
 mod plot;
 mod writers;
@@ -16,30 +16,31 @@ use crate::cluster::{Cluster, Options, memory_limit, with_cluster};
 use crate::workload::Protocol;
 
 const NODES: u64 = 3;
-/// What a process may take beside five quarters of `--memory-max`, as `docs/operations.md` promises.
-const BESIDE_BYTES: u64 = 256 << 20;
+/// Memory that a process may use in addition to 1.25 times `--memory-max`, as documented in
+/// `docs/operations.md`.
+const OVERHEAD_BYTES: u64 = 256 << 20;
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Samples between two kills.
 const KILL_EVERY: usize = 120;
 /// Samples until a killed node starts again.
 const DOWN_FOR: usize = 20;
-/// What the run may take beyond its time.
-const BESIDES: Duration = Duration::from_secs(300);
+/// Extra time allowed beyond the run's duration.
+const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// One run.
+/// The parameters of a memory test.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// For how long clients write.
-    pub lasts: Duration,
+    /// How long clients write.
+    pub duration: Duration,
     /// Data groups.
     pub groups: u32,
     /// `--memory-max` of each node, bytes.
     pub memory_max: u64,
-    /// Where a drawing of what the nodes took goes.
+    /// Where to write a plot of the nodes' memory usage.
     pub plot: Option<PathBuf>,
 }
 
-/// What each running node took at one moment.
+/// The memory usage of each running node at one time.
 struct Sample {
     at_s: f64,
     /// Node and resident bytes.
@@ -47,62 +48,62 @@ struct Sample {
 }
 
 impl Plan {
-    /// Returns the most that a node may take, bytes.
+    /// Returns a node's memory limit, in bytes.
     fn limit(&self) -> u64 {
-        self.memory_max + self.memory_max / 4 + BESIDE_BYTES
+        self.memory_max + self.memory_max / 4 + OVERHEAD_BYTES
     }
 
-    /// Runs, and prints what the nodes took at most. Fails if that was more than they may take, if a node was killed,
-    /// or if a write was refused for want of memory.
+    /// Runs the test and prints each node's peak memory usage. Fails if a node exceeded the limit or exited
+    /// unexpectedly, or if a write was rejected with `OOM`.
     pub async fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
         let is_limited = memory_limit::available();
         if let Err(why) = &is_limited {
-            writeln!(out, "the kernel sets no limit here: {why}")?;
+            writeln!(out, "running without a cgroup memory limit: {why}")?;
         }
         let options = Options {
             groups: Some(self.groups),
             memory_max: Some(self.memory_max),
             memory_limit: is_limited.is_ok().then(|| self.limit()),
-            limit: Some(self.lasts + BESIDES),
+            timeout: Some(self.duration + OVERHEAD_TIMEOUT),
             ..Options::default()
         };
-        with_cluster(NODES, options, async |cluster| self.on(cluster, out).await).await
+        with_cluster(NODES, options, async |cluster| self.run_on(cluster, out).await).await
     }
 
-    async fn on(&self, cluster: &mut Cluster, out: &mut impl Write) -> anyhow::Result<()> {
-        let writers = Writers::start(&cluster.everyone(Protocol::Resp));
-        let (began, mut most, mut samples) = (Instant::now(), vec![0; NODES as usize], Vec::new());
-        while began.elapsed() < self.lasts {
+    async fn run_on(&self, cluster: &mut Cluster, out: &mut impl Write) -> anyhow::Result<()> {
+        let writers = Writers::start(&cluster.all_endpoints_for(Protocol::Resp));
+        let (started, mut peak, mut samples) = (Instant::now(), vec![0; NODES as usize], Vec::new());
+        while started.elapsed() < self.duration {
             sleep(SAMPLE_EVERY).await;
             let mut resident = Vec::new();
-            for id in cluster.ids().into_iter().filter(|id| cluster.runs(*id)).collect::<Vec<_>>() {
+            for id in cluster.ids().into_iter().filter(|id| cluster.is_running(*id)).collect::<Vec<_>>() {
                 if let Some(status) = cluster.try_exited(id)? {
-                    bail!("node {id} ended by itself: {status}");
+                    bail!("node {id} exited unexpectedly: {status}");
                 }
-                // The next look finds out why one has ended just now.
-                let Ok(took) = taken(cluster.pid(id)?) else { continue };
-                let most = &mut most[id as usize - 1];
-                *most = took.peak.max(*most);
-                resident.push((id, took.now));
+                // If the node has just exited, the next poll reports why.
+                let Ok(usage) = memory_usage(cluster.pid(id)?) else { continue };
+                let peak = &mut peak[id as usize - 1];
+                *peak = usage.peak.max(*peak);
+                resident.push((id, usage.now));
             }
-            samples.push(Sample { at_s: began.elapsed().as_secs_f64(), resident });
+            samples.push(Sample { at_s: started.elapsed().as_secs_f64(), resident });
             kill_or_start(cluster, samples.len())?;
         }
         let written = writers.finish().await?;
         write!(out, "{written}")?;
-        for (id, most) in (1..).zip(&most) {
-            writeln!(out, "node {id}: at most {} of {} MiB", most >> 20, self.limit() >> 20)?;
+        for (id, peak) in (1..).zip(&peak) {
+            writeln!(out, "node {id}: at most {} of {} MiB", peak >> 20, self.limit() >> 20)?;
         }
         if let Some(file) = &self.plot {
             std::fs::write(file, plot::draw(&samples, self.memory_max, self.limit()))
                 .with_context(|| format!("write {}", file.display()))?;
         }
-        ensure!(most.iter().all(|most| *most <= self.limit()), "a node took more than it may");
-        written.are_well()
+        ensure!(peak.iter().all(|peak| *peak <= self.limit()), "a node exceeded its memory limit");
+        written.verify()
     }
 }
 
-/// Kills one node after the other, and starts it again a little later.
+/// Kills each node in rotation and restarts it shortly afterwards.
 fn kill_or_start(cluster: &mut Cluster, samples: usize) -> anyhow::Result<()> {
     let node = (samples / KILL_EVERY) as u64 % NODES + 1;
     match samples % KILL_EVERY {
@@ -113,19 +114,19 @@ fn kill_or_start(cluster: &mut Cluster, samples: usize) -> anyhow::Result<()> {
 }
 
 /// The resident memory of a process, bytes.
-struct Taken {
+struct MemoryUsage {
     now: u64,
-    /// The most since the process began.
+    /// The peak since the process started.
     peak: u64,
 }
 
-fn taken(pid: u32) -> anyhow::Result<Taken> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read what a node takes")?;
+fn memory_usage(pid: u32) -> anyhow::Result<MemoryUsage> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's memory usage")?;
     let bytes = |name: &str| {
         let line =
-            status.lines().find_map(|line| line.strip_prefix(name)).context("a process without memory")?;
+            status.lines().find_map(|line| line.strip_prefix(name)).context("the process status has no memory usage")?;
         let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
         anyhow::Ok(kib << 10)
     };
-    Ok(Taken { now: bytes("VmRSS:")?, peak: bytes("VmHWM:")? })
+    Ok(MemoryUsage { now: bytes("VmRSS:")?, peak: bytes("VmHWM:")? })
 }

@@ -1,4 +1,4 @@
-//! What was done to a cluster and when: JSON lines on the clock of the history, for reports and for people.
+//! The fault log of a round: JSON lines on the history's clock, for reports and debugging.
 
 use std::fs::File;
 use std::io::Write;
@@ -22,25 +22,25 @@ pub enum Edge {
     End,
 }
 
-/// One line.
+/// One line of the fault log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// When, ns on the clock of the history.
     pub t_ns: u64,
     /// Beginning or end.
     pub edge: Edge,
-    /// Which fault of the round: the same number at its beginning and its end.
+    /// The fault's number in the round, shared by its begin and end events.
     pub fault: u64,
-    /// What kind, such as `partition`.
+    /// The kind of fault, such as `partition`.
     pub kind: String,
-    /// The nodes concerned; none: all.
+    /// The affected nodes. Empty means all.
     pub nodes: Vec<u64>,
-    /// More about it, for people.
+    /// Human-readable details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
-/// The log of one round.
+/// The fault log of one round.
 #[derive(Debug, Clone)]
 pub struct Events {
     file: Arc<Mutex<File>>,
@@ -48,9 +48,9 @@ pub struct Events {
 }
 
 impl Events {
-    /// A new log in a folder; `epoch` is what the times of the history count from.
-    pub fn create(folder: &Path, epoch: Instant) -> anyhow::Result<Self> {
-        let path = folder.join(FILE);
+    /// Creates a fault log in a directory. `epoch` is the zero of the history's clock.
+    pub fn create(dir: &Path, epoch: Instant) -> anyhow::Result<Self> {
+        let path = dir.join(FILE);
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         Ok(Self { file: Arc::new(Mutex::new(file)), epoch })
     }
@@ -60,7 +60,7 @@ impl Events {
         let t_ns = self.epoch.elapsed().as_nanos() as u64;
         let event = Event { t_ns, edge, fault, kind: kind.to_owned(), nodes: nodes.to_vec(), detail };
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        // A log that cannot be written takes nothing from the verdict.
+        // A failure to write the log does not affect the verdict.
         let _ = writeln!(file, "{}", serde_json::to_string(&event).unwrap_or_default());
     }
 }
@@ -78,13 +78,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_reads_back_on_the_clock_given() {
-        let folder = tempfile::tempdir().unwrap();
+    fn events_round_trip_with_times_relative_to_the_epoch() {
+        let dir = tempfile::tempdir().unwrap();
         let epoch = Instant::now().checked_sub(Duration::from_secs(5)).unwrap();
-        let events = Events::create(folder.path(), epoch).unwrap();
+        let events = Events::create(dir.path(), epoch).unwrap();
         events.write(Edge::Begin, 3, "pause", &[1, 2], String::new());
         events.write(Edge::End, 3, "pause", &[1, 2], "late".to_owned());
-        let all = read(&folder.path().join(FILE)).unwrap();
+        let all = read(&dir.path().join(FILE)).unwrap();
         assert_eq!(all.iter().map(|event| event.edge).collect::<Vec<_>>(), [Edge::Begin, Edge::End]);
         assert!(all[0].t_ns >= 5_000_000_000 && all[0].t_ns <= all[1].t_ns);
         assert_eq!((all[1].fault, all[1].nodes.as_slice(), all[1].detail.as_str()), (3, &[1, 2][..], "late"));

@@ -1,4 +1,4 @@
-//! Each kind of fault: whom it hits, what is done, and what undoes it.
+//! Injects each kind of nemesis fault: picks the victims, applies the fault, and returns how to undo it.
 
 use std::time::Duration;
 
@@ -6,41 +6,41 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::plan::{Kind, Planned};
+use super::plan::{Kind, PlannedFault};
 use super::round::LOG_SEGMENT;
-use super::scheduler::{Begun, Stage, Undo};
+use super::scheduler::{Injected, Injector, Undo};
 use super::{members, starve};
 use crate::disk::{Call, Failing, PowerLoss};
 use crate::netns::link::{Conditions, Cut};
 use crate::netns::partition::{Shape, pairs};
 use crate::netns::conditions::{CLIENTS, Links, describe};
 
-/// Most calls that still succeed before a disk fails.
+/// Maximum number of disk calls that succeed before the disk fails.
 const GOOD_CALLS_MAX: u64 = 200;
-/// Room a full disk still has, bytes.
-const ROOM_MAX: u64 = 256 << 10;
+/// Maximum free space left on a full disk, in bytes.
+const FREE_BYTES_MAX: u64 = 256 << 10;
 /// Longest sync of a slow disk, ms.
 const SLOW_SYNC_MS_MAX: u64 = 1500;
-/// How far wall clocks step, s.
+/// The possible sizes of wall clock jumps, in seconds.
 const STEPS_S: [i64; 6] = [1, 30, 600, 86_400, 30 * 86_400, 3 * 365 * 86_400];
-/// The group that holds what the cluster knows of itself.
+/// The group that stores the cluster metadata.
 const META_GROUP: u64 = 0;
 /// How far boot clocks are ahead of the machine's at most, s.
 const BOOT_AHEAD_S_MAX: u32 = 10_000_000;
 
-impl Stage<'_> {
-    /// Begins a fault; `None` when nobody is there to be hit.
-    pub(super) async fn fault(
+impl Injector<'_> {
+    /// Injects a fault. Returns `None` if no victim is available.
+    pub(super) async fn inject(
         &mut self,
         number: u64,
-        planned: &Planned,
+        planned: &PlannedFault,
         random: &mut StdRng,
-    ) -> anyhow::Result<Option<Begun>> {
+    ) -> anyhow::Result<Option<Injected>> {
         match planned.kind {
             Kind::Kill | Kind::Power | Kind::Boot => self.kill(planned.kind, random).await,
             Kind::Pause => self.pause(random).await,
             Kind::Starve => self.starve(number, random).await,
-            Kind::Rolling => self.terminate(planned.draw),
+            Kind::Rolling => self.terminate(planned.seed),
             Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => {
                 Ok(Some(self.network(number, planned.kind, random).await?))
             }
@@ -54,8 +54,8 @@ impl Stage<'_> {
         }
     }
 
-    async fn kill(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let mut victims = self.free(random).await;
+    async fn kill(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let mut victims = self.free_nodes(random).await;
         let all = self.cluster.ids().len();
         let count = if kind == Kind::Boot { 1 } else { [1, 1, all / 2 + 1, all][random.random_range(0..4)] };
         victims.truncate(count);
@@ -70,48 +70,48 @@ impl Stage<'_> {
                 self.cluster.set_boot_clock(id, random.random_range(0..BOOT_AHEAD_S_MAX))?;
             }
         }
-        self.held.extend(&victims);
+        self.reserved.extend(&victims);
         let detail = power.map_or_else(String::new, |how| format!("{how:?}"));
         Ok(Some((victims.clone(), Undo::Start(victims), detail)))
     }
 
-    /// The node at a place in a row, if no other fault holds it.
-    fn terminate(&mut self, place: u64) -> anyhow::Result<Option<Begun>> {
+    /// Sends SIGTERM to the node at this position of a rolling restart, unless another fault is using it.
+    fn terminate(&mut self, position: u64) -> anyhow::Result<Option<Injected>> {
         let ids = self.cluster.ids();
-        let id = ids[place as usize % ids.len()];
+        let id = ids[position as usize % ids.len()];
         if !self.is_free(id) {
             return Ok(None);
         }
-        self.cluster.ask_to_end(id)?;
-        self.held.insert(id);
+        self.cluster.send_sigterm(id)?;
+        self.reserved.insert(id);
         Ok(Some((vec![id], Undo::Restart(id), String::new())))
     }
 
-    async fn pause(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let mut victims = self.free(random).await;
+    async fn pause(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let mut victims = self.free_nodes(random).await;
         victims.truncate(random.random_range(1..=self.cluster.ids().len()));
         if victims.is_empty() {
             return Ok(None);
         }
         victims.iter().try_for_each(|&id| self.cluster.pause(id))?;
-        self.held.extend(&victims);
+        self.reserved.extend(&victims);
         Ok(Some((victims.clone(), Undo::Resume(victims), String::new())))
     }
 
-    async fn starve(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let Some(&id) = self.free(random).await.first() else { return Ok(None) };
-        let rest = Duration::from_millis(random.random_range(5..150));
+    async fn starve(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let Some(&id) = self.free_nodes(random).await.first() else { return Ok(None) };
+        let pause = Duration::from_millis(random.random_range(5..150));
         let tasks = self.starving.entry(number).or_default();
-        tasks.spawn(starve::starve(self.cluster.pid(id)?, rest));
-        self.held.insert(id);
-        Ok(Some((vec![id], Undo::Resume(vec![id]), format!("stopped for {rest:?} at a time"))))
+        tasks.spawn(starve::starve(self.cluster.pid(id)?, pause));
+        self.reserved.insert(id);
+        Ok(Some((vec![id], Undo::Resume(vec![id]), format!("stopped for {pause:?} at a time"))))
     }
 
-    async fn network(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> anyhow::Result<Begun> {
-        let nodes = self.everyone(random).await;
+    async fn network(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> anyhow::Result<Injected> {
+        let nodes = self.all_nodes(random).await;
         let mut shape = None;
         let links = if matches!(kind, Kind::Partition | Kind::Reset) {
-            let drawn = *Shape::DRAWN.choose(random).unwrap_or(&Shape::Isolate);
+            let drawn = *Shape::WEIGHTED.choose(random).unwrap_or(&Shape::Isolate);
             shape = Some(drawn);
             drawn.cuts(&nodes, random)
         } else {
@@ -123,32 +123,32 @@ impl Stage<'_> {
         let concerned =
             nodes.into_iter().filter(|node| links.iter().any(|(from, to)| from == node || to == node));
         let concerned = concerned.collect();
-        self.cluster.network()?.weather(|weather| weather.put_on(number, links, conditions));
-        Ok((concerned, Undo::Mend(number), detail))
+        self.cluster.network()?.update_faults(|weather| weather.add(number, links, conditions));
+        Ok((concerned, Undo::HealNetwork(number), detail))
     }
 
-    async fn disk(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let mut victims = self.everyone(random).await;
+    async fn disk(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let mut victims = self.all_nodes(random).await;
         victims.truncate(if random.random_ratio(1, 3) { victims.len() } else { 1 });
-        // A new node without room for its first segment ends, as it should.
+        // A new node without space for its first segment would exit, as it should.
         let has_log = |id: &u64| self.cluster.disk(*id).is_ok_and(|disk| disk.used_bytes() >= LOG_SEGMENT);
         victims.retain(|id| kind == Kind::SlowDisk || has_log(id));
         let sync = Duration::from_millis(random.random_range(5..SLOW_SYNC_MS_MAX));
-        let room = random.random_range(0..ROOM_MAX);
+        let free_bytes = random.random_range(0..FREE_BYTES_MAX);
         for &id in &victims {
             let disk = self.cluster.disk(id)?;
-            let capacity = disk.used_bytes() + room;
+            let capacity = disk.used_bytes() + free_bytes;
             disk.fault(|faults| match kind {
                 Kind::SlowDisk => faults.sync_extra = sync,
                 _ => faults.capacity = Some(capacity),
             });
         }
-        let detail = if kind == Kind::SlowDisk { format!("{sync:?}") } else { format!("{room} bytes left") };
+        let detail = if kind == Kind::SlowDisk { format!("{sync:?}") } else { format!("{free_bytes} bytes left") };
         Ok(Some((victims.clone(), Undo::Disk(victims), detail)))
     }
 
-    async fn failing_disk(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let Some(&id) = self.free(random).await.first() else { return Ok(None) };
+    async fn failing_disk(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let Some(&id) = self.free_nodes(random).await.first() else { return Ok(None) };
         let (call, detail) = match random.random_range(0..5) {
             0 | 1 => (Some(Call::Write), "write"),
             2 | 3 => (Some(Call::Sync), "sync"),
@@ -160,35 +160,35 @@ impl Stage<'_> {
             Some(call) => faults.failing = Some(Failing { call, path: "", after, times }),
             None => faults.read_only = true,
         });
-        self.held.insert(id);
+        self.reserved.insert(id);
         Ok(Some((vec![id], Undo::FailedDisk(id), format!("{detail} after {after}"))))
     }
 
-    async fn wall(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let mut victims = self.everyone(random).await;
+    async fn wall(&mut self, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let mut victims = self.all_nodes(random).await;
         victims.truncate(random.random_range(1..=victims.len()));
         let sign = if random.random() { 1 } else { -1 };
-        let off_s = sign * STEPS_S.choose(random).unwrap_or(&1);
-        victims.iter().try_for_each(|&id| self.cluster.step_wall(id, off_s))?;
-        Ok(Some((victims.clone(), Undo::Wall(victims), format!("{off_s:+} s"))))
+        let offset_s = sign * STEPS_S.choose(random).unwrap_or(&1);
+        victims.iter().try_for_each(|&id| self.cluster.step_wall(id, offset_s))?;
+        Ok(Some((victims.clone(), Undo::Wall(victims), format!("{offset_s:+} s"))))
     }
 
-    async fn change(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> Option<Begun> {
-        // The meta group's members are the cluster's own business.
+    async fn change(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> Option<Injected> {
+        // The cluster manages the meta group's membership automatically.
         let meta = matches!(kind, Kind::Leader | Kind::Snapshot) && random.random_ratio(1, 4);
         let group = if meta { META_GROUP } else { *self.groups.choose(random)? };
-        let nodes = self.everyone(random).await;
+        let nodes = self.all_nodes(random).await;
         let job = members::Job {
             number,
             kind,
             group,
             nodes: self.cluster.ids(),
-            through: nodes.iter().filter_map(|&id| Some((id, self.cluster.http(id).ok()?))).collect(),
-            die: random.random(),
+            endpoints: nodes.iter().filter_map(|&id| Some((id, self.cluster.http(id).ok()?))).collect(),
+            random_bits: random.random(),
             events: self.events.clone(),
         };
         self.jobs.spawn(job.run());
-        Some((vec![], Undo::Itself, format!("group {group}")))
+        Some((vec![], Undo::Nothing, format!("group {group}")))
     }
 }
 

@@ -1,4 +1,4 @@
-//! After the faults: everything is mended, and then the cluster must work again within a bound.
+//! Heals all faults at the end of a round, and checks that the cluster recovers within a time limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quorate_common::api_types::{ClusterView, GroupSummary};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::scheduler::Stage;
+use super::scheduler::Injector;
 use crate::admin;
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -18,49 +18,50 @@ use crate::http::request;
 use crate::wait;
 use crate::workload;
 
-/// Within this after everything was mended, every node must serve every group again.
-const SERVED_AGAIN: Duration = Duration::from_secs(60);
-/// Writes that must be acknowledged then.
+/// Every node must serve every group within this time after healing.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of writes that must be acknowledged after recovery.
 const WRITES: u64 = 50;
 
-impl Stage<'_> {
-    /// Ends every fault and starts every node that does not run.
+impl Injector<'_> {
+    /// Heals every fault and starts every stopped node.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.end_all().await?;
-        self.cluster.network()?.weather(crate::netns::conditions::Weather::clear);
+        self.cluster.network()?.update_faults(crate::netns::conditions::NetworkFaults::clear);
         for id in self.cluster.ids() {
-            if !self.cluster.runs(id) && !self.leaving.contains(&id) && !self.ghosts.contains(&id) {
+            if !self.cluster.is_running(id) && !self.leaving.contains(&id) && !self.zombies.contains(&id) {
                 self.cluster.start(id)?;
             }
         }
         Ok(())
     }
 
-    async fn works(&mut self, keys: u64) -> anyhow::Result<()> {
-        self.settle().await?;
-        serves(self.cluster, keys).await
+    async fn check_recovered(&mut self, keys: u64) -> anyhow::Result<()> {
+        self.discard_removed_nodes().await?;
+        check_serving(self.cluster, keys).await
     }
 
-    /// Waits until every node serves every group, and clients' writes go on; how long it took.
-    pub(super) async fn live(&mut self, keys: u64) -> anyhow::Result<Duration> {
-        let began = Instant::now();
+    /// Waits until every node serves every group and writes resume. Returns how long that took.
+    pub(super) async fn await_recovery(&mut self, keys: u64) -> anyhow::Result<Duration> {
+        let started = Instant::now();
         while self.jobs.join_next().await.is_some() {}
-        while let Err(error) = self.works(keys).await {
-            self.nobody_ended()?;
-            let late = || format!("not within {SERVED_AGAIN:?} of the end of all faults");
-            if began.elapsed() > SERVED_AGAIN {
+        while let Err(error) = self.check_recovered(keys).await {
+            self.check_no_unexpected_exit()?;
+            let late = || format!("the cluster did not recover within {RECOVERY_TIMEOUT:?} after all faults were healed");
+            if started.elapsed() > RECOVERY_TIMEOUT {
                 return Err(error).with_context(late);
             }
             tokio::time::sleep(wait::POLL_INTERVAL).await;
         }
-        self.nobody_ended()?;
-        self.running.acknowledges(WRITES, SERVED_AGAIN).await.context("writes go on")?;
-        Ok(began.elapsed())
+        self.check_no_unexpected_exit()?;
+        self.running.await_writes(WRITES, RECOVERY_TIMEOUT).await.context("writes must resume")?;
+        Ok(started.elapsed())
     }
 }
 
-/// An error unless every node is ready, sees a leader of every group, and answers linearizable reads of every key.
-async fn serves(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
+/// Checks that every node is ready, sees a leader for every group, and serves linearizable reads of every
+/// key.
+async fn check_serving(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
     let mut client = Client::default();
     for (id, node) in cluster.endpoints() {
         let ready = client.send(node, request(Method::GET, "/readyz?verbose", &Value::Null)).await;
@@ -72,7 +73,7 @@ async fn serves(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
         ensure!(leaderless.is_empty(), "node {id} sees no leader of groups {leaderless:?}");
         for key in 0..keys {
             let read =
-                client.operate(node, &workload::name(key), &Input::Get(Consistency::Linearizable)).await;
+                client.execute(node, &workload::name(key), &Input::Get(Consistency::Linearizable)).await;
             ensure!(read.outcome == Outcome::Ok, "node {id}, read of key {key}: {}", read.error);
         }
     }
@@ -83,7 +84,7 @@ async fn serves(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
 pub(super) async fn replicas_agree(cluster: &Cluster) -> Result<(), Disagreement> {
     for (group, members) in groups(cluster).await? {
         let Err(error) = admin::converged(cluster, group, &members).await else { continue };
-        let at_same_index = differ(cluster, group, &members).await;
+        let at_same_index = differ_at_same_index(cluster, group, &members).await;
         return Err(Disagreement { at_same_index, error });
     }
     Ok(())
@@ -92,9 +93,10 @@ pub(super) async fn replicas_agree(cluster: &Cluster) -> Result<(), Disagreement
 /// Replicas that do not hold the same state.
 #[derive(Debug)]
 pub(super) struct Disagreement {
-    /// Whether two that have applied the same entries hold different state; otherwise one is behind or silent.
+    /// Whether two replicas have different state at the same applied index. Otherwise one is lagging or
+    /// unreachable.
     pub(super) at_same_index: bool,
-    /// What they have.
+    /// The replicas' states, or the error from querying them.
     pub(super) error: anyhow::Error,
 }
 
@@ -104,7 +106,7 @@ impl From<anyhow::Error> for Disagreement {
     }
 }
 
-/// Every group and who is in it.
+/// Every group with its members.
 async fn groups(cluster: &Cluster) -> anyhow::Result<Vec<(u64, Vec<u64>)>> {
     let (_, node) = *cluster.endpoints().first().context("no node runs")?;
     let view = admin::cluster(node).await?;
@@ -112,7 +114,7 @@ async fn groups(cluster: &Cluster) -> anyhow::Result<Vec<(u64, Vec<u64>)>> {
     Ok(view.groups.iter().map(|group| (u64::from(group.id), members(group))).collect())
 }
 
-async fn differ(cluster: &Cluster, group: u64, members: &[u64]) -> bool {
+async fn differ_at_same_index(cluster: &Cluster, group: u64, members: &[u64]) -> bool {
     let mut seen: BTreeMap<u64, String> = BTreeMap::new();
     for &id in members {
         let Ok(node) = cluster.http(id) else { continue };

@@ -1,10 +1,11 @@
-//! Rounds in which everything goes wrong at once: processes, network, disks, clocks and members, drawn from a seed,
-//! overlapping, while clients write a history.
+//! The nemesis: seeded rounds of overlapping process, network, disk, clock and membership faults, while
+//! clients record a history.
 //!
-//! Each round has a cluster of its own in a [`crate::netns::Network`] on faulty disks. Faults come for the round's
-//! time ([`plan`]); then all is mended and the cluster must work again within a bound, the history must fit the model,
-//! the replicas must be equal, watchers must know every key, and no vote may ever have gone back. Nothing depends on
-//! what a fault did: a plan is the same for a seed, whom it hits depends on who leads at the time.
+//! Each round has its own cluster, in a [`crate::netns::Network`] and on fault-injecting disks. Faults are
+//! injected for the round's duration ([`plan`]) and then healed. The cluster must then recover within a time
+//! limit, the history must pass the checker, the replicas must be identical, watchers must know every key,
+//! and no vote may have gone backwards. A seed always gives the same plan, whatever its faults did; only the
+//! victims depend on the current leaders.
 
 pub mod events;
 mod faults;
@@ -29,43 +30,43 @@ use anyhow::Context;
 use clap::ValueEnum;
 use tokio::time::Instant;
 
-use self::results::{Entry, Ledger, Totals};
+use self::results::{RoundRecord, ResultLog, Totals};
 use self::plan::{Kind, Plan, round_seed};
 use crate::cluster::clocks;
 use crate::{disk, netns};
 
-/// Rounds that may fail before the rest are not run: something is broken, and folders are large.
+/// Stop after this many failed rounds: something is broken, and their directories are large.
 const FAILED_MAX: u64 = 5;
 
 /// When to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// After so many rounds.
+    /// After this many rounds.
     Rounds(u64),
-    /// When a round ends so long after the start.
+    /// After the first round that ends this long after the start.
     Elapsed(Duration),
 }
 
-/// Many rounds.
+/// The parameters of a series of nemesis rounds.
 #[derive(Debug, Clone)]
-pub struct Campaign {
-    /// Where every choice comes from.
+pub struct NemesisOptions {
+    /// The random seed.
     pub seed: u64,
     /// When to stop.
     pub until: Until,
-    /// How long faults come in each round.
-    pub lasts: Duration,
-    /// What may happen.
+    /// How long faults are injected in each round.
+    pub duration: Duration,
+    /// The kinds of faults to inject.
     pub kinds: Vec<Kind>,
-    /// Where histories and faults of all rounds are kept, good ones too; `None`: nowhere.
+    /// Where to keep the histories and faults of all rounds, including passing ones, if anywhere.
     pub out: Option<PathBuf>,
-    /// Where folders of failed rounds are kept; `None`: among the temporary files.
+    /// Where to keep the directories of failed rounds; `None` means the temporary directory.
     pub keep: Option<PathBuf>,
-    /// Rounds already run, and where each new one is noted.
+    /// A file that lists the rounds already run. Each new round is appended to it.
     pub resume: Option<PathBuf>,
 }
 
-/// Whether rounds can be run here; if not, why.
+/// Checks whether this machine can run nemesis rounds. The error says why not.
 pub fn available() -> Result<(), String> {
     netns::available()?;
     disk::available()
@@ -77,31 +78,31 @@ pub fn kinds() -> Vec<Kind> {
     all.filter(|kind| *kind != Kind::Wall || clocks::fake_time().is_some()).collect()
 }
 
-/// Runs rounds, printing one line each and totals in the end; whether all were good.
-pub async fn run(campaign: &Campaign, out: &mut impl Write) -> anyhow::Result<bool> {
-    let began = Instant::now();
-    let ledger = Ledger::open(campaign.resume.as_deref(), campaign.seed)?;
+/// Runs rounds, printing one line for each and the totals at the end. Returns whether all passed.
+pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Result<bool> {
+    let started = Instant::now();
+    let results = ResultLog::open(options.resume.as_deref(), options.seed)?;
     let mut totals = Totals::default();
-    ledger.earlier().iter().for_each(|entry| totals.add(entry));
-    let first = ledger.next_round();
+    results.earlier().iter().for_each(|entry| totals.add(entry));
+    let first = results.next_round();
     let mut failed = 0;
     for round in first.. {
-        let over = match campaign.until {
+        let over = match options.until {
             Until::Rounds(count) => round - first >= count,
-            Until::Elapsed(time) => began.elapsed() >= time,
+            Until::Elapsed(time) => started.elapsed() >= time,
         };
         if over || failed >= FAILED_MAX {
             break;
         }
-        let plan = Plan::draw(round_seed(campaign.seed, round), campaign.lasts, &campaign.kinds);
-        let entry = round::run(&plan, campaign, round).await;
+        let plan = Plan::generate(round_seed(options.seed, round), options.duration, &options.kinds);
+        let entry = round::run(&plan, options, round).await;
         writeln!(out, "{entry}").context("print a round")?;
         out.flush()?;
         if !entry.is_ok() {
             failed += 1;
-            writeln!(out, "  to try again: {}", command(&plan, campaign))?;
+            writeln!(out, "  to reproduce: {}", command(&plan, options))?;
         }
-        ledger.note(&entry)?;
+        results.append(&entry)?;
         totals.add(&entry);
     }
     write!(out, "{totals}")?;
@@ -109,28 +110,28 @@ pub async fn run(campaign: &Campaign, out: &mut impl Write) -> anyhow::Result<bo
 }
 
 /// The command that runs a round's plan again.
-pub fn command(plan: &Plan, campaign: &Campaign) -> String {
-    let kinds: Vec<String> = campaign.kinds.iter().map(|kind| kind.name()).collect();
-    let (seed, seconds) = (plan.seed, plan.lasts.as_secs());
+pub fn command(plan: &Plan, options: &NemesisOptions) -> String {
+    let kinds: Vec<String> = options.kinds.iter().map(|kind| kind.name()).collect();
+    let (seed, seconds) = (plan.seed, plan.duration.as_secs());
     format!(
         "cargo run --release -p cluster-tests -- nemesis --rounds 1 --seed {seed} --seconds {seconds} --faults {}",
         kinds.join(",")
     )
 }
 
-/// Runs one short round and nothing else: an error says what is wrong with it.
-pub async fn one(seed: u64, lasts: Duration) -> anyhow::Result<Entry> {
-    let campaign = Campaign {
+/// Runs a single round. Returns an error that describes any failure.
+pub async fn run_one(seed: u64, duration: Duration) -> anyhow::Result<RoundRecord> {
+    let options = NemesisOptions {
         seed,
         until: Until::Rounds(1),
-        lasts,
+        duration,
         kinds: kinds(),
         out: None,
         keep: None,
         resume: None,
     };
-    let plan = Plan::draw(seed, lasts, &campaign.kinds);
-    let entry = round::run(&plan, &campaign, 0).await;
-    anyhow::ensure!(entry.is_ok(), "{entry}\nto try again: {}", command(&plan, &campaign));
+    let plan = Plan::generate(seed, duration, &options.kinds);
+    let entry = round::run(&plan, &options, 0).await;
+    anyhow::ensure!(entry.is_ok(), "{entry}\nto reproduce: {}", command(&plan, &options));
     Ok(entry)
 }

@@ -1,10 +1,10 @@
-//! Applications with a near cache: what it returns must never be older than it says.
+//! Readers that use a near cache. A result must never be older than its reported age.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, HttpPeers, NearCache, NearOptions, NearRead};
+use quorate_client::{Client, HttpPeers, NearCache, NearCacheOptions, NearRead};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{sleep, timeout};
@@ -13,13 +13,13 @@ use super::plan::SEED_STEP;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome, Output, Seen};
 use crate::workload;
 
-/// The bound on the age of what these caches return.
+/// The maximum age of the results of these caches.
 const AGE_MAX: Duration = Duration::from_secs(2);
-/// How long an answer is waited for.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Between two reads of one reader.
+/// How long to wait for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The pause between two reads of one reader.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Numbers of clients from here on are theirs.
+/// The first client id reserved for these readers.
 const FIRST_CLIENT: u64 = 2_000_000;
 
 /// An application that reads through a cache of its own.
@@ -33,20 +33,21 @@ pub(super) struct NearReader {
 }
 
 impl NearReader {
-    /// Creates a reader of keys `0..keys` that asks the node at this place first; times count from `epoch`.
+    /// Creates a reader of keys `0..keys` that tries the node at `index` first. Times are relative to
+    /// `epoch`.
     pub(super) fn new(
         nodes: &[(u64, SocketAddr)],
-        place: usize,
+        index: usize,
         (keys, seed): (u64, u64),
         epoch: Instant,
     ) -> Self {
         let mut endpoints: Vec<String> =
             nodes.iter().map(|(_, address)| format!("http://{address}")).collect();
-        endpoints.rotate_left(place);
+        endpoints.rotate_left(index);
         let client =
-            Client::with(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(ANSWER_TIMEOUT);
-        let options = NearOptions { max_age: AGE_MAX, ..NearOptions::default() };
-        let (node, cache) = (nodes[place].0, NearCache::new(client, options));
+            Client::from_parts(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(RESPONSE_TIMEOUT);
+        let options = NearCacheOptions { max_age: AGE_MAX, ..NearCacheOptions::default() };
+        let (node, cache) = (nodes[index].0, NearCache::new(client, options));
         let client = FIRST_CLIENT + node;
         let random = StdRng::seed_from_u64(seed ^ client.wrapping_mul(SEED_STEP));
         Self { client, node, keys, random, epoch, cache }
@@ -64,13 +65,13 @@ impl NearReader {
     async fn read(&mut self) -> Option<Operation> {
         let key = workload::name(self.random.random_range(0..self.keys));
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
-        let NearRead { entry, age } = timeout(ANSWER_TIMEOUT, self.cache.get(&key)).await.ok()?.ok()?;
+        let NearRead { entry, age } = timeout(RESPONSE_TIMEOUT, self.cache.get(&key)).await.ok()?.ok()?;
         let return_ns = self.epoch.elapsed().as_nanos() as u64;
         let seen = entry.map(|entry| Seen {
             value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
             version: Some(entry.version),
         });
-        // An age counts back from the answer here, and from the call in a history.
+        // The cache measures age back from the response, and a history back from the call.
         let age_ms = age.as_millis() as u64 + 1;
         Some(Operation {
             client: self.client,

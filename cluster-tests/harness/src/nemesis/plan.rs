@@ -1,8 +1,8 @@
-//! What happens in a round, and when: drawn from the seed, so that a round can be run again. Whom it happens to is
-//! drawn when it happens, since "the leader" is not known before.
+//! The plan of a nemesis round: which faults happen and when. It is derived from the seed, so a round can be
+//! reproduced. Victims are chosen when a fault starts, because the leader is not known in advance.
 //!
-//! Swarm testing (Groce et al., 2012): each round allows only some kinds of fault, and draws how often they come, so
-//! that rounds differ more than if each had a little of everything.
+//! Uses swarm testing (Groce et al., 2012): each round enables only some fault kinds and picks its own fault
+//! rate, which makes rounds more diverse than a little of everything would.
 
 use std::time::Duration;
 
@@ -13,26 +13,26 @@ use rand::{Rng, SeedableRng};
 
 use crate::workload::Protocol;
 
-/// Spreads one seed over rounds and faults.
+/// Multiplier that derives seeds for rounds and faults.
 pub(super) const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Shortest fault, ms.
-const LASTS_MS_MIN: f64 = 80.0;
-/// Longest fault, ms: past leases, elections, and the silence after which peers hang up.
-const LASTS_MS_MAX: f64 = 10_000.0;
-/// Mean time between the beginnings of two faults, ms; one is drawn for each round.
-const GAPS_MS: [f64; 3] = [400.0, 1000.0, 2500.0];
-/// Most faults at a time; one is drawn for each round. With many of them nobody is served most of the time, so nothing
-/// new happens; with few a part of the cluster goes on while the rest does not know.
-const TOGETHER: [usize; 6] = [1, 1, 2, 2, 3, 5];
+const DURATION_MS_MIN: f64 = 80.0;
+/// Longest fault, in ms: longer than leases, elections and the idle timeout of peer connections.
+const DURATION_MS_MAX: f64 = 10_000.0;
+/// Mean interval between fault starts, in ms. Each round picks one.
+const MEAN_INTERVALS_MS: [f64; 3] = [400.0, 1000.0, 2500.0];
+/// Maximum number of concurrent faults. Each round picks one. With many, the cluster is mostly unavailable
+/// and little new happens; with few, part of the cluster makes progress without the rest knowing.
+const CONCURRENT_FAULTS: [usize; 6] = [1, 1, 2, 2, 3, 5];
 /// Longest time between two nodes of a rolling restart.
 const STEP_MAX: Duration = Duration::from_secs(2);
-/// Clients write undisturbed for so long first.
-const CALM: Duration = Duration::from_secs(1);
-/// A round's clusters have one of these numbers of nodes.
+/// Clients write without faults for this long at the start.
+const WARM_UP: Duration = Duration::from_secs(1);
+/// The possible numbers of nodes.
 const NODES: [u64; 3] = [3, 4, 5];
-/// And of data groups.
+/// The possible numbers of data groups.
 const GROUPS: [u32; 3] = [1, 2, 3];
-/// What a round's clients speak; half of all rounds as the API that tells most about an answer.
+/// The possible client protocols. Half the rounds use HTTP, whose responses carry the most information.
 const PROTOCOLS: [Protocol; 4] = [Protocol::Http, Protocol::Http, Protocol::Resp, Protocol::RespCluster];
 /// Fewest kinds of fault in a round.
 const KINDS_MIN: usize = 4;
@@ -40,35 +40,35 @@ const KINDS_MIN: usize = 4;
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
-    /// kill -9 of one node, a majority or all; started again later.
+    /// kill -9 of one node, a majority or all nodes, with a later restart.
     Kill,
-    /// kill -9 and power loss: what was not synced is gone, or a random part of it.
+    /// kill -9 and power loss: all or a random part of the unsynced data is lost.
     Power,
-    /// SIGTERM of one node after the other, each started again.
+    /// A rolling restart with SIGTERM.
     Rolling,
     /// SIGSTOP and SIGCONT of one node or several.
     Pause,
-    /// A node runs for a few ms at a time only.
+    /// CPU starvation: a node runs for only a few ms at a time.
     Starve,
     /// Links are cut, in one of the shapes of [`crate::netns::partition::Shape`].
     Partition,
-    /// Links answer every segment with a reset, one way or both.
+    /// Links reply to every TCP segment with a reset, in one or both directions.
     Reset,
-    /// Links are slow, evenly or not.
+    /// Links add latency and jitter.
     Delay,
     /// Links lose packets.
     Loss,
     /// Links deliver packets twice and out of order.
     Reorder,
-    /// Links are narrow.
+    /// Links have limited bandwidth.
     Narrow,
-    /// Syncs of a disk take long.
+    /// A disk's syncs are slow.
     SlowDisk,
     /// A disk is full.
     FullDisk,
     /// Writes or syncs of a disk fail; the node stops, loses power and starts again.
     FailingDisk,
-    /// The wall clock of a node steps, by ms to years, forward or back.
+    /// Wall clocks jump forward or back, by seconds to years.
     Wall,
     /// A node is killed and starts again with another boot clock, as after a reboot.
     Boot,
@@ -76,18 +76,19 @@ pub enum Kind {
     Voter,
     /// A learner is added to a group or removed.
     Learner,
-    /// A group's leadership moves.
+    /// A group's leadership is transferred.
     Leader,
     /// A snapshot is taken.
     Snapshot,
-    /// A node leaves for good, and a new one with an empty disk joins.
+    /// A node is removed permanently, and a new one with an empty disk joins.
     Replace,
-    /// Slots go to another group, with their keys.
+    /// Slots migrate to another group.
     Slots,
 }
 
 impl Kind {
-    /// How often it is drawn against others of its round: those whose combinations found most elsewhere come more often.
+    /// The relative sampling weight. Kinds whose combinations found the most bugs in other systems are more
+    /// frequent.
     fn weight(self) -> u32 {
         match self {
             Self::Partition => 4,
@@ -97,47 +98,47 @@ impl Kind {
         }
     }
 
-    /// How it is called, on the command line and in reports.
+    /// The name used on the command line and in reports.
     pub fn name(self) -> String {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 }
 
-/// A fault and its time.
+/// A scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Planned {
-    /// When it begins, since the clients started.
+pub struct PlannedFault {
+    /// The start time, relative to the start of the clients.
     pub at: Duration,
     /// How long it lasts.
-    pub lasts: Duration,
-    /// What it is.
+    pub duration: Duration,
+    /// The kind of fault.
     pub kind: Kind,
-    /// Everything else about it is drawn from this.
-    pub draw: u64,
+    /// The seed for the fault's other parameters.
+    pub seed: u64,
 }
 
-/// A whole round.
+/// The plan of one round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
-    /// Nodes at first.
+    /// The initial number of nodes.
     pub nodes: u64,
     /// Data groups.
     pub groups: u32,
-    /// What clients speak, beside those that only read.
+    /// The protocol of all clients except the read-only ones.
     pub protocol: Protocol,
-    /// What may happen.
+    /// The enabled fault kinds.
     pub kinds: Vec<Kind>,
-    /// How long faults begin.
-    pub lasts: Duration,
+    /// The period in which faults start.
+    pub duration: Duration,
     /// The faults, by time.
-    pub faults: Vec<Planned>,
+    pub faults: Vec<PlannedFault>,
 }
 
 impl Plan {
-    /// Draws a round of faults of these kinds, some of them or all.
-    pub fn draw(seed: u64, lasts: Duration, allowed: &[Kind]) -> Self {
+    /// Generates a round from some or all of the allowed fault kinds.
+    pub fn generate(seed: u64, duration: Duration, allowed: &[Kind]) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let count = random.random_range(KINDS_MIN.min(allowed.len())..=allowed.len());
         let mut kinds: Vec<Kind> = allowed.choose_multiple(&mut random, count).copied().collect();
@@ -145,48 +146,48 @@ impl Plan {
         let pick = |from: &[u64], random: &mut StdRng| *from.choose(random).unwrap_or(&3);
         let nodes = pick(&NODES, &mut random);
         let groups = *GROUPS.choose(&mut random).unwrap_or(&1);
-        let gap = *GAPS_MS.choose(&mut random).unwrap_or(&1000.0);
-        let together = *TOGETHER.choose(&mut random).unwrap_or(&1);
-        let mut faults: Vec<Planned> = Vec::new();
-        let mut at = CALM;
-        while at < lasts && !kinds.is_empty() {
+        let mean_interval = *MEAN_INTERVALS_MS.choose(&mut random).unwrap_or(&1000.0);
+        let concurrent_max = *CONCURRENT_FAULTS.choose(&mut random).unwrap_or(&1);
+        let mut faults: Vec<PlannedFault> = Vec::new();
+        let mut at = WARM_UP;
+        while at < duration && !kinds.is_empty() {
             let kind = *kinds.choose_weighted(&mut random, |kind| kind.weight()).unwrap_or(&Kind::Kill);
-            let fault = Planned { at, lasts: duration(&mut random), kind, draw: random.random() };
-            if faults.iter().filter(|other| other.at + other.lasts > at).count() < together {
+            let fault = PlannedFault { at, duration: random_duration(&mut random), kind, seed: random.random() };
+            if faults.iter().filter(|other| other.at + other.duration > at).count() < concurrent_max {
                 match kind {
-                    Kind::Rolling => faults.extend(row(fault, nodes)),
+                    Kind::Rolling => faults.extend(rolling_restart(fault, nodes)),
                     _ => faults.push(fault),
                 }
             }
-            at += Duration::from_secs_f64(-random.random::<f64>().max(1e-9).ln() * gap / 1000.0);
+            at += Duration::from_secs_f64(-random.random::<f64>().max(1e-9).ln() * mean_interval / 1000.0);
         }
-        faults.retain(|fault| fault.at < lasts);
+        faults.retain(|fault| fault.at < duration);
         faults.sort_by_key(|fault| fault.at);
-        // Drawn last, so that rounds of old keep their faults.
+        // Sampled last, so that existing seeds keep their faults.
         let protocol = *PROTOCOLS.choose(&mut random).unwrap_or(&Protocol::Http);
-        Self { seed, nodes, groups, protocol, kinds, lasts, faults }
+        Self { seed, nodes, groups, protocol, kinds, duration, faults }
     }
 }
 
-/// Of any length in orders of magnitude, the longer of two draws: three in four outlast an election.
-fn duration(random: &mut StdRng) -> Duration {
-    let range = LASTS_MS_MIN.ln()..LASTS_MS_MAX.ln();
+/// The longer of two log-uniform samples. Three in four faults outlast an election.
+fn random_duration(random: &mut StdRng) -> Duration {
+    let range = DURATION_MS_MIN.ln()..DURATION_MS_MAX.ln();
     let exponent = random.random_range(range.clone()).max(random.random_range(range));
     Duration::from_secs_f64(exponent.exp() / 1000.0)
 }
 
-/// A fault of every node in turn: each draws its place in the row.
-fn row(first: Planned, nodes: u64) -> impl Iterator<Item = Planned> {
-    let step = first.lasts.min(STEP_MAX);
-    (0..nodes).map(move |place| Planned {
-        at: first.at + step * place as u32,
-        lasts: step * 3 / 4,
-        draw: place,
+/// Expands a rolling restart into one fault per node. Each fault's seed is its position in the sequence.
+fn rolling_restart(first: PlannedFault, nodes: u64) -> impl Iterator<Item = PlannedFault> {
+    let step = first.duration.min(STEP_MAX);
+    (0..nodes).map(move |index| PlannedFault {
+        at: first.at + step * index as u32,
+        duration: step * 3 / 4,
+        seed: index,
         ..first
     })
 }
 
-/// The seed of a round; that of the first is the seed itself, so that any round can be run alone.
+/// The seed of a round. Round 0 uses the run's seed, so any round can be reproduced alone.
 pub fn round_seed(seed: u64, round: u64) -> u64 {
     seed.wrapping_add(round.wrapping_mul(SEED_STEP))
 }
@@ -200,13 +201,13 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_seed_draws_the_same_round_and_every_kind_comes_up() {
+    fn plans_are_deterministic_and_cover_every_fault_kind() {
         let all = Kind::value_variants();
-        assert_eq!(Plan::draw(5, MINUTE, all), Plan::draw(5, MINUTE, all));
+        assert_eq!(Plan::generate(5, MINUTE, all), Plan::generate(5, MINUTE, all));
         let mut seen = BTreeSet::new();
         let (mut counts, mut protocols) = (BTreeSet::new(), BTreeSet::new());
         for seed in 0..50 {
-            let plan = Plan::draw(seed, MINUTE, all);
+            let plan = Plan::generate(seed, MINUTE, all);
             assert!(plan.faults.iter().all(|fault| plan.kinds.contains(&fault.kind) && fault.at < MINUTE));
             assert!(plan.faults.len() > 3, "{}", plan.faults.len());
             seen.extend(plan.faults.iter().map(|fault| fault.kind));
@@ -215,18 +216,18 @@ mod tests {
         }
         assert_eq!(seen.len(), all.len());
         assert_eq!(protocols.len(), 3);
-        assert!(counts.len() > 8, "rounds are to differ: {counts:?}");
+        assert!(counts.len() > 8, "rounds must differ: {counts:?}");
     }
 
     #[test]
-    fn faults_may_be_chosen() {
-        let plan = Plan::draw(1, MINUTE, &[Kind::Pause]);
+    fn plan_uses_only_allowed_fault_kinds() {
+        let plan = Plan::generate(1, MINUTE, &[Kind::Pause]);
         assert!(plan.faults.iter().all(|fault| fault.kind == Kind::Pause));
-        assert_eq!(Plan::draw(1, MINUTE, &[]).faults, []);
+        assert_eq!(Plan::generate(1, MINUTE, &[]).faults, []);
     }
 
     #[test]
-    fn a_round_can_be_run_alone() {
+    fn round_seed_reproduces_the_round() {
         assert_eq!(round_seed(7, 0), 7);
         assert_eq!(round_seed(round_seed(7, 3), 0), round_seed(7, 3));
         assert_ne!(round_seed(7, 1), round_seed(7, 2));

@@ -1,5 +1,5 @@
-//! Clients that only read, each from one node, and wait for no answer long: what a node that is cut off still says
-//! would go unheard if every client hung on a write to it.
+//! Read-only clients, each pinned to one node, with short timeouts. Without them, stale reads from a
+//! partitioned node could go unnoticed while all other clients are stuck on writes to it.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,16 +15,16 @@ use crate::client::Client;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use crate::workload;
 
-/// Readers of each node.
+/// Readers per node.
 const READERS: u64 = 2;
-/// How long an answer is waited for.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
-/// Between two reads of one reader.
+/// How long to wait for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
+/// The pause between two reads of one reader.
 const PAUSE: Duration = Duration::from_millis(8);
-/// Numbers of clients from here on are readers'.
+/// The first client id reserved for readers.
 const FIRST_CLIENT: u64 = 1_000_000;
 
-/// Readers at work until told to stop, or dropped.
+/// Running readers. They stop on request or when dropped.
 #[derive(Debug)]
 pub(super) struct Readers {
     stop: tokio::sync::watch::Sender<bool>,
@@ -32,12 +32,13 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Starts readers of keys `0..keys` at these nodes, and one with a near cache for each; times count from `epoch`.
+    /// Starts readers of keys `0..keys` at these nodes, plus one with a near cache per node. Times are
+    /// relative to `epoch`.
     pub(super) fn start(nodes: &[(u64, SocketAddr)], keys: u64, seed: u64, epoch: Instant) -> Self {
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let mut tasks = JoinSet::new();
-        for (place, &(node, address)) in nodes.iter().enumerate() {
-            let near = NearReader::new(nodes, place, (keys, seed), epoch);
+        for (index, &(node, address)) in nodes.iter().enumerate() {
+            let near = NearReader::new(nodes, index, (keys, seed), epoch);
             tasks.spawn(near.run(stopped.clone()));
             for number in 0..READERS {
                 let client = FIRST_CLIENT + node * READERS + number;
@@ -49,7 +50,7 @@ impl Readers {
         Self { stop, tasks }
     }
 
-    /// Stops them: what they read.
+    /// Stops the readers and returns their history.
     pub(super) async fn finish(mut self) -> anyhow::Result<Vec<Operation>> {
         self.stop.send_replace(true);
         let mut all = Vec::new();
@@ -74,7 +75,7 @@ impl Reader {
     async fn run(mut self, stopped: tokio::sync::watch::Receiver<bool>) -> Vec<Operation> {
         let mut history = Vec::new();
         while !*stopped.borrow() {
-            // What is not answered has no effect and says nothing.
+            // A read without a response has no effect, so it is not recorded.
             history.extend(self.read().await);
             sleep(PAUSE).await;
         }
@@ -83,12 +84,12 @@ impl Reader {
 
     async fn read(&mut self) -> Option<Operation> {
         let key = workload::name(self.random.random_range(0..self.keys));
-        let how = if self.random.random() { Consistency::Lease } else { Consistency::Linearizable };
-        let input = Input::Get(how);
+        let level = if self.random.random() { Consistency::Lease } else { Consistency::Linearizable };
+        let input = Input::Get(level);
         let call_ns = self.epoch.elapsed().as_nanos() as u64;
-        let judged = timeout(ANSWER_TIMEOUT, self.http.operate(self.address, &key, &input)).await.ok()?;
+        let result = timeout(RESPONSE_TIMEOUT, self.http.execute(self.address, &key, &input)).await.ok()?;
         let return_ns = self.epoch.elapsed().as_nanos() as u64;
-        (judged.outcome == Outcome::Ok).then_some(Operation {
+        (result.outcome == Outcome::Ok).then_some(Operation {
             client: self.client,
             process: self.client,
             node: self.node,
@@ -96,13 +97,13 @@ impl Reader {
             call_ns,
             return_ns,
             input,
-            output: judged.output,
-            outcome: judged.outcome,
-            time_ms: judged.time_ms,
-            age_ms: judged.age_ms,
-            expires: judged.expires,
+            output: result.output,
+            outcome: result.outcome,
+            time_ms: result.time_ms,
+            age_ms: result.age_ms,
+            expires: result.expires,
             connection: self.http.connections(self.address),
-            error: judged.error,
+            error: result.error,
         })
     }
 }

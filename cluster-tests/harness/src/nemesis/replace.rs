@@ -1,5 +1,6 @@
-//! A node leaves for good and a new one takes its place. Some come back as ghosts: under the id that is gone, with
-//! their old disk or an empty one. Clients go on asking them; they must not be let in, and stop.
+//! Node replacement: a node is removed permanently and a new one joins. Some removed nodes restart as zombies
+//! under their old id, with their old disk or an empty one. Clients keep sending them requests; the cluster
+//! must reject them, and they must exit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,127 +14,127 @@ use tokio::time::timeout;
 use super::events::Edge;
 use super::members;
 use super::plan::Kind;
-use super::scheduler::{Begun, Stage, Undo};
+use super::scheduler::{Injected, Injector, Undo};
 use crate::admin;
 
-/// How long a node may take to say who is in the cluster.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clusters of no more nodes than this lose one half as often.
+/// Timeout for querying the cluster's members from one node.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Clusters of at most this size skip half of the replacements.
 const SMALL: usize = 3;
 
-/// What becomes of a node that has left.
+/// What happens to a node after its removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum After {
+pub(super) enum AfterRemoval {
     /// It is never seen again.
     Gone,
-    /// It starts again as it was.
-    Ghost,
+    /// It restarts with its old data.
+    Zombie,
     /// It starts again with an empty disk.
-    WipedGhost,
+    WipedZombie,
 }
 
-impl Stage<'_> {
-    /// Tells a node to leave, through another one. One leaves at a time.
-    pub(super) async fn leave(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Begun>> {
-        let free = self.free(random).await;
-        let &[id, through, ..] = free.as_slice() else { return Ok(None) };
+impl Injector<'_> {
+    /// Requests a node's removal through another node. Only one node is removed at a time.
+    pub(super) async fn leave(&mut self, number: u64, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
+        let free = self.free_nodes(random).await;
+        let &[id, via, ..] = free.as_slice() else { return Ok(None) };
         let spared = self.cluster.ids().len() <= SMALL && random.random();
         if spared || !self.leaving.is_empty() {
             return Ok(None);
         }
         self.leaving.insert(id);
-        self.refused = Arc::default();
-        let (node, events) = (self.cluster.http(through)?, self.events.clone());
-        let refusals = self.refused.clone();
+        self.removal_rejected = Arc::default();
+        let (node, events) = (self.cluster.http(via)?, self.events.clone());
+        let refusals = self.removal_rejected.clone();
         self.jobs.spawn(async move {
-            let (refused, answer) = members::remove_member(node, id).await;
+            let (refused, description) = members::remove_member(node, id).await;
             if refused {
                 refusals.store(true, Ordering::Relaxed);
             }
-            events.write(Edge::End, number, &Kind::Replace.name(), &[id], format!("leave: {answer}"));
+            events.write(Edge::End, number, &Kind::Replace.name(), &[id], format!("leave: {description}"));
         });
-        let after = [After::Gone, After::Ghost, After::WipedGhost][random.random_range(0..3)];
-        Ok(Some((vec![id], Undo::Replace(id, after), format!("through {through}, {after:?} then"))))
+        let after = [AfterRemoval::Gone, AfterRemoval::Zombie, AfterRemoval::WipedZombie][random.random_range(0..3)];
+        Ok(Some((vec![id], Undo::Replace(id, after), format!("through {via}, {after:?} then"))))
     }
 
-    /// Puts a new node in the place of one that has left; one that is still a member stays.
-    pub(super) async fn replace(&mut self, id: u64, after: After) -> anyhow::Result<String> {
+    /// Replaces a removed node with a new one. Does nothing if the node is still a member.
+    pub(super) async fn replace(&mut self, id: u64, after: AfterRemoval) -> anyhow::Result<String> {
         match self.is_member(id).await {
             Some(false) => {}
             Some(true) => {
-                if self.refused.load(Ordering::Relaxed) {
+                if self.removal_rejected.load(Ordering::Relaxed) {
                     self.leaving.remove(&id);
                 }
                 return Ok("still a member".to_owned());
             }
-            None => return Ok("nobody says whether it left".to_owned()),
+            None => return Ok("no node reported whether it was removed".to_owned()),
         }
         self.leaving.remove(&id);
         match after {
-            After::Gone => self.cluster.discard(id)?,
-            After::Ghost | After::WipedGhost => self.haunt(id, after == After::WipedGhost)?,
+            AfterRemoval::Gone => self.cluster.discard(id)?,
+            AfterRemoval::Zombie | AfterRemoval::WipedZombie => self.restart_as_zombie(id, after == AfterRemoval::WipedZombie)?,
         }
-        let new = self.newcomer()?;
+        let new = self.start_new_node()?;
         Ok(format!("replaced by {new}"))
     }
 
-    fn haunt(&mut self, id: u64, wiped: bool) -> anyhow::Result<()> {
-        if self.cluster.try_exited(id)?.is_none() && self.cluster.runs(id) {
+    fn restart_as_zombie(&mut self, id: u64, wiped: bool) -> anyhow::Result<()> {
+        if self.cluster.try_exited(id)?.is_none() && self.cluster.is_running(id) {
             self.cluster.kill(id)?;
         }
         if wiped {
             self.cluster.wipe(id)?;
         }
-        self.held.insert(id);
-        self.ghosts.insert(id);
+        self.reserved.insert(id);
+        self.zombies.insert(id);
         self.cluster.start(id)
     }
 
-    /// Starts a new node, and asks every group to take it as a voter once it has joined.
-    fn newcomer(&mut self) -> anyhow::Result<u64> {
-        let new = self.cluster.enlist()?;
+    /// Starts a new node and, once it has joined, requests that every group add it as a voter.
+    fn start_new_node(&mut self) -> anyhow::Result<u64> {
+        let new = self.cluster.provision()?;
         self.cluster.start(new)?;
-        self.tell_clients();
-        self.jobs.spawn(members::welcome(self.cluster.http(new)?, self.groups.clone(), new));
+        self.update_client_nodes();
+        self.jobs.spawn(members::add_as_voter(self.cluster.http(new)?, self.groups.clone(), new));
         Ok(new)
     }
 
-    /// Has clients use every node there is, running or not.
-    fn tell_clients(&self) {
-        self.running.use_nodes(self.cluster.everyone(self.running.protocol()));
+    /// Points the clients at all nodes, running or not.
+    fn update_client_nodes(&self) {
+        self.running.use_nodes(self.cluster.all_endpoints_for(self.running.protocol()));
     }
 
-    /// Whether a node belongs to the cluster, by the first node that says.
+    /// Whether a node is a cluster member, according to the first node that responds.
     async fn is_member(&self, id: u64) -> Option<bool> {
         let others = self.cluster.endpoints().into_iter();
-        for (_, node) in others.filter(|(other, _)| *other != id && !self.ghosts.contains(other)) {
-            if let Ok(Ok(view)) = timeout(LOOK_TIMEOUT, admin::cluster(node)).await {
+        for (_, node) in others.filter(|(other, _)| *other != id && !self.zombies.contains(other)) {
+            if let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::cluster(node)).await {
                 return Some(view.nodes.iter().any(|node| node.id == id));
             }
         }
         None
     }
 
-    /// After everything was mended: discards nodes that have left after all, and ghosts that have stopped. An error
-    /// while there are ghosts.
-    pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
+    /// After healing, discards nodes whose removal did take effect and zombies that have exited. Fails while
+    /// a zombie is still running.
+    pub(super) async fn discard_removed_nodes(&mut self) -> anyhow::Result<()> {
         for id in self.leaving.clone() {
             match self.is_member(id).await {
                 Some(false) => {
                     self.leaving.remove(&id);
                     self.cluster.discard(id)?;
-                    self.tell_clients();
+                    self.update_client_nodes();
                 }
-                Some(true) if !self.cluster.runs(id) => self.cluster.start(id)?,
+                Some(true) if !self.cluster.is_running(id) => self.cluster.start(id)?,
                 _ => {}
             }
         }
-        for id in self.ghosts.clone() {
-            let stopped = self.cluster.try_exited(id)?.is_some() || !self.cluster.runs(id);
-            ensure!(stopped, "node {id} has left the cluster, came back under its old id, and does not stop");
-            self.ghosts.remove(&id);
+        for id in self.zombies.clone() {
+            let stopped = self.cluster.try_exited(id)?.is_some() || !self.cluster.is_running(id);
+            ensure!(stopped, "node {id} was removed from the cluster and restarted under its old id, but did not exit");
+            self.zombies.remove(&id);
             self.cluster.discard(id)?;
-            self.tell_clients();
+            self.update_client_nodes();
         }
         Ok(())
     }

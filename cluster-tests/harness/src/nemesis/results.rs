@@ -1,4 +1,4 @@
-//! What came of each round: one JSON line each, so that a run can be resumed, and sums for people.
+//! Nemesis round results: one JSON line per round, so that a run can be resumed, and human-readable totals.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,59 +12,59 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
 
-/// What is wrong with a round. Ordered: the worst last.
+/// The result of a round, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Finding {
-    /// Nothing.
+    /// The round passed.
     Ok,
-    /// The search for an order reached its bound on some key.
+    /// The linearizability search reached its step limit on some key.
     Undecided,
-    /// The cluster did not work again in time, a node ended by itself, or the round could not be run.
+    /// The cluster did not recover in time, a node exited unexpectedly, or the round could not run.
     Failed,
-    /// Clients were told something wrong, replicas differ, or a vote was forgotten.
+    /// A client got a wrong result, replicas diverged, or a vote was forgotten.
     Violation,
 }
 
-/// A round.
+/// The record of one round.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct RoundRecord {
     /// The seed of the whole run.
     pub seed: u64,
-    /// The number of the round in it.
+    /// The round's number within the run.
     pub round: u64,
     /// The round's own seed.
     pub round_seed: u64,
-    /// Nodes at first.
+    /// The initial number of nodes.
     pub nodes: u64,
     /// Data groups.
     pub groups: u32,
-    /// What clients spoke.
+    /// The client protocol.
     #[serde(default)]
     pub protocol: String,
-    /// Faults that began, by kind.
+    /// The number of faults injected, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Operations of clients.
+    /// The number of client operations.
     pub operations: usize,
-    /// Of them, those certainly not done.
+    /// The number of operations that were certainly not applied.
     pub failed: usize,
-    /// Of them, those nobody knows of.
+    /// The number of operations with unknown outcome.
     pub unknown: usize,
     /// How long the whole round took, s.
     pub seconds: f64,
-    /// How long after the last fault the cluster worked again, s.
+    /// The time from the last fault to recovery, in seconds.
     pub healed_s: f64,
-    /// What is wrong.
+    /// The round's result.
     pub finding: Finding,
-    /// More about that.
+    /// Details of the failure, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
-    /// Logs, disks and history of a round that was not good.
+    /// The directory with the logs, disks and history of a round that did not pass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub folder: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
 }
 
-impl Entry {
+impl RoundRecord {
     pub(super) fn new(seed: u64, round: u64, plan: &Plan) -> Self {
         Self {
             seed,
@@ -81,17 +81,17 @@ impl Entry {
             healed_s: 0.0,
             finding: Finding::Ok,
             detail: String::new(),
-            folder: None,
+            dir: None,
         }
     }
 
-    /// Whether nothing is wrong.
+    /// Whether the round passed.
     pub fn is_ok(&self) -> bool {
         self.finding == Finding::Ok
     }
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for RoundRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { round, round_seed, nodes, groups, protocol, operations, failed, unknown, .. } = self;
         write!(
@@ -106,35 +106,35 @@ impl fmt::Display for Entry {
             return Ok(());
         }
         write!(f, "\n  {}", self.detail.trim_end())?;
-        self.folder.iter().try_for_each(|folder| write!(f, "\n  kept in {}", folder.display()))
+        self.dir.iter().try_for_each(|dir| write!(f, "\n  kept in {}", dir.display()))
     }
 }
 
-/// The rounds of a run.
+/// The results file of a run.
 #[derive(Debug)]
-pub struct Ledger {
-    earlier: Vec<Entry>,
+pub struct ResultLog {
+    earlier: Vec<RoundRecord>,
     file: Option<Mutex<File>>,
 }
 
-impl Ledger {
-    /// Reads the rounds a file holds, to add to it; without a file nothing is kept.
+impl ResultLog {
+    /// Reads the rounds in a file and opens it for appending. Without a path, nothing is stored.
     pub fn open(path: Option<&Path>, seed: u64) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self { earlier: Vec::new(), file: None }) };
-        let context = || format!("the ledger {}", path.display());
+        let context = || format!("results file {}", path.display());
         let mut file =
             OpenOptions::new().create(true).read(true).append(true).open(path).with_context(context)?;
         let text = std::fs::read_to_string(path).with_context(context)?;
         if !text.is_empty() && !text.ends_with('\n') {
-            // The last line of a run that was killed while it wrote.
+            // Terminate the partial last line of a run that was killed while writing.
             file.write_all(b"\n")?;
         }
-        let whole = text.lines().filter_map(|line| serde_json::from_str(line).ok());
-        let earlier: Vec<Entry> = whole.collect();
+        let parsed = text.lines().filter_map(|line| serde_json::from_str(line).ok());
+        let earlier: Vec<RoundRecord> = parsed.collect();
         let other = earlier.iter().find(|entry| entry.seed != seed);
         ensure!(
             other.is_none(),
-            "{} is of another seed: {:?}",
+            "{} belongs to a run with another seed: {:?}",
             path.display(),
             other.map(|entry| entry.seed)
         );
@@ -142,7 +142,7 @@ impl Ledger {
     }
 
     /// Rounds run before.
-    pub fn earlier(&self) -> &[Entry] {
+    pub fn earlier(&self) -> &[RoundRecord] {
         &self.earlier
     }
 
@@ -152,14 +152,14 @@ impl Ledger {
     }
 
     /// Adds a round.
-    pub fn note(&self, entry: &Entry) -> anyhow::Result<()> {
+    pub fn append(&self, entry: &RoundRecord) -> anyhow::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        writeln!(file, "{}", serde_json::to_string(entry)?).context("add to the ledger")
+        writeln!(file, "{}", serde_json::to_string(entry)?).context("append to the results file")
     }
 }
 
-/// Sums over rounds.
+/// Totals over all rounds.
 #[derive(Debug, Default)]
 pub struct Totals {
     rounds: BTreeMap<String, u64>,
@@ -172,7 +172,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds a round.
-    pub fn add(&mut self, entry: &Entry) {
+    pub fn add(&mut self, entry: &RoundRecord) {
         *self.rounds.entry(format!("{:?}", entry.finding).to_lowercase()).or_default() += 1;
         for (kind, count) in &entry.faults {
             *self.faults.entry(kind.clone()).or_default() += count;
@@ -205,7 +205,7 @@ impl fmt::Display for Totals {
             self.faults.values().sum::<u64>(),
             list(&self.faults)
         )?;
-        writeln!(f, "longest until the cluster worked again after the last fault: {:.1} s", self.healed_max_s)
+        writeln!(f, "longest recovery after the last fault: {:.1} s", self.healed_max_s)
     }
 }
 
@@ -216,34 +216,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_is_resumed_where_it_ended_even_in_the_middle_of_a_line() {
+    fn run_resumes_after_a_truncated_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let plan = Plan::draw(9, Duration::from_secs(20), &[]);
-        let ledger = Ledger::open(Some(file.path()), 9).unwrap();
-        assert_eq!(ledger.next_round(), 0);
-        ledger.note(&Entry::new(9, 0, &plan)).unwrap();
-        ledger.note(&Entry::new(9, 1, &plan)).unwrap();
+        let plan = Plan::generate(9, Duration::from_secs(20), &[]);
+        let results = ResultLog::open(Some(file.path()), 9).unwrap();
+        assert_eq!(results.next_round(), 0);
+        results.append(&RoundRecord::new(9, 0, &plan)).unwrap();
+        results.append(&RoundRecord::new(9, 1, &plan)).unwrap();
         std::fs::write(file.path(), format!("{}{{\"seed\":", std::fs::read_to_string(file.path()).unwrap()))
             .unwrap();
-        let again = Ledger::open(Some(file.path()), 9).unwrap();
+        let again = ResultLog::open(Some(file.path()), 9).unwrap();
         assert_eq!((again.earlier().len(), again.next_round()), (2, 2));
-        again.note(&Entry::new(9, 2, &plan)).unwrap();
-        assert_eq!(Ledger::open(Some(file.path()), 9).unwrap().next_round(), 3);
-        assert!(Ledger::open(Some(file.path()), 8).is_err());
+        again.append(&RoundRecord::new(9, 2, &plan)).unwrap();
+        assert_eq!(ResultLog::open(Some(file.path()), 9).unwrap().next_round(), 3);
+        assert!(ResultLog::open(Some(file.path()), 8).is_err());
     }
 
     #[test]
-    fn sums_name_what_was_found() {
+    fn totals_count_findings_and_faults() {
         let mut totals = Totals::default();
-        let plan = Plan::draw(9, Duration::from_secs(20), &[]);
-        let good = Entry {
+        let plan = Plan::generate(9, Duration::from_secs(20), &[]);
+        let good = RoundRecord {
             seconds: 60.0,
             operations: 5,
             faults: [("kill".to_owned(), 2)].into(),
-            ..Entry::new(1, 0, &plan)
+            ..RoundRecord::new(1, 0, &plan)
         };
         totals.add(&good);
-        totals.add(&Entry { finding: Finding::Violation, ..good });
+        totals.add(&RoundRecord { finding: Finding::Violation, ..good });
         let text = totals.to_string();
         assert!(
             text.starts_with("2 rounds (1 ok, 1 violation) in 0.03 h: 60.0 rounds/h\n10 operations"),

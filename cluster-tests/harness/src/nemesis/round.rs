@@ -1,4 +1,4 @@
-//! One round, from an empty cluster to the verdict.
+//! Runs one nemesis round, from bootstrap to verdict.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -6,29 +6,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 
 use super::heal::{Disagreement, replicas_agree};
-use super::results::{Entry, Finding};
+use super::results::{RoundRecord, Finding};
 use super::plan::{Kind, Plan};
 use super::readers::Readers;
-use super::scheduler::Stage;
+use super::scheduler::Injector;
 use super::watchers::Watchers;
-use super::{Campaign, events};
+use super::{NemesisOptions, events};
 use quorate_checker;
-use crate::cluster::{Cluster, Options, Storage, Wires, with_cluster};
-use crate::crash::votes::Watch;
+use crate::cluster::{Cluster, Options, Storage, NetworkMode, with_cluster};
+use crate::crash::votes::VoteMonitor;
 use quorate_checker::history;
 use quorate_checker::history::{Operation, Outcome};
 use crate::lists::{self, ListClients};
-use crate::workload::{Mix, Protocol, Running, Workload};
+use crate::workload::{Mix, Protocol, RunningWorkload, Workload};
 
-/// Shorter than many faults last, so that nodes come back that were replaced.
+/// Shorter than many faults, so that nodes return after they were replaced.
 const REPLACE_AFTER_MS: u64 = 3000;
 /// Keys of a round.
 const KEYS: u64 = 32;
-/// Clients of a round, beside those that only read.
+/// Clients per round, not counting the read-only ones.
 const CLIENTS: u64 = 12;
 /// Clients whose operations are transactions.
 const LIST_CLIENTS: u64 = 4;
-/// How many of them ask one node only.
+/// How many clients are pinned to a single node.
 const PINNED: u64 = 8;
 /// Bytes of each value: snapshots are taken every few seconds, batches span sectors.
 const VALUE_BYTES: usize = 200;
@@ -36,53 +36,53 @@ const VALUE_BYTES: usize = 200;
 const SNAPSHOT_LOG: u64 = 512 << 10;
 /// Bytes of a log segment.
 pub(super) const LOG_SEGMENT: u64 = 1 << 20;
-/// What a round may take beside its faults: founding, healing, judging.
-const BESIDE_MAX: Duration = Duration::from_secs(400);
+/// Extra time allowed per round for bootstrap, healing and checking.
+const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(400);
 /// Where the history of a round is written.
 const HISTORY: &str = "history.jsonl";
 
-/// Runs a round; whatever goes wrong is in its entry.
-pub(super) async fn run(plan: &Plan, campaign: &Campaign, round: u64) -> Entry {
-    let began = Instant::now();
+/// Runs a round. Any failure is reported in the returned record.
+pub(super) async fn run(plan: &Plan, nemesis: &NemesisOptions, round: u64) -> RoundRecord {
+    let started = Instant::now();
     let options = Options {
         groups: Some(plan.groups),
         snapshot_log: Some(SNAPSHOT_LOG),
         log_segment: Some(LOG_SEGMENT),
         storage: Storage::Faulty { seed: plan.seed },
-        wires: Wires::Namespaces { seed: plan.seed },
+        network: NetworkMode::Namespaces { seed: plan.seed },
         fake_wall: plan.kinds.contains(&Kind::Wall),
-        // In every other round, replicas and leaderships also move by themselves, often and soon.
+        // Half of the rounds also enable automatic rebalancing and replacement, with a short delay.
         replace_after: plan.seed.is_multiple_of(2).then_some(REPLACE_AFTER_MS),
-        limit: Some(plan.lasts + BESIDE_MAX),
-        keep: campaign.keep.clone(),
+        timeout: Some(plan.duration + OVERHEAD_TIMEOUT),
+        keep: nemesis.keep.clone(),
         ..Options::default()
     };
-    let mut entry = Entry::new(campaign.seed, round, plan);
+    let mut entry = RoundRecord::new(nemesis.seed, round, plan);
     let result = with_cluster(plan.nodes, options, async |cluster| {
-        entry.folder = Some(cluster.folder().to_owned());
-        let result = whole(cluster, plan, &mut entry).await;
-        keep(cluster.folder(), campaign.out.as_deref(), round)?;
+        entry.dir = Some(cluster.dir().to_owned());
+        let result = run_and_check(cluster, plan, &mut entry).await;
+        save_artifacts(cluster.dir(), nemesis.out.as_deref(), round)?;
         result
     })
     .await;
     match result {
-        Ok(()) => entry.folder = None,
+        Ok(()) => entry.dir = None,
         Err(error) => {
             entry.finding = entry.finding.max(Finding::Failed);
             entry.detail = format!("{error:#}");
         }
     }
-    entry.seconds = began.elapsed().as_secs_f64();
+    entry.seconds = started.elapsed().as_secs_f64();
     entry
 }
 
-/// Keeps what reports are made of, under the round's number.
-fn keep(folder: &Path, out: Option<&Path>, round: u64) -> anyhow::Result<()> {
+/// Copies the inputs for reports to a directory named after the round.
+fn save_artifacts(dir: &Path, out: Option<&Path>, round: u64) -> anyhow::Result<()> {
     let Some(out) = out else { return Ok(()) };
     let target = out.join(format!("round-{round}"));
     std::fs::create_dir_all(&target).with_context(|| format!("create {}", target.display()))?;
     for file in [HISTORY, lists::HISTORY, events::FILE] {
-        let from = folder.join(file);
+        let from = dir.join(file);
         if from.exists() {
             std::fs::copy(&from, target.join(file)).with_context(|| format!("copy {}", from.display()))?;
         }
@@ -90,8 +90,8 @@ fn keep(folder: &Path, out: Option<&Path>, round: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn whole(cluster: &mut Cluster, plan: &Plan, entry: &mut Entry) -> anyhow::Result<()> {
-    let watch = Watch::start(cluster).await?;
+async fn run_and_check(cluster: &mut Cluster, plan: &Plan, entry: &mut RoundRecord) -> anyhow::Result<()> {
+    let watch = VoteMonitor::start(cluster).await?;
     let workload = Workload {
         clients: CLIENTS,
         pinned: PINNED,
@@ -102,21 +102,21 @@ async fn whole(cluster: &mut Cluster, plan: &Plan, entry: &mut Entry) -> anyhow:
         seed: plan.seed,
         ..Workload::default()
     };
-    let running = workload.start(cluster.speaking(plan.protocol));
+    let running = workload.start(cluster.endpoints_for(plan.protocol));
     let readers = Readers::start(&cluster.endpoints(), KEYS, plan.seed, running.epoch());
-    let lists = ListClients::start(&cluster.speaking(Protocol::Resp), LIST_CLIENTS, plan.seed);
+    let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, plan.seed);
     let watchers = Watchers::start(&cluster.endpoints(), plan.seed);
-    let played = play(cluster, &running, plan, entry).await;
-    let transacted = lists.judge(cluster.folder()).await.inspect_err(|_| entry.finding = Finding::Violation);
-    // Also when something else went wrong: a wrong answer is worse than that.
+    let injected = inject_and_heal(cluster, &running, plan, entry).await;
+    let transacted = lists.stop_and_check(cluster.dir()).await.inspect_err(|_| entry.finding = Finding::Violation);
+    // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
-    let judged = judge(cluster, (running, readers), (played.is_ok(), moves_slots), entry).await;
-    match (judged, played) {
-        (Err(wrong), Err(also)) => bail!("{wrong:#}; moreover: {also:#}"),
-        (judged, played) => judged.and(played)?,
+    let checked = check_history(cluster, (running, readers), (injected.is_ok(), moves_slots), entry).await;
+    match (checked, injected) {
+        (Err(violation), Err(also)) => bail!("{violation:#}; moreover: {also:#}"),
+        (checked, injected) => checked.and(injected)?,
     }
     transacted?;
-    watchers.judge(&cluster.endpoints()).await.inspect_err(|_| entry.finding = Finding::Violation)?;
+    watchers.stop_and_check(&cluster.endpoints()).await.inspect_err(|_| entry.finding = Finding::Violation)?;
     if let Err(Disagreement { at_same_index, error }) = replicas_agree(cluster).await {
         if at_same_index {
             entry.finding = Finding::Violation;
@@ -126,40 +126,40 @@ async fn whole(cluster: &mut Cluster, plan: &Plan, entry: &mut Entry) -> anyhow:
     watch.verdict().inspect_err(|_| entry.finding = Finding::Violation)
 }
 
-/// Faults, then none, then the cluster must work again.
-async fn play(
+/// Injects the faults, heals them, and waits for the cluster to recover.
+async fn inject_and_heal(
     cluster: &mut Cluster,
-    running: &Running,
+    running: &RunningWorkload,
     plan: &Plan,
-    entry: &mut Entry,
+    entry: &mut RoundRecord,
 ) -> anyhow::Result<()> {
-    let mut stage = Stage::new(cluster, running).await?;
-    stage.play(plan, &mut entry.faults).await?;
-    stage.heal().await?;
-    entry.healed_s = stage.live(KEYS).await?.as_secs_f64();
+    let mut injector = Injector::new(cluster, running).await?;
+    injector.run_plan(plan, &mut entry.faults).await?;
+    injector.heal().await?;
+    entry.healed_s = injector.await_recovery(KEYS).await?.as_secs_f64();
     Ok(())
 }
 
-/// Every kind of work, or in every third round registers alone: then more of it meets on each key.
+/// All workloads or, in a third of the rounds, only registers, for more contention per key.
 fn mix(plan: &Plan) -> Mix {
     if plan.seed.is_multiple_of(3) { Mix::default() } else { plan.protocol.all() }
 }
 
-/// Stops the clients and judges what they were told; with last reads of every key if the cluster works. Each group has its own
-/// time, so the times of a key say nothing where slots went from group to group.
-async fn judge(
+/// Stops the clients and checks their history, with final reads of every key if the cluster recovered. Each
+/// group has its own time, so reported times are ignored if slots migrated.
+async fn check_history(
     cluster: &Cluster,
-    (running, readers): (Running, Readers),
-    (works, moves_slots): (bool, bool),
-    entry: &mut Entry,
+    (running, readers): (RunningWorkload, Readers),
+    (recovered, moves_slots): (bool, bool),
+    entry: &mut RoundRecord,
 ) -> anyhow::Result<()> {
-    let nodes = if works { cluster.speaking(running.protocol()) } else { Vec::new() };
-    // They would slow the last reads down.
+    let nodes = if recovered { cluster.endpoints_for(running.protocol()) } else { Vec::new() };
+    // Stop the readers first, since they would slow down the final reads.
     let read = readers.finish().await?;
     let mut history: Vec<Operation> = running.finish(&nodes, KEYS).await?;
     history.extend(read);
     history.sort_by_key(|op| op.call_ns);
-    let file = cluster.folder().join(HISTORY);
+    let file = cluster.dir().join(HISTORY);
     history::write(&file, &history)?;
     let of = |outcome| history.iter().filter(|op| op.outcome == outcome).count();
     (entry.operations, entry.failed, entry.unknown) =
@@ -167,7 +167,7 @@ async fn judge(
     if moves_slots {
         history.iter_mut().for_each(|operation| operation.time_ms = None);
     }
-    let verdict = tokio::task::spawn_blocking(move || quorate_checker::check(&history)).await.context("judge")?;
+    let verdict = tokio::task::spawn_blocking(move || quorate_checker::check(&history)).await.context("check the history")?;
     if !verdict.violations.is_empty() {
         entry.finding = Finding::Violation;
     } else if !verdict.undecided.is_empty() {

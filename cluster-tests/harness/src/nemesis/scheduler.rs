@@ -1,4 +1,4 @@
-//! Plays a plan on a cluster: begins and ends faults at their times, and remembers how to undo each.
+//! The fault injector: starts and ends the faults of a plan on schedule, and tracks how to undo each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,130 +13,131 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::events::{Edge, Events};
-use super::plan::{Kind, Plan, Planned};
-use super::replace::After;
+use super::plan::{Kind, Plan, PlannedFault};
+use super::replace::AfterRemoval;
 use crate::admin;
 use crate::cluster::Cluster;
-use crate::workload::Running;
+use crate::workload::RunningWorkload;
 
-/// How long to look for a leader when one is to be hurt.
-const LOOK_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeout for finding the leader to target.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What ends a fault.
+/// How to end a fault.
 #[derive(Debug)]
 pub(super) enum Undo {
     /// Start these nodes.
     Start(Vec<u64>),
-    /// Start this node, which was told to end.
+    /// Restart this node, which was sent SIGTERM.
     Restart(u64),
-    /// Let these go on.
+    /// Resume these paused nodes.
     Resume(Vec<u64>),
-    /// Take the layer of this name off the network.
-    Mend(u64),
-    /// Make these disks good again.
+    /// Remove the network fault layer with this id.
+    HealNetwork(u64),
+    /// Clear the faults of these disks.
     Disk(Vec<u64>),
-    /// The failing disk of this node loses power and is good again.
+    /// Cut the power to this node's failing disk and clear its fault.
     FailedDisk(u64),
-    /// Set the wall clocks of these right.
+    /// Reset the wall clocks of these nodes.
     Wall(Vec<u64>),
     /// Replace a node that has left by a new one.
-    Replace(u64, After),
-    /// Nothing: it ends by itself.
-    Itself,
+    Replace(u64, AfterRemoval),
+    /// Nothing to undo: the fault ends on its own.
+    Nothing,
 }
 
-/// Whom a fault hits, what undoes it, and more about it for people.
-pub(super) type Begun = (Vec<u64>, Undo, String);
+/// An injected fault: its victims, how to undo it, and human-readable details.
+pub(super) type Injected = (Vec<u64>, Undo, String);
 
-/// A fault under way.
+/// A fault that has started and not yet ended.
 #[derive(Debug)]
-struct UnderWay {
+struct ActiveFault {
     kind: Kind,
     nodes: Vec<u64>,
     undo: Undo,
 }
 
-/// A cluster and what is being done to it.
-pub(super) struct Stage<'a> {
+/// Injects faults into a cluster and tracks the active ones.
+pub(super) struct Injector<'a> {
     pub(super) cluster: &'a mut Cluster,
-    pub(super) running: &'a Running,
+    pub(super) running: &'a RunningWorkload,
     pub(super) events: Events,
     pub(super) groups: Vec<u64>,
-    /// Nodes whose process a fault holds: no other touches it until that ends.
-    pub(super) held: BTreeSet<u64>,
-    /// Nodes that were told to leave: they may end by themselves.
+    /// Nodes whose process is under an active fault. Other faults leave the process alone until it ends.
+    pub(super) reserved: BTreeSet<u64>,
+    /// Nodes whose removal was requested. They may exit on their own.
     pub(super) leaving: BTreeSet<u64>,
-    /// Whether the node told last was certainly refused to leave.
-    pub(super) refused: Arc<AtomicBool>,
-    /// Nodes that have left and came back under their old ids.
-    pub(super) ghosts: BTreeSet<u64>,
-    /// Changes of members and the like, each with its own time limit.
+    /// Whether the latest removal request was certainly rejected.
+    pub(super) removal_rejected: Arc<AtomicBool>,
+    /// Removed nodes that were restarted under their old ids.
+    pub(super) zombies: BTreeSet<u64>,
+    /// Administrative changes in flight, each with its own timeout.
     pub(super) jobs: JoinSet<()>,
     /// Tasks that starve nodes, by fault.
     pub(super) starving: BTreeMap<u64, JoinSet<()>>,
-    under_way: BTreeMap<u64, UnderWay>,
+    active: BTreeMap<u64, ActiveFault>,
 }
 
-impl<'a> Stage<'a> {
-    /// A stage on which nothing has happened yet.
-    pub(super) async fn new(cluster: &'a mut Cluster, running: &'a Running) -> anyhow::Result<Self> {
+impl<'a> Injector<'a> {
+    /// Creates an injector with no active faults.
+    pub(super) async fn new(cluster: &'a mut Cluster, running: &'a RunningWorkload) -> anyhow::Result<Self> {
         let groups = admin::data_groups(cluster).await?;
-        let events = Events::create(cluster.folder(), running.epoch())?;
+        let events = Events::create(cluster.dir(), running.epoch())?;
         Ok(Self {
             cluster,
             running,
             events,
             groups,
-            held: BTreeSet::new(),
+            reserved: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            refused: Arc::default(),
-            ghosts: BTreeSet::new(),
+            removal_rejected: Arc::default(),
+            zombies: BTreeSet::new(),
             jobs: JoinSet::new(),
             starving: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            active: BTreeMap::new(),
         })
     }
 
-    /// Plays all of a plan; faults that would last longer end with it. `begun` counts those that began, by kind.
-    pub(super) async fn play(
+    /// Executes a plan. Faults that would outlast it end with it. `injected` counts the faults that started,
+    /// by kind.
+    pub(super) async fn run_plan(
         &mut self,
         plan: &Plan,
-        begun: &mut BTreeMap<String, u64>,
+        injected: &mut BTreeMap<String, u64>,
     ) -> anyhow::Result<()> {
-        let began = Instant::now();
-        for (number, at, edge) in agenda(plan) {
-            sleep_until(began + at.min(plan.lasts)).await;
+        let started = Instant::now();
+        for (number, at, edge) in schedule(plan) {
+            sleep_until(started + at.min(plan.duration)).await;
             let planned = &plan.faults[number as usize];
             match edge {
                 Edge::Begin if self.begin(number, planned).await? => {
-                    *begun.entry(planned.kind.name()).or_default() += 1;
+                    *injected.entry(planned.kind.name()).or_default() += 1;
                 }
                 Edge::Begin => {}
                 Edge::End => self.end(number).await?,
             }
-            self.nobody_ended()?;
+            self.check_no_unexpected_exit()?;
         }
         Ok(())
     }
 
-    /// Begins a fault, unless it needs a node that another holds.
-    async fn begin(&mut self, number: u64, planned: &Planned) -> anyhow::Result<bool> {
-        let mut random = StdRng::seed_from_u64(planned.draw);
+    /// Starts a fault, unless it needs a node that another fault has reserved.
+    async fn begin(&mut self, number: u64, planned: &PlannedFault) -> anyhow::Result<bool> {
+        let mut random = StdRng::seed_from_u64(planned.seed);
         let name = planned.kind.name();
-        let begun = self.fault(number, planned, &mut random).await;
-        let Some((nodes, undo, detail)) = begun.with_context(|| format!("fault {number}, {name}"))? else {
+        let injected = self.inject(number, planned, &mut random).await;
+        let Some((nodes, undo, detail)) = injected.with_context(|| format!("fault {number}, {name}"))? else {
             return Ok(false);
         };
         self.events.write(Edge::Begin, number, &name, &nodes, detail);
-        if !matches!(undo, Undo::Itself) {
-            self.under_way.insert(number, UnderWay { kind: planned.kind, nodes, undo });
+        if !matches!(undo, Undo::Nothing) {
+            self.active.insert(number, ActiveFault { kind: planned.kind, nodes, undo });
         }
         Ok(true)
     }
 
-    /// Ends a fault, if it is under way.
+    /// Ends a fault if it is active.
     async fn end(&mut self, number: u64) -> anyhow::Result<()> {
-        let Some(UnderWay { kind, nodes, undo }) = self.under_way.remove(&number) else { return Ok(()) };
+        let Some(ActiveFault { kind, nodes, undo }) = self.active.remove(&number) else { return Ok(()) };
         let name = kind.name();
         self.starving.remove(&number);
         let ended = self.undo(undo).await;
@@ -145,40 +146,40 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Ends everything that is under way.
+    /// Ends all active faults.
     pub(super) async fn end_all(&mut self) -> anyhow::Result<()> {
-        while let Some(&number) = self.under_way.keys().next() {
+        while let Some(&number) = self.active.keys().next() {
             self.end(number).await?;
         }
         Ok(())
     }
 
-    /// An error if a node ended that nothing was done to.
-    pub(super) fn nobody_ended(&mut self) -> anyhow::Result<()> {
+    /// Fails if a node exited although no fault or removal targeted it.
+    pub(super) fn check_no_unexpected_exit(&mut self) -> anyhow::Result<()> {
         for id in self.cluster.ids() {
-            if self.held.contains(&id) {
+            if self.reserved.contains(&id) {
                 continue;
             }
             let ended = self.cluster.try_exited(id)?;
-            ensure!(ended.is_none() || self.leaving.contains(&id), "node {id} ended by itself: {ended:?}");
+            ensure!(ended.is_none() || self.leaving.contains(&id), "node {id} exited unexpectedly: {ended:?}");
         }
         Ok(())
     }
 
-    /// Whether a node runs and no fault holds it.
+    /// Whether a node is running and is neither reserved by a fault nor being removed.
     pub(super) fn is_free(&self, id: u64) -> bool {
-        !self.held.contains(&id) && !self.leaving.contains(&id) && self.cluster.runs(id)
+        !self.reserved.contains(&id) && !self.leaving.contains(&id) && self.cluster.is_running(id)
     }
 
-    /// Running nodes that no fault holds, in random order; half the time a group's leader comes first.
-    pub(super) async fn free(&self, random: &mut StdRng) -> Vec<u64> {
+    /// The free nodes in random order. Half the time, a group's leader comes first.
+    pub(super) async fn free_nodes(&self, random: &mut StdRng) -> Vec<u64> {
         let mut ids: Vec<u64> = self.cluster.ids().into_iter().filter(|&id| self.is_free(id)).collect();
         self.order(&mut ids, random).await;
         ids
     }
 
-    /// Every node, in the same order.
-    pub(super) async fn everyone(&self, random: &mut StdRng) -> Vec<u64> {
+    /// All nodes in random order. Half the time, a group's leader comes first.
+    pub(super) async fn all_nodes(&self, random: &mut StdRng) -> Vec<u64> {
         let mut ids = self.cluster.ids();
         self.order(&mut ids, random).await;
         ids
@@ -196,23 +197,23 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Whom any node that answers at once takes for a group's leader.
+    /// A group's leader, according to the node with the highest term among those that respond promptly.
     async fn leader(&self, group: u64) -> Option<u64> {
-        let looks = self.cluster.endpoints().into_iter().map(async |(_, node)| {
-            let view = timeout(LOOK_TIMEOUT, admin::vote(node, group)).await.ok()?.ok()?;
+        let queries = self.cluster.endpoints().into_iter().map(async |(_, node)| {
+            let view = timeout(QUERY_TIMEOUT, admin::vote(node, group)).await.ok()?.ok()?;
             Some((view.summary.term, view.summary.leader?))
         });
-        let views = futures_util::future::join_all(looks).await;
+        let views = futures_util::future::join_all(queries).await;
         views.into_iter().flatten().max().map(|(_, leader)| leader)
     }
 }
 
-/// Beginnings and ends by time.
-fn agenda(plan: &Plan) -> Vec<(u64, Duration, Edge)> {
+/// The start and end events of all faults, in time order.
+fn schedule(plan: &Plan) -> Vec<(u64, Duration, Edge)> {
     let mut all: Vec<(u64, Duration, Edge)> = Vec::new();
     for (number, fault) in (0..).zip(&plan.faults) {
         all.push((number, fault.at, Edge::Begin));
-        all.push((number, fault.at + fault.lasts, Edge::End));
+        all.push((number, fault.at + fault.duration, Edge::End));
     }
     all.sort_by_key(|(_, at, _)| *at);
     all

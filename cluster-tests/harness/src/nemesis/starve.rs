@@ -1,4 +1,4 @@
-//! A process that gets little of the machine: stopped and let go again in short turns.
+//! CPU starvation: repeatedly stops a process and resumes it for a short time slice.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 /// How long a starved process runs at a time.
-const RUNS: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// Starves a process until dropped; it may be stopped then. Ends when the process is gone.
-pub(super) async fn starve(pid: u32, rest: Duration) {
+/// Starves a process until the future is dropped, which may leave it stopped, or until the process exits.
+pub(super) async fn starve(pid: u32, pause: Duration) {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
     while kill_process(pid, Signal::STOP).is_ok() {
-        sleep(rest).await;
+        sleep(pause).await;
         if kill_process(pid, Signal::CONT).is_err() {
             return;
         }
-        sleep(RUNS).await;
+        sleep(TIME_SLICE).await;
     }
 }

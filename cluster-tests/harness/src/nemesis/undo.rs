@@ -1,20 +1,20 @@
-//! The end of each kind of fault.
+//! Undoes each kind of nemesis fault.
 
 use std::os::unix::process::ExitStatusExt as _;
 
 use anyhow::ensure;
 
-use super::scheduler::{Stage, Undo};
+use super::scheduler::{Injector, Undo};
 use crate::disk::PowerLoss;
 use crate::process::LAUNCHED;
 
-/// What a node says whose disk fails, or is read-only.
-const SAYS: [&str; 2] = ["os error 5)", "os error 30)"];
+/// The log fragments of a failing (EIO) or read-only (EROFS) disk.
+const DISK_ERRORS: [&str; 2] = ["os error 5)", "os error 30)"];
 
 const SIGTERM: i32 = 15;
 
-impl Stage<'_> {
-    /// Undoes a fault; more about its end, for people.
+impl Injector<'_> {
+    /// Undoes a fault and returns human-readable details.
     pub(super) async fn undo(&mut self, undo: Undo) -> anyhow::Result<String> {
         match undo {
             Undo::Start(ids) => ids.iter().try_for_each(|&id| self.start(id))?,
@@ -22,39 +22,39 @@ impl Stage<'_> {
             Undo::Resume(ids) => {
                 for id in ids {
                     self.cluster.resume(id)?;
-                    self.held.remove(&id);
+                    self.reserved.remove(&id);
                 }
             }
-            Undo::Mend(layer) => self.cluster.network()?.weather(|weather| weather.take_off(layer)),
+            Undo::HealNetwork(layer) => self.cluster.network()?.update_faults(|weather| weather.remove(layer)),
             Undo::Disk(ids) => {
                 for disk in ids.iter().filter_map(|&id| self.cluster.disk(id).ok()) {
                     disk.fault(|faults| (faults.sync_extra, faults.capacity) = Default::default());
                 }
             }
-            Undo::FailedDisk(id) => return self.new_disk(id),
+            Undo::FailedDisk(id) => return self.repair_disk(id),
             Undo::Wall(ids) => {
-                let there = self.cluster.ids();
+                let existing = self.cluster.ids();
                 ids.iter()
-                    .filter(|id| there.contains(id))
+                    .filter(|id| existing.contains(id))
                     .try_for_each(|&id| self.cluster.step_wall(id, 0))?;
             }
-            Undo::Replace(id, ghost) => return self.replace(id, ghost).await,
-            Undo::Itself => {}
+            Undo::Replace(id, after) => return self.replace(id, after).await,
+            Undo::Nothing => {}
         }
         Ok(String::new())
     }
 
     fn start(&mut self, id: u64) -> anyhow::Result<()> {
-        self.held.remove(&id);
+        self.reserved.remove(&id);
         self.cluster.start(id)
     }
 
-    /// Starts a node that was told to end; one that takes its time is killed.
+    /// Restarts a node that was sent SIGTERM, killing it first if it has not exited yet.
     fn restart(&mut self, id: u64) -> anyhow::Result<String> {
         let ended = self.cluster.try_exited(id)?;
         match ended {
-            // A process that was told to end before it had begun could not listen yet.
-            Some(status) if status.signal() == Some(SIGTERM) && !self.has_begun(id)? => {}
+            // A process that got SIGTERM very early had not installed its handler yet.
+            Some(status) if status.signal() == Some(SIGTERM) && !self.has_started(id)? => {}
             Some(status) => ensure!(status.success(), "node {id} after SIGTERM: {status}"),
             None => self.cluster.kill(id)?,
         }
@@ -62,22 +62,23 @@ impl Stage<'_> {
         Ok(if ended.is_some() { "ended cleanly" } else { "had not ended yet: killed" }.to_owned())
     }
 
-    /// Whether the process that was started last came so far as to say so.
-    fn has_begun(&self, id: u64) -> anyhow::Result<bool> {
+    /// Whether the most recently launched process has logged that it is starting.
+    fn has_started(&self, id: u64) -> anyhow::Result<bool> {
         let log = self.cluster.log_text(id)?;
         Ok(log.rsplit(LAUNCHED).next().is_some_and(|last| last.contains("starting")))
     }
 
-    /// A node on a failing disk has stopped and said why, or has not asked much of its disk.
-    fn new_disk(&mut self, id: u64) -> anyhow::Result<String> {
+    /// Clears a disk failure and restarts the node. If the node exited, it must have logged the disk error;
+    /// if it still runs, it never hit the error.
+    fn repair_disk(&mut self, id: u64) -> anyhow::Result<String> {
         let ended = self.cluster.try_exited(id)?;
         match ended {
             Some(status) => {
-                ensure!(!status.success(), "node {id} ended with {status} after its disk failed");
+                ensure!(!status.success(), "node {id} exited with {status} after its disk failed");
                 let log = self.cluster.log_text(id)?;
                 ensure!(
-                    SAYS.iter().any(|says| log.contains(says)),
-                    "node {id} does not say that its disk failed"
+                    DISK_ERRORS.iter().any(|error| log.contains(error)),
+                    "node {id} did not log its disk failure"
                 );
             }
             None => self.cluster.kill(id)?,
@@ -85,6 +86,6 @@ impl Stage<'_> {
         self.cluster.disk(id)?.fault(|faults| (faults.failing, faults.read_only) = Default::default());
         self.cluster.lose_power(id, PowerLoss::Dropped)?;
         self.start(id)?;
-        Ok(if ended.is_some() { "stopped by itself" } else { "had not stopped: killed" }.to_owned())
+        Ok(if ended.is_some() { "stopped on its own" } else { "had not stopped: killed" }.to_owned())
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that watch all keys, at one node after the other: in the end they must know what the store has.
+//! Watch clients that follow all keys through varying nodes. At the end, their copies must match the store.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,19 +12,19 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::http::{Http, request};
+use crate::http::{HttpClient, request};
 use crate::wait;
 
 /// Watchers of a round.
 const WATCHERS: u64 = 3;
-/// How long an answer is waited for; each has the changes of a second at most.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Between a question without an answer and the next one.
+/// How long to wait for a response. Each covers at most one second of changes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a watcher may need in the end to know everything.
-const KNOWS_WITHIN: Duration = Duration::from_secs(60);
+/// How long a watcher may take to catch up at the end.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Watchers at work until told to stop, or dropped.
+/// Running watchers. They stop on request or when dropped.
 #[derive(Debug)]
 pub(super) struct Watchers {
     stop: tokio::sync::watch::Sender<bool>,
@@ -32,7 +32,7 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    /// Starts watchers that go around among these nodes.
+    /// Starts watchers that pick among these nodes at random.
     pub(super) fn start(nodes: &[(u64, SocketAddr)], seed: u64) -> Self {
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let mut tasks = JoinSet::new();
@@ -44,24 +44,25 @@ impl Watchers {
         Self { stop, tasks }
     }
 
-    /// Stops them once they know what these nodes have. Nobody may write any more.
+    /// Stops the watchers and waits until their copies match the store on these nodes. All writes must have
+    /// stopped.
     ///
     /// # Errors
-    /// If a watcher was told of a change twice, too late or never.
-    pub(super) async fn judge(mut self, nodes: &[(u64, SocketAddr)]) -> anyhow::Result<()> {
+    /// If a watcher received a change twice, out of order or never.
+    pub(super) async fn stop_and_check(mut self, nodes: &[(u64, SocketAddr)]) -> anyhow::Result<()> {
         self.stop.send_replace(true);
         while let Some(watcher) = self.tasks.join_next().await {
             let mut watcher = Watcher { nodes: addresses(nodes), ..watcher?? };
             let mut differs = String::new();
-            let knows = wait::until("a watcher knows everything", KNOWS_WITHIN, async || {
-                if let Err(wrong) = watcher.listen().await {
-                    return Some(Err(wrong));
+            let caught_up = wait::until("a watcher has caught up", CATCH_UP_TIMEOUT, async || {
+                if let Err(error) = watcher.listen().await {
+                    return Some(Err(error));
                 }
                 let stored = watcher.stored().await?;
                 differs = watcher.differs_from(&stored);
                 differs.is_empty().then_some(Ok(()))
             });
-            knows.await.with_context(|| differs.clone())??;
+            caught_up.await.with_context(|| differs.clone())??;
         }
         Ok(())
     }
@@ -71,37 +72,37 @@ fn addresses(nodes: &[(u64, SocketAddr)]) -> Vec<SocketAddr> {
     nodes.iter().map(|(_, address)| *address).collect()
 }
 
-/// A key that is there.
+/// An existing key, as a watcher knows it.
 #[derive(Debug, Clone, Copy)]
 struct KnownKey {
     version: u64,
-    /// When its time is over. A key that goes just then while its slot changes hands may go without an event.
-    ends: Option<Instant>,
+    /// When the key expires. A key that expires while its slot is migrating may disappear without an event.
+    deadline: Option<Instant>,
 }
 
 impl KnownKey {
     fn of(entry: &Value) -> Option<Self> {
         let left = entry["expires_in_ms"].as_u64().map(Duration::from_millis);
-        Some(Self { version: entry["version"].as_u64()?, ends: left.map(|left| Instant::now() + left) })
+        Some(Self { version: entry["version"].as_u64()?, deadline: left.map(|left| Instant::now() + left) })
     }
 }
 
 struct Watcher {
     nodes: Vec<SocketAddr>,
     random: StdRng,
-    http: Http,
+    http: HttpClient,
     /// The id of the last event.
     last: String,
     /// Whether all keys have to be read, because changes were missed.
     reads_all: bool,
     copy: BTreeMap<String, KnownKey>,
-    /// The version of which the watcher was told last, of each key.
-    told: BTreeMap<String, u64>,
+    /// The last version received for each key.
+    received: BTreeMap<String, u64>,
 }
 
 impl Watcher {
     fn new(nodes: &[(u64, SocketAddr)]) -> Self {
-        let (http, last, copy, told) = Default::default();
+        let (http, last, copy, received) = Default::default();
         Self {
             nodes: addresses(nodes),
             random: StdRng::seed_from_u64(0),
@@ -109,7 +110,7 @@ impl Watcher {
             last,
             reads_all: true,
             copy,
-            told,
+            received,
         }
     }
 
@@ -120,15 +121,15 @@ impl Watcher {
         Ok(self)
     }
 
-    /// Hears what has changed since the last event, at any node.
+    /// Receives the changes since the last event from a random node.
     async fn listen(&mut self) -> anyhow::Result<()> {
         let path = format!("/v1/watch/default?for=1s&progress=200ms&after={}", self.last);
-        let Some(text) = self.ask(&path).await else {
+        let Some(text) = self.get(&path).await else {
             sleep(PAUSE).await;
             return Ok(());
         };
         for event in text.split_terminator("\n\n") {
-            self.hear(event)?;
+            self.apply_event(event)?;
         }
         if self.reads_all
             && let Some(stored) = self.stored().await
@@ -138,8 +139,8 @@ impl Watcher {
         Ok(())
     }
 
-    fn hear(&mut self, event: &str) -> anyhow::Result<()> {
-        let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("half an event");
+    fn apply_event(&mut self, event: &str) -> anyhow::Result<()> {
+        let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("incomplete event");
         let (name, id, data) = (field("event: ")?, field("id: ")?, field("data: ")?);
         let data: Value = serde_json::from_str(data)?;
         self.last = id.to_owned();
@@ -150,8 +151,8 @@ impl Watcher {
         let now = KnownKey::of(&data).context("no version")?;
         let (version, known) = (now.version, self.copy.get(&key).map(|known| known.version));
         if name == "put" {
-            let before = self.told.insert(key.clone(), version);
-            ensure!(before < Some(version), "{key} was told at version {version} after {before:?}");
+            let before = self.received.insert(key.clone(), version);
+            ensure!(before < Some(version), "received {key} at version {version} after {before:?}");
             if known < Some(version) {
                 self.copy.insert(key, now);
             }
@@ -161,28 +162,28 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns how the copy differs from what is stored, or an empty text.
+    /// Describes how the copy differs from the store. Empty if they match.
     fn differs_from(&self, stored: &BTreeMap<String, KnownKey>) -> String {
         let (now, version) = (Instant::now(), |known: Option<&KnownKey>| known.map(|known| known.version));
-        let is_over = |known: &KnownKey| known.ends.is_some_and(|ends| ends <= now);
-        let keys = self.copy.iter().chain(stored).filter(|(_, known)| !is_over(known)).map(|(key, _)| key);
+        let is_expired = |known: &KnownKey| known.deadline.is_some_and(|ends| ends <= now);
+        let keys = self.copy.iter().chain(stored).filter(|(_, known)| !is_expired(known)).map(|(key, _)| key);
         let differing = keys.filter(|key| version(self.copy.get(*key)) != version(stored.get(*key)));
-        let told = differing.take(5).map(|key| {
+        let lines = differing.take(5).map(|key| {
             format!(
-                "{key}: known {:?}, stored {:?}, told {:?}",
+                "{key}: known {:?}, stored {:?}, received {:?}",
                 self.copy.get(key),
                 stored.get(key),
-                self.told.get(key)
+                self.received.get(key)
             )
         });
-        told.collect::<Vec<_>>().join("; ")
+        lines.collect::<Vec<_>>().join("; ")
     }
 
     /// Returns the keys in the store.
     async fn stored(&mut self) -> Option<BTreeMap<String, KnownKey>> {
         let (mut all, mut cursor) = (BTreeMap::new(), String::new());
         loop {
-            let text = self.ask(&format!("/v1/kv/default?limit=1000{cursor}")).await?;
+            let text = self.get(&format!("/v1/kv/default?limit=1000{cursor}")).await?;
             let page: Value = serde_json::from_str(&text).ok()?;
             for entry in page["entries"].as_array()? {
                 all.insert(entry["key"].as_str()?.to_owned(), KnownKey::of(entry)?);
@@ -194,11 +195,11 @@ impl Watcher {
         }
     }
 
-    /// Asks a node. Returns `None` without a whole answer.
-    async fn ask(&mut self, path: &str) -> Option<String> {
+    /// Sends a GET request to a random node. Returns `None` without a complete, successful response.
+    async fn get(&mut self, path: &str) -> Option<String> {
         let node = self.nodes[self.random.random_range(0..self.nodes.len())];
-        let answer =
-            self.http.send(node, request(Method::GET, path, &Value::Null), ANSWER_TIMEOUT).await.ok()?;
-        answer.status.is_success().then(|| String::from_utf8_lossy(&answer.body).into_owned())
+        let response =
+            self.http.send(node, request(Method::GET, path, &Value::Null), RESPONSE_TIMEOUT).await.ok()?;
+        response.status.is_success().then(|| String::from_utf8_lossy(&response.body).into_owned())
     }
 }

@@ -1,12 +1,13 @@
-//! A network of its own for every node: namespaces with an address each, and wires between them that can be cut,
-//! slowed, narrowed and made to lose, repeat and reorder packets, in each direction by itself.
+//! Network fault injection with one network namespace per node. Each direction of a link can independently be
+//! cut, delayed, rate-limited, or made to lose, duplicate and reorder packets.
 //!
-//! Every namespace has one TUN device; a thread of this process is the switch between them (`switch`), since the
-//! kernels these tests run on have no `netem`, and no `nfnetlink_queue` either. Clients are at an end of their own,
-//! in the namespace of this process, so their links can fail like any other.
+//! Every namespace has one TUN device. A thread of this process acts as the switch between them, because the
+//! kernels on which these tests run have neither `netem` nor `nfnetlink_queue`. Clients have their own
+//! endpoint, in this process's namespace, so their links can fail like any other.
 //!
-//! Needs root, `/dev/net/tun`, `ip` and `nsenter` ([`available`]). Everything is gone when the [`Network`] is
-//! dropped. Devices go with this process however it ends; what else a killed process left is removed by the next.
+//! Requires root, `/dev/net/tun`, `ip` and `nsenter` ([`available`]). Dropping the [`Network`] removes
+//! everything. The devices disappear with this process however it exits; the next process removes any other
+//! leftovers.
 
 pub mod link;
 pub mod partition;
@@ -23,24 +24,24 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::Context;
 
 use self::switch::Switch;
-use self::conditions::{CLIENTS, End, Weather};
+use self::conditions::{CLIENTS, End, NetworkFaults};
 
 /// Last byte of the clients' address.
 const CLIENTS_BYTE: u8 = 254;
-/// Bits of the addresses that all ends share.
+/// The length of the network prefix that all endpoints share.
 const PREFIX_BITS: u8 = 24;
 /// Port of every node's HTTP API.
 const HTTP_PORT: u16 = 7070;
 /// Port every node's peers connect to.
 const PEER_PORT: u16 = 7170;
-/// Where every node speaks the Redis protocol, plain and as a node of a Redis Cluster.
+/// Every node's standalone and cluster Redis ports.
 const RESP_PORTS: [u16; 2] = [7270, 7370];
-/// Networks one process may have at a time.
-const NUMBERS: u32 = 100;
-/// What names of namespaces begin with; the id of the process follows.
+/// The maximum number of concurrent networks per process.
+const NETWORKS_MAX: u32 = 100;
+/// The prefix of namespace names. The process id follows it.
 const NAME_PREFIX: &str = "quorate-";
 
-/// Whether networks can be made here; if not, why.
+/// Checks that networks can be created on this machine. The error says what is missing.
 pub fn available() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("network namespaces need root".to_owned());
@@ -54,10 +55,11 @@ pub fn available() -> Result<(), String> {
     Ok(())
 }
 
-/// The network of one cluster; gone when dropped. Drop it after the processes in it have ended.
+/// The virtual network of one cluster, which is removed on drop. Drop it after the processes in it have
+/// exited.
 pub struct Network {
     switch: Switch,
-    /// Tells the networks of this process apart.
+    /// Distinguishes the networks of this process.
     number: u32,
     subnet: [u8; 3],
     nodes: BTreeSet<End>,
@@ -70,12 +72,12 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// A network with nobody but clients. `seed` decides everything random about it. Removes what killed processes
-    /// left behind.
+    /// Creates a network with only the clients' endpoint. `seed` determines all its random choices. Also
+    /// removes the leftovers of killed processes.
     pub fn new(seed: u64) -> anyhow::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         cleanup::leftovers()?;
-        let number = COUNT.fetch_add(1, Ordering::Relaxed) % NUMBERS;
+        let number = COUNT.fetch_add(1, Ordering::Relaxed) % NETWORKS_MAX;
         let (switch, subnet) = (Switch::start(seed, last_byte)?, subnet(number)?);
         let network = Self { switch, number, subnet, nodes: BTreeSet::new() };
         let device = network.device(CLIENTS);
@@ -86,7 +88,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Gives a node its namespace.
+    /// Creates a node's namespace.
     pub fn add(&mut self, node: u64) -> anyhow::Result<()> {
         let (name, device) = (self.name(node), self.device(node));
         shell::run("ip", &["netns", "add", &name], "")?;
@@ -101,7 +103,7 @@ impl Network {
         Ok(())
     }
 
-    /// Takes a node's namespace away.
+    /// Removes a node's namespace.
     pub fn remove(&mut self, node: u64) -> anyhow::Result<()> {
         self.switch.detach(node);
         self.nodes.remove(&node);
@@ -109,27 +111,28 @@ impl Network {
         Ok(())
     }
 
-    /// Where a node is to listen: for HTTP, for its peers, and for the Redis protocol, plain and cluster.
+    /// Returns a node's listen addresses: HTTP, peer, and the standalone and cluster Redis ports.
     pub fn listeners(&self, node: u64) -> (SocketAddr, SocketAddr, [SocketAddr; 2]) {
         let at = |port| SocketAddr::from((self.address(node), port));
         (at(HTTP_PORT), at(PEER_PORT), RESP_PORTS.map(at))
     }
 
-    /// The command that runs what follows it in a node's namespace, as the same process.
+    /// Returns the command prefix that executes a command in a node's namespace without forking.
     pub fn enter(&self, node: u64) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net=/run/netns/{}", self.name(node)), "--".to_owned()]
     }
 
-    /// Changes what is wrong with the network.
-    pub fn weather<T>(&self, change: impl FnOnce(&mut Weather) -> T) -> T {
-        self.switch.weather(change)
+    /// Modifies the active network faults.
+    pub fn update_faults<T>(&self, change: impl FnOnce(&mut NetworkFaults) -> T) -> T {
+        self.switch.update_faults(change)
     }
 
     fn name(&self, node: u64) -> String {
         format!("{NAME_PREFIX}{}-{}-{node}", std::process::id(), self.number)
     }
 
-    /// Fits the 15 characters of a device's name: process ids have seven digits at most.
+    /// Returns the device name of an endpoint. It fits the limit of 15 characters, because process ids have
+    /// at most seven digits.
     fn device(&self, end: End) -> String {
         format!("q{}x{}n{end}", std::process::id(), self.number)
     }
@@ -144,7 +147,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         for node in std::mem::take(&mut self.nodes) {
             self.switch.detach(node);
-            // What cannot be removed now is swept away by the next network.
+            // If this fails, the next network removes the namespace.
             let _ = shell::run("ip", &["netns", "del", &self.name(node)], "");
         }
     }
@@ -154,10 +157,10 @@ fn last_byte(end: End) -> u8 {
     u8::try_from(end).ok().filter(|byte| (1..CLIENTS_BYTE).contains(byte)).unwrap_or(CLIENTS_BYTE)
 }
 
-/// The first three bytes of addresses that nobody here uses; processes side by side begin at different ones.
+/// Finds an unused /24 subnet. Concurrent processes start their search at different ones.
 fn subnet(number: u32) -> anyhow::Result<[u8; 3]> {
     let taken = shell::run("ip", &["-o", "-4", "addr"], "")?;
-    let start = std::process::id().wrapping_mul(NUMBERS).wrapping_add(number);
+    let start = std::process::id().wrapping_mul(NETWORKS_MAX).wrapping_add(number);
     (0..=u16::MAX)
         .map(|step| (start.wrapping_add(u32::from(step)) % (1 << 14)) as u16 | 1 << 14)
         .map(|number| [10, (number >> 8) as u8, number as u8])

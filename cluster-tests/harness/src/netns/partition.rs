@@ -1,4 +1,4 @@
-//! Which links are cut by partitions of every shape.
+//! Network partition shapes, and the links that each one cuts.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -8,19 +8,19 @@ use super::conditions::{CLIENTS, End, Links};
 /// The shape of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// One node is cut off from all others; clients reach everybody.
+    /// One node is cut off from all other nodes; clients still reach every node.
     Isolate,
     /// One node is cut off from all others and from clients.
     Vanish,
-    /// Two sides that cannot speak to each other.
+    /// Two halves that cannot reach each other.
     Halves,
-    /// What one node sends to others does not arrive; it hears everything.
+    /// One node's outgoing packets to other nodes are dropped; it still receives.
     Mute,
-    /// One node hears nothing of others; what it sends arrives.
+    /// One node's incoming packets from other nodes are dropped; it still sends.
     Deaf,
-    /// Two sides that only one node can speak with.
+    /// Two halves that cannot reach each other, and one node that reaches both.
     Bridge,
-    /// Everybody speaks with the two neighbours in a ring only.
+    /// Each node reaches only its two neighbours in a ring.
     Ring,
     /// Each link is cut one way or the other, or not at all, at random.
     Random,
@@ -29,8 +29,9 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// All of them, those that leave a leader alone with its clients more often.
-    pub const DRAWN: [Self; 13] = [
+    /// The weighted list from which shapes are sampled. Shapes that isolate a leader with its clients appear
+    /// more often.
+    pub const WEIGHTED: [Self; 13] = [
         Self::Isolate,
         Self::Isolate,
         Self::Isolate,
@@ -46,7 +47,7 @@ impl Shape {
         Self::Vanish,
     ];
 
-    /// The links it cuts between `nodes`; the first of them is the one it is about.
+    /// Returns the links that this shape cuts between `nodes`. The first node is the target.
     pub fn cuts(self, nodes: &[End], random: &mut impl Rng) -> Links {
         let Some((&one, others)) = nodes.split_first() else { return Links::new() };
         let to_others = || others.iter().map(move |&other| (one, other));
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_cut_what_their_names_say() {
+    fn shapes_cut_expected_links() {
         assert_eq!(cuts(Shape::Isolate, &[2, 1, 3]), Links::from([(2, 1), (1, 2), (2, 3), (3, 2)]));
         assert_eq!(cuts(Shape::Mute, &[2, 1, 3]), Links::from([(2, 1), (2, 3)]));
         assert_eq!(cuts(Shape::Deaf, &[2, 1, 3]), Links::from([(1, 2), (3, 2)]));
@@ -112,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_hears_all_while_its_sides_do_not_hear_each_other() {
+    fn bridge_reaches_both_halves() {
         let cut = cuts(Shape::Bridge, &[5, 1, 2, 3, 4]);
         assert_eq!(cut.len(), 8);
         assert!(cut.iter().all(|(from, to)| *from != 5 && *to != 5));
     }
 
     #[test]
-    fn in_a_ring_everybody_keeps_two_neighbours() {
+    fn ring_keeps_two_neighbours_per_node() {
         let cut = cuts(Shape::Ring, &[1, 2, 3, 4, 5]);
         for node in 1..=5 {
             assert_eq!(cut.iter().filter(|(from, _)| *from == node).count(), 2);

@@ -1,5 +1,5 @@
-//! Forged resets: what a TCP segment is answered with by an end that knows nothing of its connection (RFC 9293,
-//! section 3.10.7.1).
+//! Forges the TCP reset with which a host responds to a segment of an unknown connection (RFC 9293, section
+//! 3.10.7.1).
 
 const IP_HEADER: usize = 20;
 const TCP_HEADER: usize = 20;
@@ -10,8 +10,9 @@ const FLAG_RST: u8 = 0x04;
 const FLAG_ACK: u8 = 0x10;
 const TIME_TO_LIVE: u8 = 64;
 
-/// The reset that answers an IPv4 packet; `None` if it is no TCP segment, or is a reset itself.
-pub(super) fn answer(packet: &[u8]) -> Option<Vec<u8>> {
+/// Builds the reset for an IPv4 packet. Returns `None` if the packet is not a TCP segment, or is itself a
+/// reset.
+pub(super) fn reset_for(packet: &[u8]) -> Option<Vec<u8>> {
     let (ip, tcp) = split(packet)?;
     let flags = tcp[13];
     if flags & FLAG_RST != 0 {
@@ -48,11 +49,11 @@ pub(super) fn answer(packet: &[u8]) -> Option<Vec<u8>> {
 /// IP header and TCP segment of an IPv4 packet.
 fn split(packet: &[u8]) -> Option<(&[u8], &[u8])> {
     let header = usize::from(packet.first()? & 0x0f) * 4;
-    let whole = packet.first()? >> 4 == 4 && packet.len() >= header + TCP_HEADER && header >= IP_HEADER;
-    (whole && packet[9] == PROTOCOL_TCP).then(|| packet.split_at(header))
+    let is_complete = packet.first()? >> 4 == 4 && packet.len() >= header + TCP_HEADER && header >= IP_HEADER;
+    (is_complete && packet[9] == PROTOCOL_TCP).then(|| packet.split_at(header))
 }
 
-/// The checksum of a TCP segment behind a plain IPv4 header, its pseudo header included.
+/// Computes the checksum of a TCP segment, including its pseudo header. The IPv4 header must have no options.
 fn tcp_checksum(packet: &[u8]) -> u16 {
     let segment = &packet[IP_HEADER..];
     let pseudo = u32::from(PROTOCOL_TCP) + segment.len() as u32 + sum(&packet[12..20]);
@@ -84,33 +85,33 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_goes_back_with_the_number_the_sender_expects() {
-        let reset = answer(&segment(FLAG_ACK)).unwrap();
+    fn reset_uses_expected_sequence_number() {
+        let reset = reset_for(&segment(FLAG_ACK)).unwrap();
         assert_eq!(reset[12..20], [10, 0, 0, 2, 10, 0, 0, 1]);
         assert_eq!(reset[20..24], [3, 4, 1, 2]);
         assert_eq!((&reset[24..28], reset[33]), (&[0, 0, 0, 9][..], FLAG_RST));
     }
 
     #[test]
-    fn a_segment_without_acknowledgement_is_acknowledged_by_its_reset() {
-        let reset = answer(&segment(FLAG_SYN)).unwrap();
+    fn reset_acknowledges_segment_without_ack() {
+        let reset = reset_for(&segment(FLAG_SYN)).unwrap();
         assert_eq!((&reset[28..32], reset[33]), (&[0, 0, 0, 11][..], FLAG_RST | FLAG_ACK));
     }
 
     #[test]
     fn checksums_add_up() {
-        let reset = answer(&segment(FLAG_ACK)).unwrap();
+        let reset = reset_for(&segment(FLAG_ACK)).unwrap();
         assert_eq!(checksum(&reset[..IP_HEADER], 0), 0);
         assert_eq!(tcp_checksum(&reset), 0);
     }
 
     #[test]
-    fn resets_and_other_things_are_not_answered() {
-        assert_eq!(answer(&segment(FLAG_RST)), None);
-        assert_eq!(answer(&segment(FLAG_ACK)[..30]), None);
-        assert_eq!(answer(&[]), None);
+    fn resets_and_non_tcp_packets_get_no_reset() {
+        assert_eq!(reset_for(&segment(FLAG_RST)), None);
+        assert_eq!(reset_for(&segment(FLAG_ACK)[..30]), None);
+        assert_eq!(reset_for(&[]), None);
         let mut other = segment(FLAG_ACK);
         other[9] = 17;
-        assert_eq!(answer(&other), None);
+        assert_eq!(reset_for(&other), None);
     }
 }

@@ -1,7 +1,7 @@
-//! The wires between namespaces: a TUN device at each end, and a thread that carries every packet from one to the
-//! other, or does not, as the [`Weather`] says.
+//! The virtual switch between the namespaces: a TUN device at each endpoint, and a thread that forwards,
+//! delays or drops each packet according to the [`NetworkFaults`].
 //!
-//! The devices last as long as their files are open, so nothing of it can outlive this process.
+//! The devices exist only while their files are open, so none can outlive this process.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -17,48 +17,48 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_tun::Tun;
 
-use super::link::{Fate, Flow};
+use super::link::{Delivery, Flow};
 use super::reset;
-use super::conditions::{End, Weather};
+use super::conditions::{End, NetworkFaults};
 
-/// Longest packet of a device.
+/// The maximum packet size of a device.
 pub(super) const MTU: i32 = 1400;
-/// Most packets on their way at a time; more are dropped.
-const UNDER_WAY_MAX: usize = 16_384;
+/// The maximum number of delayed packets in flight. Further ones are dropped.
+const IN_FLIGHT_MAX: usize = 16_384;
 /// Shortest IPv4 packet.
 const HEADER: usize = 20;
 
 /// A packet that arrives later.
 #[derive(Debug)]
-struct Parcel {
+struct DelayedPacket {
     due: Instant,
     to: End,
     packet: Vec<u8>,
 }
 
-/// One end.
+/// The switch port of one endpoint.
 struct Port {
     device: Arc<Tun>,
     reader: AbortHandle,
 }
 
 struct Shared {
-    /// Ends by the last byte of their address.
+    /// Maps an endpoint to the last byte of its address.
     address_of: fn(End) -> u8,
     ports: Mutex<BTreeMap<u8, (End, Port)>>,
-    sky: Mutex<Sky>,
-    later: mpsc::Sender<Parcel>,
+    links: Mutex<LinkStates>,
+    later: mpsc::Sender<DelayedPacket>,
     epoch: Instant,
 }
 
-/// What decides over packets.
-struct Sky {
-    weather: Weather,
+/// The state that decides each packet's delivery.
+struct LinkStates {
+    faults: NetworkFaults,
     flows: BTreeMap<(End, End), Flow>,
     random: StdRng,
 }
 
-/// The switch. Its thread ends, and its devices go, when it is dropped.
+/// The switch. Dropping it stops its thread and removes its devices.
 pub(super) struct Switch {
     shared: Arc<Shared>,
     handle: Handle,
@@ -67,21 +67,21 @@ pub(super) struct Switch {
 }
 
 impl Switch {
-    /// Starts a switch without ends; `address_of` gives the last byte of an end's address.
+    /// Starts a switch without endpoints. `address_of` returns the last byte of an endpoint's address.
     pub(super) fn start(seed: u64, address_of: fn(End) -> u8) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (later, parcels) = mpsc::channel(UNDER_WAY_MAX);
-        let sky =
-            Sky { weather: Weather::default(), flows: BTreeMap::new(), random: StdRng::seed_from_u64(seed) };
+        let (later, receiver) = mpsc::channel(IN_FLIGHT_MAX);
+        let links =
+            LinkStates { faults: NetworkFaults::default(), flows: BTreeMap::new(), random: StdRng::seed_from_u64(seed) };
         let shared = Arc::new(Shared {
             address_of,
             ports: Mutex::default(),
-            sky: Mutex::new(sky),
+            links: Mutex::new(links),
             later,
             epoch: Instant::now(),
         });
         let handle = runtime.handle().clone();
-        handle.spawn(deliver_later(shared.clone(), parcels));
+        handle.spawn(deliver_later(shared.clone(), receiver));
         let (stop, stopped) = oneshot::channel();
         let run = move || {
             // Ends also when the sender is gone.
@@ -91,27 +91,27 @@ impl Switch {
         Ok(Self { shared, handle, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Makes the device of one more end, in the namespace of this process.
+    /// Creates the device of a new endpoint, in this process's namespace.
     pub(super) fn attach(&self, end: End, device: &str) -> anyhow::Result<()> {
         let _context = self.handle.enter();
         let made = Tun::builder().name(device).mtu(MTU).build();
         let made = made.map_err(|error| anyhow!("make the device {device}: {error:?}"))?;
         let device = Arc::new(made.into_iter().next().context("no device was made")?);
-        let reader = self.handle.spawn(carry(self.shared.clone(), end, device.clone())).abort_handle();
+        let reader = self.handle.spawn(forward_packets(self.shared.clone(), end, device.clone())).abort_handle();
         self.shared.ports().insert((self.shared.address_of)(end), (end, Port { device, reader }));
         Ok(())
     }
 
-    /// Takes an end and its device away.
+    /// Removes an endpoint and its device.
     pub(super) fn detach(&self, end: End) {
         if let Some((_, port)) = self.shared.ports().remove(&(self.shared.address_of)(end)) {
             port.reader.abort();
         }
     }
 
-    /// Changes what is wrong with the network.
-    pub(super) fn weather<T>(&self, change: impl FnOnce(&mut Weather) -> T) -> T {
-        change(&mut self.shared.sky().weather)
+    /// Modifies the active network faults.
+    pub(super) fn update_faults<T>(&self, change: impl FnOnce(&mut NetworkFaults) -> T) -> T {
+        change(&mut self.shared.links().faults)
     }
 }
 
@@ -120,33 +120,34 @@ impl Drop for Switch {
         self.stop.take();
         self.shared.ports().clear();
         if let Some(thread) = self.thread.take() {
-            // It panics at most, which has been reported.
+            // An error means that the thread panicked, which has already been reported.
             let _ = thread.join();
         }
     }
 }
 
 impl Shared {
-    /// A panic elsewhere has been reported there; both are changed by whole steps.
+    /// Ignores poisoning: the panic has already been reported, and updates never leave the state
+    /// inconsistent.
     fn ports(&self) -> MutexGuard<'_, BTreeMap<u8, (End, Port)>> {
         self.ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn sky(&self) -> MutexGuard<'_, Sky> {
-        self.sky.lock().unwrap_or_else(PoisonError::into_inner)
+    fn links(&self) -> MutexGuard<'_, LinkStates> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees a packet off.
+    /// Forwards, delays, drops or resets one packet.
     fn route(&self, from: End, packet: &[u8]) {
-        let Some(to) = self.addressee(packet) else { return };
-        match self.fate(from, to, packet.len()) {
-            Fate::Lost => {}
-            Fate::Refused => {
-                if let Some(reset) = reset::answer(packet) {
+        let Some(to) = self.destination(packet) else { return };
+        match self.decide(from, to, packet.len()) {
+            Delivery::Lost => {}
+            Delivery::Refused => {
+                if let Some(reset) = reset::reset_for(packet) {
                     self.deliver(from, &reset);
                 }
             }
-            Fate::Passes { after, again } => {
+            Delivery::Passes { after, again } => {
                 self.send(to, packet, after);
                 if let Some(after) = again {
                     self.send(to, packet, after);
@@ -155,29 +156,30 @@ impl Shared {
         }
     }
 
-    /// The end an IPv4 packet is for; the kernel's own chatter in IPv6 is for none.
-    fn addressee(&self, packet: &[u8]) -> Option<End> {
+    /// Returns the destination endpoint of an IPv4 packet. Other packets, such as the kernel's IPv6 traffic,
+    /// have none.
+    fn destination(&self, packet: &[u8]) -> Option<End> {
         let is_ipv4 = packet.len() >= HEADER && packet[0] >> 4 == 4;
         let to: [u8; 4] = packet.get(16..20)?.try_into().ok()?;
         self.ports().get(&Ipv4Addr::from(to).octets()[3]).filter(|_| is_ipv4).map(|(end, _)| *end)
     }
 
-    fn fate(&self, from: End, to: End, bytes: usize) -> Fate {
-        let mut sky = self.sky();
-        let Sky { weather, flows, random } = &mut *sky;
+    fn decide(&self, from: End, to: End, bytes: usize) -> Delivery {
+        let mut links = self.links();
+        let LinkStates { faults, flows, random } = &mut *links;
         let flow = flows.entry((from, to)).or_default();
-        weather.of(from, to).pass(flow, self.epoch.elapsed(), bytes, random)
+        faults.conditions(from, to).pass(flow, self.epoch.elapsed(), bytes, random)
     }
 
     fn send(&self, to: End, packet: &[u8], after: Duration) {
         if after.is_zero() {
             return self.deliver(to, packet);
         }
-        // Too many under way: dropped, as by a router whose queue is full.
-        let _ = self.later.try_send(Parcel { due: Instant::now() + after, to, packet: packet.to_vec() });
+        // If too many packets are in flight, drop this one, like a router with a full queue.
+        let _ = self.later.try_send(DelayedPacket { due: Instant::now() + after, to, packet: packet.to_vec() });
     }
 
-    /// An end that is gone or not up yet loses it.
+    /// Writes a packet to an endpoint's device. It is lost if the endpoint is removed or not up yet.
     fn deliver(&self, to: End, packet: &[u8]) {
         if let Some((_, port)) = self.ports().get(&(self.address_of)(to)) {
             let _ = port.device.try_send(packet);
@@ -185,29 +187,29 @@ impl Shared {
     }
 }
 
-/// Reads what an end sends until its device is gone.
-async fn carry(shared: Arc<Shared>, from: End, device: Arc<Tun>) {
+/// Routes the packets that an endpoint sends, until its device is removed.
+async fn forward_packets(shared: Arc<Shared>, from: End, device: Arc<Tun>) {
     let mut buffer = vec![0; MTU as usize];
     while let Ok(length) = device.recv(&mut buffer).await {
         shared.route(from, &buffer[..length]);
     }
 }
 
-/// Delivers parcels when they are due, in the order they are due, and of two due at once the older first.
-async fn deliver_later(shared: Arc<Shared>, mut parcels: mpsc::Receiver<Parcel>) {
-    let mut waiting: BTreeMap<(Instant, u64), Parcel> = BTreeMap::new();
+/// Delivers delayed packets when they are due. Packets that are due at the same time keep their order.
+async fn deliver_later(shared: Arc<Shared>, mut receiver: mpsc::Receiver<DelayedPacket>) {
+    let mut waiting: BTreeMap<(Instant, u64), DelayedPacket> = BTreeMap::new();
     let mut count = 0;
     loop {
         let next = waiting.first_key_value().map_or_else(Instant::now, |((due, _), _)| *due);
         tokio::select! {
-            parcel = parcels.recv(), if waiting.len() < UNDER_WAY_MAX => {
-                let Some(parcel) = parcel else { return };
+            delayed = receiver.recv(), if waiting.len() < IN_FLIGHT_MAX => {
+                let Some(delayed) = delayed else { return };
                 count += 1;
-                waiting.insert((parcel.due, count), parcel);
+                waiting.insert((delayed.due, count), delayed);
             }
             () = tokio::time::sleep_until(next.into()), if !waiting.is_empty() => {
-                if let Some((_, parcel)) = waiting.pop_first() {
-                    shared.deliver(parcel.to, &parcel.packet);
+                if let Some((_, delayed)) = waiting.pop_first() {
+                    shared.deliver(delayed.to, &delayed.packet);
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! Real namespaces and real packets. Left out, and said so, where networks cannot be made.
+//! Tests with real namespaces and packets. They are skipped, with a message, where networks cannot be
+//! created.
 
 use std::io::{ErrorKind, Read, Write, stderr};
 use std::net::{TcpListener, TcpStream};
@@ -10,12 +11,12 @@ use super::conditions::Links;
 use super::*;
 
 const NODE: u64 = 1;
-/// What a wire without faults never takes, on a busy machine.
+/// A timeout that a healthy link never reaches, even on a busy machine.
 const LONG: Duration = Duration::from_secs(10);
-/// How long a cut wire is listened to.
+/// How long to wait to confirm that a cut link is silent.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// A network with one node, in which a program sends back whatever it is sent.
+/// A network with one node that runs an echo program.
 struct Echo {
     stream: TcpStream,
     program: Child,
@@ -24,8 +25,8 @@ struct Echo {
 
 impl Echo {
     fn start() -> Option<Self> {
-        if let Err(why) = available() {
-            writeln!(stderr(), "LEFT OUT: {why}").unwrap();
+        if let Err(reason) = available() {
+            writeln!(stderr(), "LEFT OUT: {reason}").unwrap();
             return None;
         }
         let mut network = Network::new(1).unwrap();
@@ -48,16 +49,16 @@ impl Echo {
         Some(Self { stream, program, network })
     }
 
-    fn put_on(&self, links: &[(End, End)], conditions: Conditions) {
+    fn add_fault(&self, links: &[(End, End)], conditions: Conditions) {
         self.network
-            .weather(|weather| weather.put_on(7, Links::from_iter(links.iter().copied()), conditions));
+            .update_faults(|weather| weather.add(7, Links::from_iter(links.iter().copied()), conditions));
     }
 
     fn round_trip(&mut self) -> std::io::Result<Duration> {
-        let began = Instant::now();
+        let started = Instant::now();
         self.stream.write_all(b"x")?;
         self.stream.read_exact(&mut [0])?;
-        Ok(began.elapsed())
+        Ok(started.elapsed())
     }
 }
 
@@ -69,38 +70,38 @@ impl Drop for Echo {
 }
 
 #[test]
-fn a_cut_wire_is_silent_and_goes_on_when_it_is_mended() {
+fn cut_link_is_silent_until_healed() {
     let Some(mut echo) = Echo::start() else { return };
     echo.round_trip().unwrap();
     for link in [(NODE, CLIENTS), (CLIENTS, NODE)] {
-        echo.put_on(&[link], Conditions::cut(Cut::Silent));
+        echo.add_fault(&[link], Conditions::cut(Cut::Silent));
         echo.stream.set_read_timeout(Some(SILENCE)).unwrap();
         let failed = echo.round_trip().unwrap_err();
         assert!(matches!(failed.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{failed}");
-        echo.network.weather(Weather::clear);
+        echo.network.update_faults(NetworkFaults::clear);
         echo.stream.set_read_timeout(Some(LONG)).unwrap();
         echo.stream.read_exact(&mut [0]).unwrap();
     }
 }
 
 #[test]
-fn a_slow_wire_takes_its_time_one_way_only() {
+fn delay_applies_to_one_direction() {
     let Some(mut echo) = Echo::start() else { return };
     let delay = Duration::from_millis(120);
-    echo.put_on(&[(NODE, CLIENTS)], Conditions { delay, ..Conditions::default() });
+    echo.add_fault(&[(NODE, CLIENTS)], Conditions { delay, ..Conditions::default() });
     let took = echo.round_trip().unwrap();
     assert!(took >= delay, "{took:?}");
-    echo.network.weather(|weather| weather.take_off(7));
-    // Ten at once take less than two did.
+    echo.network.update_faults(|weather| weather.remove(7));
+    // Use the fastest of ten round trips, to tolerate a busy machine.
     let took: Duration = (0..10).map(|_| echo.round_trip().unwrap()).min().unwrap();
     assert!(took < delay, "{took:?}");
 }
 
 #[test]
-fn bytes_survive_a_wire_that_loses_repeats_and_reorders_packets() {
+fn tcp_survives_loss_duplication_and_reordering() {
     let Some(mut echo) = Echo::start() else { return };
     let bad = Conditions { loss: 0.05, duplicate: 0.2, reorder: 0.2, ..Conditions::default() };
-    echo.put_on(&[(NODE, CLIENTS), (CLIENTS, NODE)], bad);
+    echo.add_fault(&[(NODE, CLIENTS), (CLIENTS, NODE)], bad);
     let sent: Vec<u8> = (0..100_000u32).map(|i| (i % 251) as u8).collect();
     let mut back = vec![0; sent.len()];
     let mut writer = echo.stream.try_clone().unwrap();
@@ -112,15 +113,15 @@ fn bytes_survive_a_wire_that_loses_repeats_and_reorders_packets() {
 }
 
 #[test]
-fn a_reset_ends_the_connection_of_its_sender() {
+fn reset_closes_senders_connection() {
     let Some(mut echo) = Echo::start() else { return };
-    echo.put_on(&[(CLIENTS, NODE)], Conditions::cut(Cut::Reset));
+    echo.add_fault(&[(CLIENTS, NODE)], Conditions::cut(Cut::Reset));
     let failed = echo.round_trip().unwrap_err();
     assert_eq!(failed.kind(), ErrorKind::ConnectionReset);
 }
 
 #[test]
-fn nothing_is_left_of_a_dropped_network() {
+fn dropping_network_removes_namespaces_and_devices() {
     let Some(echo) = Echo::start() else { return };
     let (name, device) = (echo.network.name(NODE), echo.network.device(CLIENTS));
     let names = |list: String| list.lines().filter(|line| line.split(' ').next() == Some(&name)).count();

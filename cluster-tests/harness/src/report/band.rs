@@ -1,24 +1,25 @@
-//! Faults as stretches of time, made of their begins and ends.
+//! Pairs the begin and end events of faults into time intervals.
 
 use serde::Serialize;
 
-use super::fault::{At, FaultEvent};
+use super::fault::{FaultEdge, FaultEvent};
 
 /// Nanoseconds in a second.
 const NS_PER_S: f64 = 1e9;
 
-/// One fault, from begin to end.
+/// The time interval of one fault.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Band {
-    /// The kind.
+    /// The kind of fault.
     pub kind: String,
-    /// What exactly.
+    /// The fault's description.
     pub what: String,
-    /// The nodes it was done to.
+    /// The affected nodes.
     pub nodes: Vec<u64>,
-    /// When it began, s since the run began.
+    /// The start, in seconds since the run began.
     pub from_s: f64,
-    /// When it was over, s; `None`: it happened at once, or nobody wrote down its end.
+    /// The end, in seconds since the run began; `None` if the fault was instantaneous or its end was not
+    /// recorded.
     pub to_s: Option<f64>,
 }
 
@@ -28,7 +29,7 @@ impl Band {
         Self { kind: kind.clone(), what: what.clone(), nodes: nodes.clone(), from_s, to_s: None }
     }
 
-    /// What it was, for people.
+    /// Returns a human-readable label.
     pub fn label(&self) -> String {
         let nodes: Vec<String> = self.nodes.iter().map(u64::to_string).collect();
         let named = self.nodes.iter().all(|node| self.what.contains(&node.to_string()));
@@ -37,14 +38,14 @@ impl Band {
         format!("{}{what}{on}", self.kind)
     }
 
-    /// The second it ends in what is drawn.
+    /// Returns the time at which the band ends in a chart, in seconds.
     pub fn end_s(&self) -> f64 {
         self.to_s.unwrap_or(self.from_s)
     }
 }
 
-/// Every fault, by its begin. An end belongs to the oldest fault that is not over and has its number, or, where there
-/// are none, its kind and words.
+/// Returns all faults, sorted by start. An end event closes the oldest open fault with the same id or,
+/// without ids, with the same kind and description.
 pub fn bands(events: &[FaultEvent]) -> Vec<Band> {
     let mut sorted: Vec<&FaultEvent> = events.iter().collect();
     sorted.sort_by_key(|event| event.t_ns);
@@ -52,8 +53,8 @@ pub fn bands(events: &[FaultEvent]) -> Vec<Band> {
     for event in sorted {
         let t_s = event.t_ns as f64 / NS_PER_S;
         match event.at {
-            At::Begin => bands.push((event, Band::from(event, t_s))),
-            At::End => {
+            FaultEdge::Begin => bands.push((event, Band::from(event, t_s))),
+            FaultEdge::End => {
                 let over = bands.iter_mut().find(|(begin, b)| b.to_s.is_none() && same(begin, event));
                 if let Some((_, band)) = over {
                     band.to_s = Some(t_s);
@@ -71,8 +72,8 @@ fn same(begin: &FaultEvent, end: &FaultEvent) -> bool {
     }
 }
 
-/// The lane each band is drawn in, so that none covers another: the first that is free. `width_s` is what the
-/// shortest band takes.
+/// Assigns each band to the first free lane, so that no bands overlap. `width_s` is the minimum width of a
+/// band.
 pub fn lanes(bands: &[Band], width_s: f64) -> Vec<usize> {
     let mut free_from: Vec<f64> = Vec::new();
     let mut lanes = Vec::with_capacity(bands.len());
@@ -92,45 +93,45 @@ pub fn lanes(bands: &[Band], width_s: f64) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn event(t_s: u64, at: At, kind: &str, what: &str) -> FaultEvent {
+    fn event(t_s: u64, at: FaultEdge, kind: &str, what: &str) -> FaultEvent {
         let t_ns = t_s * 1_000_000_000;
         FaultEvent { t_ns, at, fault: None, kind: kind.into(), what: what.into(), nodes: vec![2] }
     }
 
     #[test]
-    fn numbers_tell_faults_of_one_kind_apart() {
+    fn ids_distinguish_faults_of_same_kind() {
         let numbered = |t_s, at, fault| FaultEvent {
             fault: Some(fault),
             ..event(t_s, at, "pause", if t_s > 2 { "late" } else { "" })
         };
-        let events = [numbered(1, At::Begin, 8), numbered(2, At::Begin, 9), numbered(3, At::End, 9)];
+        let events = [numbered(1, FaultEdge::Begin, 8), numbered(2, FaultEdge::Begin, 9), numbered(3, FaultEdge::End, 9)];
         let ends = |events: &[FaultEvent]| -> Vec<_> { bands(events).iter().map(|band| band.to_s).collect() };
         assert_eq!(ends(&events), [None, Some(3.0)]);
         let alike =
-            [(1, At::Begin), (2, At::Begin), (3, At::End)].map(|(t_s, at)| event(t_s, at, "pause", ""));
+            [(1, FaultEdge::Begin), (2, FaultEdge::Begin), (3, FaultEdge::End)].map(|(t_s, at)| event(t_s, at, "pause", ""));
         assert_eq!(ends(&alike), [Some(3.0), None], "without numbers the oldest is over first");
     }
 
     #[test]
-    fn begins_find_their_ends() {
+    fn begin_and_end_events_are_paired() {
         let events = [
-            event(1, At::Begin, "partition", "isolate 2"),
-            event(2, At::Begin, "partition", "halves"),
-            event(3, At::Begin, "kill", ""),
-            event(4, At::End, "partition", "isolate 2"),
-            event(5, At::Begin, "partition", "isolate 2"),
-            event(9, At::End, "partition", "isolate 2"),
-            event(9, At::End, "partition", "never begun"),
+            event(1, FaultEdge::Begin, "partition", "isolate 2"),
+            event(2, FaultEdge::Begin, "partition", "halves"),
+            event(3, FaultEdge::Begin, "kill", ""),
+            event(4, FaultEdge::End, "partition", "isolate 2"),
+            event(5, FaultEdge::Begin, "partition", "isolate 2"),
+            event(9, FaultEdge::End, "partition", "isolate 2"),
+            event(9, FaultEdge::End, "partition", "never begun"),
         ];
         let bands = bands(&events);
         let times: Vec<_> = bands.iter().map(|b| (b.label(), b.from_s, b.to_s)).collect();
-        let wanted = [
+        let expected = [
             ("partition: isolate 2", 1.0, Some(4.0)),
             ("partition: halves [2]", 2.0, None),
             ("kill [2]", 3.0, None),
             ("partition: isolate 2", 5.0, Some(9.0)),
         ];
-        assert_eq!(times, wanted.map(|(label, from, to)| (label.to_owned(), from, to)));
+        assert_eq!(times, expected.map(|(label, from, to)| (label.to_owned(), from, to)));
         assert_eq!(lanes(&bands, 2.0), [0, 1, 2, 0]);
     }
 }

@@ -1,4 +1,4 @@
-//! Charts as SVG: what happened over one axis of time, with the faults behind it.
+//! SVG charts of throughput, latency and faults on a shared time axis.
 
 use std::fmt::Write;
 
@@ -6,34 +6,34 @@ use super::band::{Band, lanes};
 use super::page::escape;
 use super::series::{Latency, Point};
 
-/// Width of a drawing, in its own units; it is shown as wide as the page.
+/// The width of a chart in SVG units. It is scaled to the page width.
 const WIDTH: f64 = 1000.0;
 /// Height of a chart.
 const HEIGHT: f64 = 220.0;
-/// Left of the axis: room for its numbers.
+/// The left margin, for the axis labels.
 const LEFT: f64 = 56.0;
-/// Right of the last second: room for half its mark.
+/// The right margin, for half of the last tick label.
 const RIGHT: f64 = 20.0;
-/// Below the chart: room for the seconds.
+/// The bottom margin, for the time labels.
 const BELOW: f64 = 22.0;
-/// Above the chart.
+/// The top margin.
 const ABOVE: f64 = 8.0;
 /// Height of a fault's lane.
 const LANE: f64 = 16.0;
-/// A fault that lasts shorter is drawn as wide as this.
+/// The minimum drawn width of a fault.
 const FAULT_WIDTH_MIN: f64 = 3.0;
-/// Room a fault's words may take before the next fault in its lane.
+/// The width reserved for a fault's label before the next fault in its lane.
 const LABEL_WIDTH: f64 = 130.0;
-/// Seconds between marks of the axis: the first that leaves few enough.
+/// Candidate tick intervals, in seconds. The first one that yields few enough ticks is used.
 const TICKS_S: [f64; 10] = [1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0, 600.0, 1800.0, 3600.0];
-/// Most marks of the axis of time.
+/// The maximum number of ticks on the time axis.
 const TICKS_MAX: f64 = 16.0;
-/// Lines across a chart, about.
+/// The approximate number of horizontal grid lines.
 const LEVELS: f64 = 4.0;
 /// Lowest latency drawn, ms.
 const LATENCY_MS_MIN: f64 = 0.1;
 
-/// The axis of time that all charts of a report share.
+/// The time axis that all charts of a report share.
 #[derive(Debug, Clone, Copy)]
 pub struct Axis {
     end_s: f64,
@@ -41,7 +41,7 @@ pub struct Axis {
 }
 
 impl Axis {
-    /// Of a run: long enough for the last point and the last fault.
+    /// Creates an axis that covers the last point and the last fault.
     pub fn of(points: &[Point], bands: &[Band]) -> Self {
         let point_s = points.get(1).map_or(1.0, |second| second.t_s as f64);
         let last = points.last().map_or(1.0, |last| last.t_s as f64 + point_s);
@@ -56,7 +56,7 @@ impl Axis {
         width * self.end_s / (WIDTH - LEFT - RIGHT)
     }
 
-    /// The marks of the axis, with lines over `height`.
+    /// Renders the ticks, with vertical grid lines of `height`.
     fn ticks(&self, height: f64) -> String {
         let fits = |step: &&f64| self.end_s / **step <= TICKS_MAX;
         let step = TICKS_S.iter().find(fits).copied().unwrap_or(self.end_s / TICKS_MAX);
@@ -72,7 +72,7 @@ impl Axis {
         out
     }
 
-    /// The faults as shadows over `height`.
+    /// Renders the faults as shaded areas of `height`.
     fn shadows(&self, bands: &[Band], height: f64) -> String {
         let mut out = String::new();
         for band in bands {
@@ -81,7 +81,7 @@ impl Axis {
                 out,
                 r#"<rect class="shadow" x="{x:.1}" y="{ABOVE}" width="{width:.1}" height="{:.1}"><title>{}</title></rect>"#,
                 height - ABOVE,
-                escape(&told(band))
+                escape(&tooltip(band))
             );
         }
         out
@@ -94,7 +94,7 @@ impl Axis {
     }
 }
 
-fn told(band: &Band) -> String {
+fn tooltip(band: &Band) -> String {
     match band.to_s {
         Some(to_s) => format!("{}, {:.1} s to {to_s:.1} s", band.label(), band.from_s),
         None => format!("{}, at {:.1} s", band.label(), band.from_s),
@@ -102,14 +102,14 @@ fn told(band: &Band) -> String {
 }
 
 fn drawing(height: f64, title: &str, inside: &str) -> String {
-    let whole = height + BELOW;
+    let total_height = height + BELOW;
     format!(
-        r#"<svg viewBox="0 0 {WIDTH} {whole:.0}" role="img" aria-label="{}">{inside}</svg>"#,
+        r#"<svg viewBox="0 0 {WIDTH} {total_height:.0}" role="img" aria-label="{}">{inside}</svg>"#,
         escape(title)
     )
 }
 
-/// The faults by name, each in a lane of its own while it lasts.
+/// Renders the labelled faults, with overlapping ones in separate lanes.
 pub fn faults(axis: &Axis, bands: &[Band]) -> String {
     let lanes = lanes(bands, axis.s_of_width(LABEL_WIDTH));
     let height = ABOVE + LANE * (lanes.iter().max().map_or(1, |most| most + 1)) as f64;
@@ -117,7 +117,7 @@ pub fn faults(axis: &Axis, bands: &[Band]) -> String {
     for (band, lane) in bands.iter().zip(lanes) {
         let (x, width) = axis.extent(band);
         let y = ABOVE + LANE * lane as f64;
-        // Words at the right edge grow to the left.
+        // Labels near the right edge extend to the left.
         let (at, anchor) = if x + LABEL_WIDTH > WIDTH { (x - 3.0, "end") } else { (x + 4.0, "start") };
         let _ = write!(
             inside,
@@ -126,13 +126,13 @@ pub fn faults(axis: &Axis, bands: &[Band]) -> String {
             LANE - 2.0,
             y + 12.0,
             escape(&band.label()),
-            escape(&told(band))
+            escape(&tooltip(band))
         );
     }
     drawing(height, "Faults over time", &inside)
 }
 
-/// Operations a second, by outcome, one on the other.
+/// Renders operations per second as bars stacked by outcome.
 pub fn throughput(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
     let most = points.iter().map(|p| p.ok + p.fail + p.unknown).fold(1.0, f64::max);
     let y = |rate: f64| HEIGHT - (HEIGHT - ABOVE) * rate / most;
@@ -169,7 +169,7 @@ fn round_step(least: f64) -> f64 {
         .unwrap_or(10.0 * decade)
 }
 
-/// How long good operations took: half, 99 of 100, all. By orders of magnitude.
+/// Renders the median, 99th percentile and maximum latency of successful operations, on a logarithmic scale.
 pub fn latency(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
     let most = points.iter().filter_map(|p| p.latency).map(|l| l.max_ms).fold(1.0, f64::max);
     let decades = (most / LATENCY_MS_MIN).log10();
@@ -188,7 +188,7 @@ pub fn latency(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
         let mut path = String::new();
         let mut pen_up = true;
         for point in points {
-            // A stretch without a good operation is a gap in the line.
+            // A bucket without a successful operation leaves a gap in the line.
             let Some(latency) = &point.latency else {
                 pen_up = true;
                 continue;
@@ -202,7 +202,7 @@ pub fn latency(axis: &Axis, points: &[Point], bands: &[Band]) -> String {
     drawing(HEIGHT, "Latency over time", &inside)
 }
 
-/// A line across, with its number.
+/// Renders a horizontal grid line with its label.
 fn level(y: f64, label: &str) -> String {
     format!(
         r#"<line class="grid" x1="{LEFT}" x2="{:.1}" y1="{y:.1}" y2="{y:.1}"/><text x="{:.1}" y="{:.1}" text-anchor="end">{label}</text>"#,

@@ -1,7 +1,8 @@
-//! Reports: what a run did, what was done to it, and what came of it, as a page for people and as JSON.
+//! Test run reports, as HTML and as JSON: the workload, the injected faults, and the verdict.
 //!
-//! A run's folder holds `history.jsonl` ([`quorate_checker::history`]), and, if whoever ran it wrote them, `faults.jsonl`
-//! ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). Pure but for reading and writing that folder.
+//! A run's directory contains `history.jsonl` ([`crate::history`]) and, optionally, `faults.jsonl`
+//! ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). The only I/O is reading and writing
+//! that directory.
 
 pub mod band;
 pub mod chart;
@@ -20,7 +21,7 @@ use anyhow::Context;
 use serde::Serialize;
 
 use self::band::Band;
-pub use self::fault::{At, FaultEvent};
+pub use self::fault::{FaultEdge, FaultEvent};
 pub use self::run::Run;
 use self::series::Point;
 use self::summary::Summary;
@@ -28,46 +29,46 @@ use quorate_checker::Verdict;
 use quorate_checker::history;
 use quorate_checker::history::{Operation, Outcome};
 
-/// The file of a run's folder that holds its history.
+/// The name of the history file in a run's directory.
 pub const HISTORY: &str = "history.jsonl";
-/// The file of a run's folder that holds its faults.
+/// The name of the fault log in a run's directory.
 pub const FAULTS: &str = "faults.jsonl";
-/// The page.
+/// The name of the HTML report.
 pub const PAGE: &str = "report.html";
-/// The same for programs.
+/// The name of the JSON report.
 pub const JSON: &str = "report.json";
-/// Most kinds of failure told.
+/// The maximum number of failure reasons in a report.
 const FAILURES_MAX: usize = 12;
 
-/// All a report tells.
+/// The contents of a report.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// What the run was.
+    /// The run's metadata.
     pub run: Run,
-    /// Whether the history is shown to be right.
+    /// Whether the history passed all checks.
     pub valid: bool,
-    /// Workload by workload.
+    /// The results by workload.
     pub summary: Summary,
-    /// Every fault of the cluster found.
+    /// All consistency violations that were found.
     pub violations: Vec<Violation>,
-    /// Keys on which the search reached its bound.
+    /// Keys on which the linearizability search hit its limit.
     pub undecided: Vec<String>,
-    /// What was done to the cluster.
+    /// The injected faults.
     pub faults: Vec<Band>,
-    /// The history over time.
+    /// The time series of throughput and latency.
     pub points: Vec<Point>,
     /// Why operations did not succeed, the most frequent first.
     pub failures: Vec<Failure>,
 }
 
-/// One fault of the cluster.
+/// One consistency violation.
 #[derive(Debug, Clone, Serialize)]
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// Its workload.
+    /// The key's workload.
     pub workload: String,
-    /// What is wrong.
+    /// The kind of violation.
     pub kind: String,
     /// The operations that show it.
     pub detail: String,
@@ -76,16 +77,16 @@ pub struct Violation {
 /// Operations that did not succeed for one reason.
 #[derive(Debug, Clone, Serialize)]
 pub struct Failure {
-    /// What is certain of them.
+    /// The operations' outcome.
     pub outcome: Outcome,
-    /// How many.
+    /// The number of operations.
     pub count: usize,
-    /// The reason of one of them.
-    pub why: String,
+    /// The error message of one of them.
+    pub reason: String,
 }
 
 impl Report {
-    /// Of a history with the judgement on it, and the faults meanwhile.
+    /// Builds the report from a history, the checker's verdict, and the injected faults.
     pub fn of(run: Run, history: &[Operation], verdict: &Verdict, faults: &[FaultEvent]) -> Self {
         let violations = verdict.violations.iter().map(|v| Violation {
             key: v.key.clone(),
@@ -105,35 +106,35 @@ impl Report {
         }
     }
 
-    /// Writes both forms into a folder.
-    pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
+    /// Writes the HTML and JSON reports into a directory.
+    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let json = serde_json::to_vec_pretty(self)?;
         for (name, content) in [(PAGE, page::html(self).into_bytes()), (JSON, json)] {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::write(&path, content).with_context(|| format!("write {}", path.display()))?;
         }
         Ok(())
     }
 }
 
-/// Judges the history in a folder again and writes the report beside it.
-pub fn write(folder: &Path) -> anyhow::Result<Report> {
-    let history = history::read(&folder.join(HISTORY))?;
-    let faults = fault::read(&folder.join(FAULTS))?;
-    let run = Run::read(folder)?;
+/// Checks the history in a directory again, and writes the report next to it.
+pub fn write(dir: &Path) -> anyhow::Result<Report> {
+    let history = history::read(&dir.join(HISTORY))?;
+    let faults = fault::read(&dir.join(FAULTS))?;
+    let run = Run::read(dir)?;
     let verdict = run.check(&history);
     let report = Report::of(run, &history, &verdict, &faults);
-    report.write(folder)?;
+    report.write(dir)?;
     Ok(report)
 }
 
-/// Reasons that differ in numbers only (of groups, ports, times) count as one.
+/// Groups failed operations by error message, ignoring digits (groups, ports, times).
 fn failures(history: &[Operation]) -> Vec<Failure> {
     let mut reasons: BTreeMap<(&str, String), Failure> = BTreeMap::new();
     for op in history.iter().filter(|op| op.outcome != Outcome::Ok) {
         let without_numbers: String = op.error.chars().filter(|c| !c.is_ascii_digit()).collect();
         let outcome = if op.outcome == Outcome::Fail { "fail" } else { "unknown" };
-        let new = || Failure { outcome: op.outcome, count: 0, why: op.error.clone() };
+        let new = || Failure { outcome: op.outcome, count: 0, reason: op.error.clone() };
         reasons.entry((outcome, without_numbers)).or_insert_with(new).count += 1;
     }
     let mut failures: Vec<Failure> = reasons.into_values().collect();

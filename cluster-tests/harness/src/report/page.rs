@@ -1,4 +1,4 @@
-//! The report as one HTML file that needs nothing else.
+//! Renders a report as a self-contained HTML page.
 
 use std::fmt::Write;
 
@@ -6,21 +6,21 @@ use super::Report;
 use super::chart::{self, Axis};
 use super::summary::Row;
 
-/// The page, with places for what is told.
+/// The page template, with `{{name}}` placeholders.
 const PAGE: &str = include_str!("page.html");
 /// Most violations shown in full.
 const VIOLATIONS_MAX: usize = 50;
 
-/// How to see more of a violation.
-const DRAWN: &str = "<p>Cut down and drawn: <code>cargo run -p cluster-tests --bin quorate-check -- history.jsonl \
+/// The hint on how to minimise and visualise a violation.
+const TIMELINE_HINT: &str = "<p>To minimise the history and draw a timeline: <code>cargo run -p cluster-tests --bin quorate-check -- history.jsonl \
     --minimal minimal.jsonl --html timeline.html</code></p>";
 
-/// Text as HTML shows it.
+/// Escapes text for HTML.
 pub(super) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// The report for people.
+/// Renders the report as HTML.
 pub(super) fn html(report: &Report) -> String {
     let axis = Axis::of(&report.points, &report.faults);
     let (class, verdict) = verdict(report);
@@ -29,7 +29,7 @@ pub(super) fn html(report: &Report) -> String {
     } else {
         chart::faults(&axis, &report.faults)
     };
-    let places = [
+    let values = [
         ("title", escape(&title(report))),
         ("class", class.to_owned()),
         ("verdict", verdict),
@@ -42,17 +42,17 @@ pub(super) fn html(report: &Report) -> String {
         ("failures", failures(report)),
         ("environment", environment(report)),
     ];
-    fill(PAGE, &places)
+    fill(PAGE, &values)
 }
 
-/// The page with its places filled; what is filled in is not looked at again.
-fn fill(page: &str, places: &[(&str, String)]) -> String {
+/// Substitutes the template's placeholders. Substituted text is not scanned again.
+fn fill(page: &str, values: &[(&str, String)]) -> String {
     let mut out = String::new();
     let mut parts = page.split("{{");
     out.push_str(parts.next().unwrap_or_default());
     for part in parts {
         let (name, rest) = part.split_once("}}").unwrap_or(("", part));
-        let text = places.iter().find(|(place, _)| *place == name).map_or("", |(_, text)| text.as_str());
+        let text = values.iter().find(|(placeholder, _)| *placeholder == name).map_or("", |(_, text)| text.as_str());
         out.push_str(text);
         out.push_str(rest);
     }
@@ -66,19 +66,19 @@ fn title(report: &Report) -> String {
 
 fn verdict(report: &Report) -> (&'static str, String) {
     let (violations, undecided) = (report.violations.len(), report.undecided.len());
-    let judged = match (violations, undecided) {
+    let verdict = match (violations, undecided) {
         (0, 0) => ("good", "Valid: no violation on any key".to_owned()),
         (0, undecided) => ("bad", format!("Undecided on {undecided} keys")),
         (violations, _) => ("bad", format!("INVALID: {violations} violations")),
     };
-    let (operations, keys) = report.summary.0.last().map_or((0, 0), |whole| (whole.operations, whole.keys));
-    (judged.0, format!("{}; {operations} operations on {keys} keys", judged.1))
+    let (operations, keys) = report.summary.0.last().map_or((0, 0), |total| (total.operations, total.keys));
+    (verdict.0, format!("{}; {operations} operations on {keys} keys", verdict.1))
 }
 
 fn replay(report: &Report) -> String {
     match report.run.replay.as_str() {
         "" => String::new(),
-        command => format!("<p>Again: <code>{}</code></p>", escape(command)),
+        command => format!("<p>To replay: <code>{}</code></p>", escape(command)),
     }
 }
 
@@ -86,9 +86,9 @@ fn workloads(rows: &[Row]) -> String {
     let head = ["workload", "keys", "operations", "", "ok", "fail", "unknown", "p50 ms", "p99 ms", "max ms"];
     let head: String = head.iter().map(|name| format!("<th>{name}</th>")).collect();
     let mut out = format!(r#"<div class="scroll"><table><tr>{head}<th class="text">verdict</th></tr>"#);
-    for (place, row) in rows.iter().enumerate() {
+    for (index, row) in rows.iter().enumerate() {
         let Row { workload, keys, operations, ok, fail, unknown, latency, .. } = row;
-        let class = if place + 1 == rows.len() { "whole" } else { "" };
+        let class = if index + 1 == rows.len() { "whole" } else { "" };
         let good = if row.violated + row.undecided == 0 { "good" } else { "bad" };
         let _ = write!(
             out,
@@ -104,7 +104,7 @@ fn workloads(rows: &[Row]) -> String {
     out + "</table></div>"
 }
 
-/// The outcomes of a row, side by side.
+/// Renders the outcomes of a row as a stacked bar.
 fn bar(row: &Row) -> String {
     let part = |class: &str, count: usize| match count {
         0 => String::new(),
@@ -118,7 +118,7 @@ fn violations(report: &Report) -> String {
     let mut out = String::new();
     if !report.violations.is_empty() {
         out += "<h2>Violations</h2>";
-        out += DRAWN;
+        out += TIMELINE_HINT;
         out += r#"<table><tr><th>key</th><th class="text">kind</th><th class="text">what shows it</th></tr>"#;
         for violation in report.violations.iter().take(VIOLATIONS_MAX) {
             let _ = write!(
@@ -137,7 +137,7 @@ fn violations(report: &Report) -> String {
     }
     if !report.undecided.is_empty() {
         let keys = escape(&report.undecided.join(", "));
-        let _ = write!(out, "<h2>Undecided</h2><p>The search reached its bound on <code>{keys}</code></p>");
+        let _ = write!(out, "<h2>Undecided</h2><p>The search hit its limit on <code>{keys}</code></p>");
     }
     out
 }
@@ -151,7 +151,7 @@ fn failures(report: &Report) -> String {
             r#"<tr><td>{:?}</td><td>{}</td><td class="text"><code>{}</code></td></tr>"#,
             failure.outcome,
             failure.count,
-            escape(&failure.why)
+            escape(&failure.reason)
         )
     });
     let rows: String = rows.collect();

@@ -1,4 +1,4 @@
-//! What a run was, as its report tells it.
+//! The metadata of a test run, for its report.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,39 +7,39 @@ use std::path::Path;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use quorate_checker::clock_bounds::Bounds;
+use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker;
 use quorate_checker::Verdict;
 use quorate_checker::history::Operation;
 
-/// The file of a run's folder that holds it.
+/// The name of the metadata file in a run's directory.
 pub const FILE: &str = "run.json";
 
-/// What a run was. Whoever runs fills in what it knows.
+/// The metadata of a test run. The runner fills in the fields that it knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
-    /// What it is called: `nemesis`, `run`, …
+    /// The runner's name: `nemesis`, `run`, …
     pub name: String,
-    /// Where its choices came from.
+    /// The seed of the run's random choices.
     pub seed: Option<u64>,
-    /// The command that makes the same choices again.
+    /// The command that replays the run with the same choices.
     pub replay: String,
-    /// Whether clocks were left alone and no group was long without a leader, so that deadlines can be judged against
-    /// real time as well.
+    /// Whether no clock was manipulated and no group was leaderless for long, so that deadlines can also be
+    /// checked against real time.
     pub steady: bool,
-    /// What it ran on and with: nodes, groups, clients, versions, …
+    /// The environment and parameters: nodes, groups, clients, versions, …
     pub environment: BTreeMap<String, String>,
 }
 
 impl Run {
-    /// A run on this machine, with these facts besides those of the machine.
+    /// Creates the metadata of a run on this machine. `facts` are added to the machine's own.
     pub fn here(name: &str, seed: u64, replay: String, facts: &[(&str, String)]) -> Self {
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let cpus = std::thread::available_parallelism().map_or(0, |count| count.get());
         let machine = [
             ("kernel", kernel.trim().to_owned()),
-            ("processors", cpus.to_string()),
+            ("cpus", cpus.to_string()),
             ("tests", env!("CARGO_PKG_VERSION").to_owned()),
         ];
         let all = machine.iter().chain(facts).filter(|(_, value)| !value.is_empty());
@@ -47,22 +47,22 @@ impl Run {
         Self { name: name.to_owned(), seed: Some(seed), replay, steady: false, environment }
     }
 
-    /// How a history of this run is judged.
+    /// Checks a history of this run.
     pub fn check(&self, history: &[Operation]) -> Verdict {
-        let bounds = if self.steady { Bounds::STATED } else { Bounds::NONE };
-        quorate_checker::check_within(history, &bounds)
+        let bounds = if self.steady { Tolerances::DOCUMENTED } else { Tolerances::NONE };
+        quorate_checker::check_with_tolerances(history, &bounds)
     }
 
-    /// Writes it into a run's folder.
-    pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
-        let path = folder.join(FILE);
+    /// Writes the metadata into a run's directory.
+    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        let path = dir.join(FILE);
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         serde_json::to_writer_pretty(file, self).with_context(|| format!("write {}", path.display()))
     }
 
-    /// Reads it from a run's folder; an empty one if the folder has none.
-    pub fn read(folder: &Path) -> anyhow::Result<Self> {
-        let path = folder.join(FILE);
+    /// Reads the metadata from a run's directory. Returns the default if the file is missing.
+    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+        let path = dir.join(FILE);
         match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             read => {
@@ -78,12 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_is_read_as_it_was_written_and_may_be_missing() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Run::read(folder.path()).unwrap(), Run::default());
+    fn metadata_round_trips_and_may_be_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Run::read(dir.path()).unwrap(), Run::default());
         let run = Run::here("run", 7, "again".into(), &[("nodes", "3".into()), ("rate", String::new())]);
-        run.write(folder.path()).unwrap();
-        assert_eq!(Run::read(folder.path()).unwrap(), run);
+        run.write(dir.path()).unwrap();
+        assert_eq!(Run::read(dir.path()).unwrap(), run);
         assert_eq!(run.environment["nodes"], "3");
         assert!(!run.environment.contains_key("rate"));
     }

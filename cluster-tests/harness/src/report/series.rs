@@ -1,4 +1,4 @@
-//! A history over time: how many operations ended each second and how, and how long they took.
+//! Time series of a history: throughput by outcome, and latency.
 
 use serde::Serialize;
 
@@ -6,37 +6,37 @@ use quorate_checker::history::{Operation, Outcome};
 
 /// Nanoseconds in a second.
 const NS_PER_S: u64 = 1_000_000_000;
-/// Most points of a series: a chart has no more pixels.
+/// The maximum number of points in a series; a chart cannot show more.
 const POINTS_MAX: u64 = 1000;
 
-/// One stretch of time.
+/// The statistics of one time bucket.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Point {
-    /// When it begins, s since the run began.
+    /// The start of the bucket, in seconds since the run began.
     pub t_s: u64,
-    /// Operations a second that ended in it with outcome `ok`.
+    /// Operations per second that completed with outcome `ok`.
     pub ok: f64,
-    /// The same with outcome `fail`.
+    /// Operations per second that completed with outcome `fail`.
     pub fail: f64,
-    /// The same with outcome `unknown`.
+    /// Operations per second that completed with outcome `unknown`.
     pub unknown: f64,
-    /// How long those that ended `ok` took, ms; `None`: there were none.
+    /// The latency of the `ok` operations; `None` if there were none.
     pub latency: Option<Latency>,
 }
 
-/// How long operations took, ms.
+/// Latency percentiles, in ms.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 pub struct Latency {
-    /// Half took no longer.
+    /// The median.
     pub p50_ms: f64,
-    /// Of a hundred, all but one took no longer.
+    /// The 99th percentile.
     pub p99_ms: f64,
-    /// None took longer.
+    /// The maximum.
     pub max_ms: f64,
 }
 
 impl Latency {
-    /// Of these durations, ns; `None` if there are none. Percentiles are by nearest rank.
+    /// Computes nearest-rank percentiles of durations in ns. Returns `None` if there are none.
     pub fn of(mut durations_ns: Vec<u64>) -> Option<Self> {
         durations_ns.sort_unstable();
         let at = |percent: usize| {
@@ -47,12 +47,12 @@ impl Latency {
     }
 }
 
-/// How long an operation took, ns.
+/// Returns an operation's latency, in ns.
 pub fn took_ns(operation: &Operation) -> u64 {
     operation.return_ns.saturating_sub(operation.call_ns)
 }
 
-/// The history as points of equal length, of whole seconds: one second unless that makes too many.
+/// Divides a history into equal time buckets: one second each, or more if that would exceed `POINTS_MAX`.
 pub fn over_time(history: &[Operation]) -> Vec<Point> {
     let Some(end_ns) = history.iter().map(|op| op.return_ns).max() else { return Vec::new() };
     let seconds = end_ns / NS_PER_S + 1;
@@ -61,11 +61,11 @@ pub fn over_time(history: &[Operation]) -> Vec<Point> {
     for op in history {
         ended[(op.return_ns / NS_PER_S / width_s) as usize].push(op);
     }
-    let point = |(place, ended): (usize, Vec<&Operation>)| {
+    let point = |(index, ended): (usize, Vec<&Operation>)| {
         let rate = |outcome| ended.iter().filter(|op| op.outcome == outcome).count() as f64 / width_s as f64;
         let good = ended.iter().filter(|op| op.outcome == Outcome::Ok);
         Point {
-            t_s: place as u64 * width_s,
+            t_s: index as u64 * width_s,
             ok: rate(Outcome::Ok),
             fail: rate(Outcome::Fail),
             unknown: rate(Outcome::Unknown),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_count_in_the_second_they_end_in() {
+    fn operations_are_bucketed_by_completion_time() {
         let history = [
             op(900, 5, Outcome::Ok),
             op(999, 7, Outcome::Ok),
@@ -96,7 +96,7 @@ mod tests {
         let counts: Vec<_> = points.iter().map(|p| (p.t_s, p.ok, p.fail, p.unknown)).collect();
         assert_eq!(counts, [(0, 2.0, 0.0, 0.0), (1, 0.0, 0.0, 0.0), (2, 0.0, 1.0, 1.0)]);
         assert_eq!(points[0].latency, Some(Latency { p50_ms: 5.0, p99_ms: 7.0, max_ms: 7.0 }));
-        assert_eq!(points[2].latency, None, "only good operations have a latency");
+        assert_eq!(points[2].latency, None, "only successful operations have a latency");
     }
 
     #[test]

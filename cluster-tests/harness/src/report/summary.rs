@@ -1,4 +1,4 @@
-//! What came of each workload: one row each, and one for the whole.
+//! The summary table of a run: one row for each workload, and a total.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,35 +10,35 @@ use quorate_checker::Verdict;
 use quorate_checker::history::{Operation, Outcome};
 use crate::workload::Kind;
 
-/// The name of the row for the whole run.
-const WHOLE: &str = "all";
+/// The name of the total row.
+const TOTAL: &str = "all";
 /// The name of the row for keys that belong to no known workload.
 const OTHER: &str = "other";
 
-/// One row.
+/// The results of one workload.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {
     /// The workload.
     pub workload: String,
-    /// Its keys.
+    /// The number of keys.
     pub keys: usize,
-    /// Its operations.
+    /// The number of operations.
     pub operations: usize,
-    /// Those with outcome `ok`.
+    /// Operations with outcome `ok`.
     pub ok: usize,
-    /// Those with outcome `fail`.
+    /// Operations with outcome `fail`.
     pub fail: usize,
-    /// Those with outcome `unknown`.
+    /// Operations with outcome `unknown`.
     pub unknown: usize,
-    /// How long those with outcome `ok` took.
+    /// The latency of the `ok` operations.
     pub latency: Latency,
     /// Keys with a violation.
     pub violated: usize,
-    /// Keys on which the search reached its bound.
+    /// Keys on which the linearizability search hit its limit.
     pub undecided: usize,
 }
 
-/// All rows, by name; the last one is the whole.
+/// All rows, sorted by workload name; the last one is the total.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Summary(pub Vec<Row>);
 
@@ -48,7 +48,7 @@ pub fn workload_of(key: &str) -> String {
 }
 
 impl Summary {
-    /// Of a history and the judgement on it.
+    /// Summarises a history and the checker's verdict on it.
     pub fn of(history: &[Operation], verdict: &Verdict) -> Self {
         let mut workloads: BTreeMap<String, Vec<&Operation>> = BTreeMap::new();
         for op in history {
@@ -64,7 +64,7 @@ impl Summary {
             })
             .collect();
         let all: Vec<&Operation> = history.iter().collect();
-        rows.push(row(WHOLE, &all, violated.len(), undecided.len()));
+        rows.push(row(TOTAL, &all, violated.len(), undecided.len()));
         Self(rows)
     }
 }
@@ -86,7 +86,7 @@ fn row(workload: &str, operations: &[&Operation], violated: usize, undecided: us
 }
 
 impl Row {
-    /// The judgement in a few words.
+    /// Returns a short description of the verdict.
     pub fn verdict(&self) -> String {
         match (self.violated, self.undecided) {
             (0, 0) => "valid".to_owned(),
@@ -138,13 +138,13 @@ mod tests {
             ..Verdict::default()
         };
         let Summary(rows) = Summary::of(&history, &verdict);
-        let told: Vec<_> = rows.iter().map(|r| (r.workload.as_str(), r.operations, r.verdict())).collect();
-        let wanted = [
+        let actual: Vec<_> = rows.iter().map(|r| (r.workload.as_str(), r.operations, r.verdict())).collect();
+        let expected = [
             ("other", 1, "valid"),
             ("register", 2, "INVALID on 1 keys"),
             ("ttl", 1, "undecided on 1 keys"),
             ("all", 4, "INVALID on 1 keys"),
         ];
-        assert_eq!(told, wanted.map(|(name, count, verdict)| (name, count, verdict.to_owned())));
+        assert_eq!(actual, expected.map(|(name, count, verdict)| (name, count, verdict.to_owned())));
     }
 }

@@ -1,4 +1,4 @@
-//! A report from a folder as a run leaves it.
+//! Tests of generating a report from a run's output directory.
 
 use super::*;
 use quorate_checker::history::{Input, Output, Seen};
@@ -21,9 +21,10 @@ fn op(key: &str, call_s: f64, outcome: Outcome, error: &str) -> Operation {
     }
 }
 
-/// Ten seconds of writes, some refused while a node was cut off, and a value that nobody wrote.
-fn folder() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+/// Creates a run directory: ten seconds of writes, some rejected during a partition, and a read of a value
+/// that was never written.
+fn run_dir() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
     let mut ops: Vec<Operation> =
         (0..100).map(|n| op("key-1", f64::from(n) / 10.0, Outcome::Ok, "")).collect();
     ops.extend(
@@ -35,9 +36,9 @@ fn folder() -> tempfile::TempDir {
         output: Some(Output::Read(Some(seen))),
         ..op("cas-1", 11.0, Outcome::Ok, "")
     });
-    history::write(&folder.path().join(HISTORY), &ops).unwrap();
+    history::write(&dir.path().join(HISTORY), &ops).unwrap();
     let mut faults = Vec::new();
-    for (t_s, at) in [(4, At::Begin), (6, At::End)] {
+    for (t_s, at) in [(4, FaultEdge::Begin), (6, FaultEdge::End)] {
         let event = FaultEvent {
             t_ns: t_s * 1_000_000_000,
             at,
@@ -48,18 +49,18 @@ fn folder() -> tempfile::TempDir {
         };
         event.append(&mut faults).unwrap();
     }
-    std::fs::write(folder.path().join(FAULTS), faults).unwrap();
-    Run::here("nemesis", 7, "again --seed 7".into(), &[("nodes", "3".into())]).write(folder.path()).unwrap();
-    folder
+    std::fs::write(dir.path().join(FAULTS), faults).unwrap();
+    Run::here("nemesis", 7, "again --seed 7".into(), &[("nodes", "3".into())]).write(dir.path()).unwrap();
+    dir
 }
 
 #[test]
-fn a_folder_becomes_a_page_and_json() {
-    let folder = folder();
-    let report = write(folder.path()).unwrap();
+fn report_is_written_as_html_and_json() {
+    let dir = run_dir();
+    let report = write(dir.path()).unwrap();
     assert!(!report.valid);
-    let page = std::fs::read_to_string(folder.path().join(PAGE)).unwrap();
-    let told = [
+    let page = std::fs::read_to_string(dir.path().join(PAGE)).unwrap();
+    let fragments = [
         "Quorate: nemesis, seed 7",
         "INVALID",
         "again --seed 7",
@@ -69,15 +70,15 @@ fn a_folder_becomes_a_page_and_json() {
         "503 group 40",
         "<td>register</td>",
     ];
-    for wanted in told {
-        assert!(page.contains(wanted), "the page does not tell {wanted:?}");
+    for expected in fragments {
+        assert!(page.contains(expected), "the page does not contain {expected:?}");
     }
-    assert!(!page.contains("{{") && !page.contains("<script"), "a place was left, or a value ran wild");
+    assert!(!page.contains("{{") && !page.contains("<script"), "a placeholder was not filled, or a value was not escaped");
     for outside in ["http:", "https:", "src=", "@import", "url("] {
-        assert!(!page.contains(outside), "the page wants {outside}");
+        assert!(!page.contains(outside), "the page references an external resource: {outside}");
     }
     let json: serde_json::Value =
-        serde_json::from_slice(&std::fs::read(folder.path().join(JSON)).unwrap()).unwrap();
+        serde_json::from_slice(&std::fs::read(dir.path().join(JSON)).unwrap()).unwrap();
     assert_eq!(json["valid"], false);
     assert_eq!(json["run"]["seed"], 7);
     assert_eq!(json["faults"][0]["to_s"], 6.0);
@@ -87,23 +88,23 @@ fn a_folder_becomes_a_page_and_json() {
 }
 
 #[test]
-fn charts_draw_what_there_is() {
-    let report = write(folder().path()).unwrap();
+fn charts_show_points_and_faults() {
+    let report = write(run_dir().path()).unwrap();
     let axis = chart::Axis::of(&report.points, &report.faults);
     let throughput = chart::throughput(&axis, &report.points, &report.faults);
     assert_eq!(throughput.matches(r#"class="shadow""#).count(), 1);
     assert_eq!(throughput.matches(r#"class="ok""#).count(), 11);
     assert_eq!(throughput.matches(r#"class="fail""#).count(), 2);
     let latency = chart::latency(&axis, &report.points, &report.faults);
-    // One stretch without an operation splits each line.
+    // A bucket without operations splits each line.
     assert_eq!(latency.matches(r#"class="line p99" d="M"#).count(), 1);
     assert_eq!(latency.matches('M').count(), 6, "{latency}");
 }
 
 #[test]
-fn a_run_that_did_nothing_has_a_report_too() {
-    let folder = tempfile::tempdir().unwrap();
-    history::write(&folder.path().join(HISTORY), &[]).unwrap();
-    let report = write(folder.path()).unwrap();
+fn empty_run_has_a_report() {
+    let dir = tempfile::tempdir().unwrap();
+    history::write(&dir.path().join(HISTORY), &[]).unwrap();
+    let report = write(dir.path()).unwrap();
     assert!(report.valid && report.points.is_empty());
 }

@@ -1,38 +1,38 @@
-//! Bytes on disk that are not what was written.
+//! Disk corruption scenarios: torn writes and bit flips.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-use super::{SERVED, Scene, stops_saying};
+use super::{RECOVERY_TIMEOUT, Setup, expect_failure};
 use crate::cluster::Cluster;
 use crate::disk::PowerLoss;
 use crate::{admin, wait};
 
-/// Power cuts until one has torn a batch.
+/// Maximum number of power cuts to get a torn batch.
 const CUTS_MAX: u32 = 20;
 /// Syncs this slow leave batches unsynced for most of the time.
 const SYNC_SLOW: Duration = Duration::from_millis(30);
-/// What a batch in the log begins with.
+/// The magic number at the start of a log batch.
 const BATCH_MAGIC: &[u8] = b"QRBa";
-/// From there to bytes covered by nothing but the batch's checksum.
+/// An offset into a batch at which only the batch's checksum protects the bytes.
 const INTO_BATCH: usize = 40;
-/// The folders of log and snapshots on a node's disk.
+/// The log and snapshot directories on a node's disk.
 const LOG: &str = "data/log";
 const SNAPSHOTS: &str = "data/snapshots";
-/// Every so many bytes of the snapshots one bit flips: no chunk stays whole.
+/// One bit is flipped per this many snapshot bytes, so that every chunk is corrupted.
 const FLIP_EVERY: usize = 64;
 
-/// Power cuts at a follower under load until one tore the batch being written. Every start must succeed.
-pub(super) async fn torn_tail(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
-    let node = scene.follower(cluster);
+/// Cuts a loaded follower's power until the batch being written is torn. Every restart must succeed.
+pub(super) async fn torn_tail(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
+    let node = setup.follower(cluster);
     cluster.disk(node)?.fault(|faults| faults.sync_min = SYNC_SLOW);
     for _ in 0..CUTS_MAX {
-        scene.running.acknowledges(20, SERVED).await?;
+        setup.running.await_writes(20, RECOVERY_TIMEOUT).await?;
         cluster.crash(&[node], Some(PowerLoss::Torn))?;
         cluster.restart(node).await?;
-        if cluster.log_text(node)?.contains("cutting a torn batch") {
+        if cluster.log_text(node)?.contains("truncating a torn batch") {
             cluster.disk(node)?.fault(|faults| faults.sync_min = Duration::ZERO);
             return Ok(());
         }
@@ -41,8 +41,8 @@ pub(super) async fn torn_tail(cluster: &mut Cluster, scene: &Scene) -> anyhow::R
 }
 
 /// A bit flips in the middle of a follower's log while it is down.
-pub(super) async fn log_flip(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
-    let node = scene.follower(cluster);
+pub(super) async fn log_flip(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
+    let node = setup.follower(cluster);
     cluster.kill(node)?;
     let disk = cluster.disk(node)?;
     let (path, batches) = fullest_segment(cluster, node)?;
@@ -51,8 +51,8 @@ pub(super) async fn log_flip(cluster: &mut Cluster, scene: &Scene) -> anyhow::Re
     disk.flip(&path, at, 1)?;
     let name = path.file_name().context("a file has a name")?.to_string_lossy().into_owned();
     cluster.start(node)?;
-    stops_saying(cluster, node, &[&name, "damaged at byte"]).await?;
-    scene.goes_on().await.context("without the damaged node")?;
+    expect_failure(cluster, node, &[&name, "damaged at byte"]).await?;
+    setup.await_writes().await.context("without the damaged node")?;
     cluster.disk(node)?.flip(&path, at, 1)?;
     cluster.restart(node).await
 }
@@ -69,26 +69,26 @@ fn fullest_segment(cluster: &Cluster, node: u64) -> anyhow::Result<(PathBuf, Vec
     found.into_iter().max_by_key(|(_, batches)| batches.len()).context("there is no log")
 }
 
-/// Bits flip all over a follower's snapshots while it is down, and its log alone is not enough. It says so, serves nothing of it, and has a sound
-/// replica again in the end, without anybody's help.
-pub(super) async fn snapshot_flip(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
-    let node = scene.follower(cluster);
+/// Flips bits throughout a stopped follower's snapshots after its log was purged. The follower must report
+/// the corruption, serve none of it, and repair its replica automatically.
+pub(super) async fn snapshot_flip(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
+    let node = setup.follower(cluster);
     let at = cluster.http(node)?;
-    let purged = wait::until("the log begins behind a snapshot", SERVED, async || {
-        let replica = admin::replica(at, scene.group).await.ok()?;
+    let purged = wait::until("the log is purged up to a snapshot", RECOVERY_TIMEOUT, async || {
+        let replica = admin::replica(at, setup.group).await.ok()?;
         replica.log_first.filter(|first| *first > 1).and(replica.snapshot)
     });
     purged.await?;
     cluster.kill(node)?;
     flip_slabs(cluster, node)?;
     cluster.start(node)?;
-    let said = wait::until("the damage is named", SERVED, async || {
+    let reported = wait::until("the corruption is logged", RECOVERY_TIMEOUT, async || {
         let log = cluster.log_text(node).ok()?.to_lowercase();
         (log.contains("snapshot") && (log.contains("damaged") || log.contains("corrupt"))).then_some(())
     });
-    said.await?;
+    reported.await?;
     cluster.ready().await?;
-    admin::converged(cluster, scene.group, &cluster.ids()).await.context("the snapshot is repaired")
+    admin::converged(cluster, setup.group, &cluster.ids()).await.context("the snapshot is repaired")
 }
 
 /// Flips bits in the files that hold the database's leaves.

@@ -1,10 +1,10 @@
-//! Disks that fail, refuse or dawdle.
+//! Scenarios with failing, read-only and slow disks.
 
 use std::time::Duration;
 
 use anyhow::Context;
 
-use super::{Scene, stops_saying};
+use super::{Setup, expect_failure};
 use crate::cluster::Cluster;
 use crate::disk::{Call, Failing, Faults, PowerLoss};
 
@@ -14,56 +14,56 @@ const LOG: &str = "data/log/";
 const SLOW: Duration = Duration::from_secs(2);
 
 /// Every sync of the leader's log fails.
-pub(super) async fn sync(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
+pub(super) async fn sync(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let failing = Failing { call: Call::Sync, path: LOG, after: 0, times: None };
-    stops(cluster, scene, |faults| faults.failing = Some(failing), "os error 5").await
+    leader_stops(cluster, setup, |faults| faults.failing = Some(failing), "os error 5").await
 }
 
-/// One sync of the leader's log fails. The leader is started again while its disk still shows what that sync was
-/// to write, and says that every later one is good; then power is lost, and that with it unless it was written
-/// again.
-pub(super) async fn sync_once(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
+/// One sync of the leader's log fails. The leader restarts while its disk still returns the data of that sync
+/// and reports later syncs as successful. Then power is lost, and with it that data unless it was rewritten.
+pub(super) async fn sync_once(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let failing = Failing { call: Call::Sync, path: LOG, after: 0, times: Some(1) };
-    cluster.disk(scene.leader)?.fault(|faults| faults.failing = Some(failing));
-    stops_saying(cluster, scene.leader, &["os error 5"]).await?;
-    cluster.restart(scene.leader).await?;
-    scene.goes_on().await.context("with the leader back")?;
-    let everyone = cluster.ids();
-    cluster.crash(&everyone, Some(PowerLoss::Dropped))?;
-    everyone.iter().try_for_each(|&id| cluster.start(id))?;
+    cluster.disk(setup.leader)?.fault(|faults| faults.failing = Some(failing));
+    expect_failure(cluster, setup.leader, &["os error 5"]).await?;
+    cluster.restart(setup.leader).await?;
+    setup.await_writes().await.context("with the leader back")?;
+    let all_ids = cluster.ids();
+    cluster.crash(&all_ids, Some(PowerLoss::Dropped))?;
+    all_ids.iter().try_for_each(|&id| cluster.start(id))?;
     cluster.ready().await
 }
 
 /// One write of the leader's log fails.
-pub(super) async fn write(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
+pub(super) async fn write(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let failing = Failing { call: Call::Write, path: LOG, after: 3, times: Some(1) };
-    stops(cluster, scene, |faults| faults.failing = Some(failing), "os error 5").await
+    leader_stops(cluster, setup, |faults| faults.failing = Some(failing), "os error 5").await
 }
 
-/// Nothing can be changed on the leader's disk any more.
-pub(super) async fn read_only(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
-    stops(cluster, scene, |faults| faults.read_only = true, "os error 30").await
+/// The leader's disk becomes read-only.
+pub(super) async fn read_only(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
+    leader_stops(cluster, setup, |faults| faults.read_only = true, "os error 30").await
 }
 
-/// The leader stops because of the fault, the others go on; it comes back after a power cut that ends the fault.
-async fn stops(
+/// Checks that the fault stops the leader while the others continue, then clears it with a power cut and
+/// restarts the leader.
+async fn leader_stops(
     cluster: &mut Cluster,
-    scene: &Scene,
+    setup: &Setup,
     fault: impl FnOnce(&mut Faults),
-    why: &str,
+    expected: &str,
 ) -> anyhow::Result<()> {
-    cluster.disk(scene.leader)?.fault(fault);
-    stops_saying(cluster, scene.leader, &[why]).await?;
-    scene.goes_on().await.context("without the leader")?;
-    cluster.disk(scene.leader)?.fault(|faults| *faults = Faults::default());
-    cluster.lose_power(scene.leader, PowerLoss::Dropped)?;
-    cluster.restart(scene.leader).await
+    cluster.disk(setup.leader)?.fault(fault);
+    expect_failure(cluster, setup.leader, &[expected]).await?;
+    setup.await_writes().await.context("without the leader")?;
+    cluster.disk(setup.leader)?.fault(|faults| *faults = Faults::default());
+    cluster.lose_power(setup.leader, PowerLoss::Dropped)?;
+    cluster.restart(setup.leader).await
 }
 
 /// The leader's syncs are slow for a while.
-pub(super) async fn slow_sync(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
-    cluster.disk(scene.leader)?.fault(|faults| faults.sync_min = SLOW);
-    scene.goes_on().await.context("while the leader's disk is slow")?;
-    cluster.disk(scene.leader)?.fault(|faults| faults.sync_min = Duration::ZERO);
+pub(super) async fn slow_sync(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
+    cluster.disk(setup.leader)?.fault(|faults| faults.sync_min = SLOW);
+    setup.await_writes().await.context("while the leader's disk is slow")?;
+    cluster.disk(setup.leader)?.fault(|faults| faults.sync_min = Duration::ZERO);
     Ok(())
 }

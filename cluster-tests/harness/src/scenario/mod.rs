@@ -1,5 +1,5 @@
-//! Single faults of one disk or all, each with what must come of it. 16 clients write throughout, and in the end
-//! their history is judged and the replicas compared.
+//! Disk fault scenarios: one fault on one or all disks, each with an expected outcome. 16 clients write
+//! throughout; at the end their history is checked and the replicas are compared.
 
 mod damage;
 mod failing;
@@ -12,10 +12,10 @@ use anyhow::{Context, ensure};
 
 use crate::admin;
 use crate::cluster::{Cluster, Options, Storage, with_cluster};
-use crate::workload::{Running, Workload};
+use crate::workload::{RunningWorkload, Workload};
 
-/// Within this, writes must go on after a fault or its end.
-const SERVED: Duration = Duration::from_secs(20);
+/// Writes must resume within this time after a fault starts or ends.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Writes acknowledged before a fault, and after it.
 const WRITES: u64 = 100;
 /// Bytes of each value: a batch spans several sectors, so that it can be torn.
@@ -25,33 +25,34 @@ const SNAPSHOT_LOG: u64 = 64 << 20;
 const SNAPSHOT_LOG_SMALL: u64 = 128 << 10;
 /// Bytes of a log segment.
 const LOG_SEGMENT: u64 = 1 << 20;
-/// A key whose group is looked at.
+/// A key that identifies the group under test.
 const PROBE: &str = "probe";
 
-/// A fault and what must come of it.
+/// A disk fault and its expected outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
-    /// Every sync of the leader's log fails: it stops and says why, the others go on.
+    /// Every sync of the leader's log fails: it logs the error and stops, and the others continue.
     FailedSync,
-    /// One sync of the leader's log fails and the next would succeed: it stops all the same.
+    /// One sync of the leader's log fails: it stops even though the next would succeed.
     SyncOnceFailed,
-    /// A write of the leader's log fails: it stops and says why, the others go on.
+    /// A write to the leader's log fails: it logs the error and stops, and the others continue.
     FailedWrite,
-    /// The leader's disk becomes read-only: it stops and says why, the others go on.
+    /// The leader's disk becomes read-only: it logs the error and stops, and the others continue.
     ReadOnly,
-    /// Each sync of the leader takes 2 s: no wrong answers, and writes go on.
+    /// Each of the leader's syncs takes 2 s: results stay correct and writes continue.
     SlowSync,
-    /// Power is lost right after a node has shown a vote: it remembers it.
+    /// Power is lost right after a node reports a vote: the vote survives.
     VoteKept,
-    /// Power is lost in the middle of a batch: it is cut off at the next start.
+    /// Power is lost in the middle of a batch: the batch is truncated at the next start.
     TornTail,
-    /// A bit in the middle of a log flips: the start is refused, naming file and byte.
+    /// A bit flips in the middle of a log: the node refuses to start and reports the file and offset.
     LogFlip,
-    /// A bit of a snapshot flips: it is named, and repaired from the other nodes.
+    /// Bits flip in a snapshot: the node reports it and repairs it from other nodes.
     SnapshotFlip,
-    /// One disk is full: the others go on, and the node with them once there is room.
+    /// One disk is full: the others continue, and the node catches up once space is freed.
     FullOne,
-    /// All disks are full: writes are refused with `disk-full`, reads go on, and writes too once there is room.
+    /// All disks are full: writes fail with `disk-full`, reads continue, and writes resume once space is
+    /// freed.
     FullAll,
 }
 
@@ -68,51 +69,51 @@ impl Scenario {
         let workload = Workload { value_bytes: VALUE_BYTES, seed, ..Workload::default() };
         let keys = workload.keys;
         with_cluster(3, options, async |cluster| {
-            // Also founds nothing new: the probe's group is known and its key written before the fault.
+            // This also writes the probe key, so that it exists before the fault.
             let group = admin::group_of(cluster, PROBE).await?;
             let leader = admin::leader(cluster, group).await?;
-            let scene = Scene { group, leader, running: workload.start(cluster.endpoints()) };
-            scene.goes_on().await.context("before the fault")?;
-            self.play(cluster, &scene).await?;
-            scene.goes_on().await.context("after the fault")?;
-            scene.running.judge(cluster, keys).await?;
+            let setup = Setup { group, leader, running: workload.start(cluster.endpoints()) };
+            setup.await_writes().await.context("before the fault")?;
+            self.inject(cluster, &setup).await?;
+            setup.await_writes().await.context("after the fault")?;
+            setup.running.stop_and_check(cluster, keys).await?;
             admin::all_converged(cluster, &cluster.ids()).await
         })
         .await
         .with_context(|| format!("{self:?}, seed {seed}"))
     }
 
-    async fn play(self, cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
+    async fn inject(self, cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
         match self {
-            Self::FailedSync => failing::sync(cluster, scene).await,
-            Self::SyncOnceFailed => failing::sync_once(cluster, scene).await,
-            Self::FailedWrite => failing::write(cluster, scene).await,
-            Self::ReadOnly => failing::read_only(cluster, scene).await,
-            Self::SlowSync => failing::slow_sync(cluster, scene).await,
-            Self::VoteKept => votes::kept(cluster, scene).await,
-            Self::TornTail => damage::torn_tail(cluster, scene).await,
-            Self::LogFlip => damage::log_flip(cluster, scene).await,
-            Self::SnapshotFlip => damage::snapshot_flip(cluster, scene).await,
-            Self::FullOne => disk_full::one(cluster, scene).await,
+            Self::FailedSync => failing::sync(cluster, setup).await,
+            Self::SyncOnceFailed => failing::sync_once(cluster, setup).await,
+            Self::FailedWrite => failing::write(cluster, setup).await,
+            Self::ReadOnly => failing::read_only(cluster, setup).await,
+            Self::SlowSync => failing::slow_sync(cluster, setup).await,
+            Self::VoteKept => votes::survive_power_loss(cluster, setup).await,
+            Self::TornTail => damage::torn_tail(cluster, setup).await,
+            Self::LogFlip => damage::log_flip(cluster, setup).await,
+            Self::SnapshotFlip => damage::snapshot_flip(cluster, setup).await,
+            Self::FullOne => disk_full::one(cluster, setup).await,
             Self::FullAll => disk_full::all(cluster).await,
         }
     }
 }
 
-/// Who is on the stage when the fault comes.
-struct Scene {
+/// The state of the cluster when the fault is injected.
+struct Setup {
     /// The data group.
     group: u64,
     /// Its leader, before the fault.
     leader: u64,
     /// The clients.
-    running: Running,
+    running: RunningWorkload,
 }
 
-impl Scene {
+impl Setup {
     /// Waits until more writes were acknowledged.
-    async fn goes_on(&self) -> anyhow::Result<()> {
-        self.running.acknowledges(WRITES, SERVED).await?;
+    async fn await_writes(&self) -> anyhow::Result<()> {
+        self.running.await_writes(WRITES, RECOVERY_TIMEOUT).await?;
         Ok(())
     }
 
@@ -122,12 +123,12 @@ impl Scene {
     }
 }
 
-/// Waits until a node has stopped by itself, and makes sure that it failed and says `why`.
-async fn stops_saying(cluster: &mut Cluster, id: u64, why: &[&str]) -> anyhow::Result<()> {
+/// Waits until a node exits on its own, and checks that it failed and logged every fragment in `expected`.
+async fn expect_failure(cluster: &mut Cluster, id: u64, expected: &[&str]) -> anyhow::Result<()> {
     let (status, log) = cluster.exited(id).await.with_context(|| format!("node {id} stops"))?;
-    ensure!(!status.success(), "node {id} ended with {status}");
-    for part in why {
-        ensure!(log.contains(part), "node {id} does not say {part:?}");
+    ensure!(!status.success(), "node {id} exited with {status}");
+    for fragment in expected {
+        ensure!(log.contains(fragment), "node {id} did not log {fragment:?}");
     }
     Ok(())
 }

@@ -1,33 +1,33 @@
-//! A vote that was shown is on disk.
+//! The vote durability scenario: a vote that a node has reported must be on disk.
 
 use std::time::Duration;
 
-use super::{SERVED, Scene};
+use super::{RECOVERY_TIMEOUT, Setup};
 use crate::cluster::Cluster;
 use crate::crash::votes::Votes;
 use crate::disk::PowerLoss;
 use crate::{admin, wait};
 
-/// How long a sync takes: a vote shown before its sync is lost with near certainty.
+/// The sync latency, long enough that a vote reported before its sync would almost certainly be lost.
 const SYNC_SLOW: Duration = Duration::from_millis(150);
-/// How often it is tried.
+/// The number of repetitions.
 const TIMES: u32 = 2;
 
-/// The leader dies; as soon as one of the others shows a new term, both lose power. What they showed must still
-/// be there when they are back.
-pub(super) async fn kept(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result<()> {
+/// Kills the leader and, as soon as another node reports a new term, cuts the power to the other two. Their
+/// reported votes must survive the restart.
+pub(super) async fn survive_power_loss(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let mut votes = Votes::default();
     for _ in 0..TIMES {
-        scene.goes_on().await?;
-        let leader = admin::leader(cluster, scene.group).await?;
-        look(cluster, scene.group, &mut votes).await;
+        setup.await_writes().await?;
+        let leader = admin::leader(cluster, setup.group).await?;
+        poll_votes(cluster, setup.group, &mut votes).await;
         let before = votes.highest_term();
         for id in cluster.ids() {
             cluster.disk(id)?.fault(|faults| faults.sync_min = SYNC_SLOW);
         }
         cluster.crash(&[leader], None)?;
-        wait::until("a vote in a new term", SERVED, async || {
-            look(cluster, scene.group, &mut votes).await;
+        wait::until("a vote in a new term", RECOVERY_TIMEOUT, async || {
+            poll_votes(cluster, setup.group, &mut votes).await;
             (votes.highest_term() > before).then_some(())
         })
         .await?;
@@ -37,8 +37,8 @@ pub(super) async fn kept(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result
             cluster.disk(id)?.fault(|faults| faults.sync_min = Duration::ZERO);
             cluster.start(id)?;
         }
-        wait::until("every node shows its vote", SERVED, async || {
-            (look(cluster, scene.group, &mut votes).await == cluster.ids().len()).then_some(())
+        wait::until("every node reports its vote", RECOVERY_TIMEOUT, async || {
+            (poll_votes(cluster, setup.group, &mut votes).await == cluster.ids().len()).then_some(())
         })
         .await?;
         votes.verdict()?;
@@ -47,12 +47,12 @@ pub(super) async fn kept(cluster: &mut Cluster, scene: &Scene) -> anyhow::Result
     Ok(())
 }
 
-/// Takes in what every running node shows of the group; how many did.
-async fn look(cluster: &Cluster, group: u64, votes: &mut Votes) -> usize {
+/// Records every running node's vote for the group. Returns how many nodes responded.
+async fn poll_votes(cluster: &Cluster, group: u64, votes: &mut Votes) -> usize {
     let mut shown = 0;
     for (id, node) in cluster.endpoints() {
         if let Ok(view) = admin::vote(node, group).await {
-            votes.saw(id, &view.summary);
+            votes.observe(id, &view.summary);
             shown += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! One client of a workload: chooses an operation, carries it out, remembers.
+//! One workload client: picks an operation, executes it, and records it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,36 +7,36 @@ use std::time::Duration;
 use super::Workload;
 use rand::seq::IndexedRandom;
 
-use super::random::Draw;
+use super::random::Sampler;
 use super::kind::Mix;
 use super::script::{self, Script, Step};
 use super::shared::{Caller, Node, Shared};
 use quorate_checker::history::{Input, Operation, Outcome};
 
-/// Longest pause of a client after an operation that failed: keeps a node that refuses from being flooded.
+/// Maximum pause after a failed operation, so that a node that rejects requests is not flooded.
 const BACK_OFF_MS_MAX: u64 = 20;
 
 /// One client.
 pub(super) struct Actor {
     caller: Caller,
-    draw: Draw,
+    sampler: Sampler,
     mix: Mix,
     /// One for each kind in the mix, in its order.
     scripts: Vec<Box<dyn Script>>,
-    /// Whether it asks one node only.
+    /// Whether it always uses the same node.
     pinned: bool,
-    /// Whether it acts only when something has arrived to be done.
+    /// Whether it runs open loop, acting only when work arrives.
     on_arrival: bool,
     shared: Arc<Shared>,
     history: Vec<Operation>,
 }
 
 impl Actor {
-    /// Client number `client`, whose first life is `process`.
+    /// Creates client number `client`, starting as logical process `process`.
     pub(super) fn new(client: u64, process: u64, workload: &Workload, shared: &Arc<Shared>) -> Self {
         Self {
             caller: Caller::new(client, process, shared.protocol),
-            draw: Draw::new(client, workload),
+            sampler: Sampler::new(client, workload),
             mix: workload.mix.clone(),
             scripts: workload.mix.kinds().map(|kind| script::of(kind, shared)).collect(),
             pinned: client < workload.pinned,
@@ -46,7 +46,7 @@ impl Actor {
         }
     }
 
-    /// Acts until told to stop: what it did.
+    /// Runs until stopped and returns the client's history.
     pub(super) async fn run(mut self) -> Vec<Operation> {
         while !self.shared.stopped() {
             if self.on_arrival {
@@ -60,22 +60,22 @@ impl Actor {
 
     async fn act(&mut self) {
         let Some(node) = self.pick_node() else { return self.back_off().await };
-        self.draw.now_ns = self.shared.now_ns();
-        let place = self.mix.draw(&mut self.draw.random);
-        let step = self.scripts[place].next(&mut self.draw);
+        self.sampler.now_ns = self.shared.now_ns();
+        let index = self.mix.sample(&mut self.sampler.random);
+        let step = self.scripts[index].next(&mut self.sampler);
         let done = match step {
             Step::One(key, input) => vec![self.caller.one(&self.shared, node, key, input).await],
             Step::Batch(list) => self.caller.batch(&self.shared, node, list).await,
             Step::Wait(pause) => return tokio::time::sleep(pause).await,
         };
         for operation in &done {
-            self.scripts[place].learn(operation);
+            self.scripts[index].learn(operation);
             self.count(operation);
         }
         self.caller.learn(&self.shared, &done);
-        let troubled = done.iter().any(|op| op.outcome != Outcome::Ok);
+        let failed = done.iter().any(|op| op.outcome != Outcome::Ok);
         self.history.extend(done);
-        if troubled {
+        if failed {
             self.back_off().await;
         }
     }
@@ -86,18 +86,19 @@ impl Actor {
         }
     }
 
-    /// A node, of a pinned client always the same while the nodes are; `None`: there is none at the moment.
+    /// A random node, or always the same one for a pinned client while the node list is unchanged. `None` if
+    /// there are no nodes.
     fn pick_node(&mut self) -> Option<Node> {
         let endpoints = self.shared.endpoints.borrow();
         if self.pinned {
-            let place = self.caller.client.checked_rem(endpoints.len() as u64)?;
-            return endpoints.get(place as usize).copied();
+            let index = self.caller.client.checked_rem(endpoints.len() as u64)?;
+            return endpoints.get(index as usize).copied();
         }
-        endpoints.choose(&mut self.draw.random).copied()
+        endpoints.choose(&mut self.sampler.random).copied()
     }
 
     async fn back_off(&mut self) {
-        let pause = 1 + self.draw.below(BACK_OFF_MS_MAX);
+        let pause = 1 + self.sampler.below(BACK_OFF_MS_MAX);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }

@@ -1,8 +1,8 @@
-//! All clients of a run: each acts again as soon as it was answered, or as work arrives at a rate.
+//! Runs all clients of a workload, either closed loop or open loop at a fixed arrival rate.
 //!
-//! With a rate the load does not wait for the answers: while the cluster is slow, more clients are hired, up to a
-//! bound, and what finds no client any more waits, up to a bound. So a cluster that stands still meets what it would
-//! meet in service.
+//! In open loop, the load does not wait for responses. While the cluster is slow, more clients are started
+//! and then arrivals are queued, each up to a limit. A stalled cluster thus faces the load it would face in
+//! production.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +18,17 @@ use super::actor::Actor;
 use super::shared::Shared;
 use quorate_checker::history::Operation;
 
-/// Most clients that are hired: of hundreds at once on few keys no search says what order they came in.
+/// Maximum number of clients. With hundreds of concurrent clients on few keys, the linearizability search
+/// cannot finish.
 const CLIENTS_MAX: u64 = 32;
-/// Most that waits for a client; what arrives beyond that is turned away.
+/// Maximum number of queued arrivals. Further ones are dropped.
 const ARRIVALS_MAX: usize = 1000;
-/// Longest sleep between two arrivals, so that the end of the run is not overslept.
+/// Maximum sleep between arrivals, so that the end of the run is noticed promptly.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
-/// Keeps the times of arrival apart from the clients' choices.
+/// Makes the arrival times independent of the clients' choices.
 const ARRIVALS_SEED: u64 = 0xA11A_1A11;
 
-/// Runs the clients until told to stop: all they did.
+/// Runs the clients until stopped and returns their combined history.
 pub(super) async fn run(workload: Workload, shared: Arc<Shared>) -> anyhow::Result<Vec<Operation>> {
     let mut clients = JoinSet::new();
     for id in 0..workload.clients {
@@ -44,10 +45,10 @@ pub(super) async fn run(workload: Workload, shared: Arc<Shared>) -> anyhow::Resu
     Ok(history)
 }
 
-/// Lets work arrive at random times, so many a second, until the end of the run (a Poisson process).
+/// Generates arrivals as a Poisson process with `rate` per second, until the run ends.
 async fn arrive(rate: f64, workload: &Workload, shared: &Arc<Shared>, clients: &mut JoinSet<Vec<Operation>>) {
     let mut random = StdRng::seed_from_u64(workload.seed ^ ARRIVALS_SEED);
-    let mut hired = workload.clients;
+    let mut client_count = workload.clients;
     let mut next = Instant::now();
     while !shared.stopped() {
         let now = Instant::now();
@@ -55,21 +56,21 @@ async fn arrive(rate: f64, workload: &Workload, shared: &Arc<Shared>, clients: &
             if shared.arrivals.available_permits() < ARRIVALS_MAX {
                 shared.arrivals.add_permits(1);
             }
-            next += gap(rate, &mut random);
+            next += interarrival_time(rate, &mut random);
         }
         sleep(next.saturating_duration_since(now).min(SLEEP_MAX)).await;
-        // What has not been taken by now found every client busy.
+        // Arrivals still queued at this point found every client busy.
         let waiting = shared.arrivals.available_permits() as u64;
-        for _ in 0..waiting.min(CLIENTS_MAX.saturating_sub(hired)) {
+        for _ in 0..waiting.min(CLIENTS_MAX.saturating_sub(client_count)) {
             let process = shared.new_process();
-            clients.spawn(Actor::new(hired, process, workload, shared).run());
-            hired += 1;
+            clients.spawn(Actor::new(client_count, process, workload, shared).run());
+            client_count += 1;
         }
     }
 }
 
 /// The time between two arrivals.
-fn gap(rate: f64, random: &mut StdRng) -> Duration {
+fn interarrival_time(rate: f64, random: &mut StdRng) -> Duration {
     Duration::from_secs_f64(-(1.0 - random.random::<f64>()).ln() / rate)
 }
 
@@ -80,7 +81,7 @@ mod tests {
     #[test]
     fn arrivals_keep_to_their_rate() {
         let mut random = StdRng::seed_from_u64(1);
-        let took: Duration = (0..20_000).map(|_| gap(400.0, &mut random)).sum();
+        let took: Duration = (0..20_000).map(|_| interarrival_time(400.0, &mut random)).sum();
         assert!((48.5..51.5).contains(&took.as_secs_f64()), "20,000 arrivals at 400 a second in {took:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! The last look at every key, once nobody writes any more: what was acknowledged must be there, at every node.
+//! The final read of every key after all writes have stopped. Every acknowledged write must be visible at
+//! every node.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,10 @@ use crate::client::OPERATION_TIMEOUT;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use crate::wait;
 
-/// Keys read at once: their values may be huge.
-const READ_AT_ONCE: usize = 32;
+/// Keys per batch. Limited because values may be huge.
+const BATCH_KEYS: usize = 32;
 
-/// Reads all keys at one node; every read must be answered by now.
+/// Reads all keys at one node. Every read must eventually succeed.
 pub(super) async fn read_all(
     shared: &Shared,
     node: Node,
@@ -22,16 +23,16 @@ pub(super) async fn read_all(
     let mut caller = Caller::new(process, process, shared.protocol);
     let keys: Vec<&String> = keys.iter().collect();
     let mut history = Vec::with_capacity(keys.len());
-    for some in keys.chunks(READ_AT_ONCE) {
+    for chunk in keys.chunks(BATCH_KEYS) {
         let reads: Vec<_> =
-            some.iter().map(|key| ((*key).clone(), Input::Get(Consistency::Linearizable))).collect();
-        let mut refused = None;
-        let read = wait::until("last reads are answered", OPERATION_TIMEOUT * 3, async || {
+            chunk.iter().map(|key| ((*key).clone(), Input::Get(Consistency::Linearizable))).collect();
+        let mut failed = None;
+        let read = wait::until("the final reads succeed", OPERATION_TIMEOUT * 3, async || {
             let done = caller.batch(shared, node, reads.clone()).await;
-            refused = done.iter().find(|op| op.outcome != Outcome::Ok).cloned();
-            refused.is_none().then_some(done)
+            failed = done.iter().find(|op| op.outcome != Outcome::Ok).cloned();
+            failed.is_none().then_some(done)
         });
-        let read = read.await.with_context(|| format!("node {}: {refused:?}", node.0));
+        let read = read.await.with_context(|| format!("node {}: {failed:?}", node.0));
         history.extend(read?);
     }
     Ok(history)

@@ -1,4 +1,4 @@
-//! The kinds of work clients can do, by name, and mixes of them.
+//! The workload kinds, their names, and weighted mixes of them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,32 +8,32 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use serde::Serialize;
 
-/// One kind of work.
+/// A kind of workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Reads, sets, deletes and compare-and-sets on keys that everybody shares.
+    /// Reads, sets, deletes and compare-and-sets on keys shared by all clients.
     Register,
     /// Chains of compare-and-sets by version on a few hot keys.
     Cas,
-    /// Numbers added to and taken from; each answer tells the sum.
+    /// Increments and decrements. Each response reports the new value.
     Counter,
     /// Unique elements added once each, one key for each element.
     Set,
     /// Unique elements appended to lists.
     Append,
-    /// Short times to live: read around the deadline, prolonged, made permanent, replaced.
+    /// Short TTLs: keys are read around their deadline, extended, made persistent and overwritten.
     Ttl,
-    /// Locks with a time to live: taken if absent, renewed and given up by version.
+    /// Locks with a TTL: acquired if absent, and renewed and released by version.
     Lease,
-    /// Several keys in one request, each operation judged alone.
+    /// Several keys in one request, with each operation checked separately.
     Batch,
-    /// All clients at once, then none: huge values next to small ones.
+    /// Synchronised bursts from all clients, mixing huge and small values.
     Bursts,
 }
 
 impl Kind {
-    /// What the names of its keys begin with.
+    /// The prefix of this kind's keys.
     pub fn prefix(self) -> &'static str {
         match self {
             Self::Register => "key",
@@ -48,7 +48,7 @@ impl Kind {
         }
     }
 
-    /// The kind that uses a key of this name, by the part before the first `-`.
+    /// The kind that a key belongs to, by its prefix before the first `-`.
     pub fn of(key: &str) -> Option<Self> {
         let prefix = key.split('-').next()?;
         Self::value_variants().iter().copied().find(|kind| kind.prefix() == prefix)
@@ -61,21 +61,21 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Why a text names no mix.
+/// An error from parsing a workload mix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MixError {
     /// No such kind.
     #[error("no such workload: {0:?}")]
     Unknown(String),
-    /// A weight that is no whole number above 0.
-    #[error("a weight is a whole number above 0, not {0:?}")]
+    /// A weight is not a positive integer.
+    #[error("invalid weight in {0:?}: expected a positive integer")]
     Weight(String),
-    /// A kind twice.
-    #[error("{0} twice")]
-    Twice(Kind),
+    /// A kind is listed twice.
+    #[error("workload {0} is listed twice")]
+    Duplicate(Kind),
 }
 
-/// Kinds of work, each with its weight: how often it is chosen against the others. Never empty.
+/// Workload kinds with their relative weights. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mix(Vec<(Kind, u32)>);
 
@@ -85,25 +85,25 @@ impl Mix {
         Self(Kind::value_variants().iter().map(|kind| (*kind, 1)).collect())
     }
 
-    /// What is left of it with these kinds alone; registers when that is nothing.
-    pub(super) fn only(self, wanted: impl Fn(Kind) -> bool) -> Self {
-        let kinds: Vec<_> = self.0.into_iter().filter(|(kind, _)| wanted(*kind)).collect();
+    /// Keeps only the kinds that match. Falls back to registers if none does.
+    pub(super) fn only(self, predicate: impl Fn(Kind) -> bool) -> Self {
+        let kinds: Vec<_> = self.0.into_iter().filter(|(kind, _)| predicate(*kind)).collect();
         if kinds.is_empty() { Self::default() } else { Self(kinds) }
     }
 
-    /// The kinds in it.
+    /// The kinds in the mix.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> {
         self.0.iter().map(|(kind, _)| *kind)
     }
 
-    /// The place in the mix of a kind drawn by weight.
-    pub(super) fn draw(&self, random: &mut StdRng) -> usize {
-        let whole: u32 = self.0.iter().map(|(_, weight)| weight).sum();
-        let mut left = random.random_range(0..whole.max(1));
-        for (place, (_, weight)) in self.0.iter().enumerate() {
+    /// Samples a kind by weight and returns its index in the mix.
+    pub(super) fn sample(&self, random: &mut StdRng) -> usize {
+        let total: u32 = self.0.iter().map(|(_, weight)| weight).sum();
+        let mut left = random.random_range(0..total.max(1));
+        for (index, (_, weight)) in self.0.iter().enumerate() {
             match left.checked_sub(*weight) {
                 Some(rest) => left = rest,
-                None => return place,
+                None => return index,
             }
         }
         0
@@ -111,13 +111,13 @@ impl Mix {
 }
 
 impl Default for Mix {
-    /// Registers alone.
+    /// Only registers.
     fn default() -> Self {
         Self(vec![(Kind::Register, 1)])
     }
 }
 
-/// `register,ttl=3`: names with weights, 1 when left out; or `all`.
+/// Parses `all`, or names with optional weights (default 1), such as `register,ttl=3`.
 impl FromStr for Mix {
     type Err = MixError;
 
@@ -126,13 +126,13 @@ impl FromStr for Mix {
             return Ok(Self::all());
         }
         let mut kinds: Vec<(Kind, u32)> = Vec::new();
-        for part in text.split(',') {
-            let (name, weight) = part.split_once('=').unwrap_or((part, "1"));
+        for item in text.split(',') {
+            let (name, weight) = item.split_once('=').unwrap_or((item, "1"));
             let kind = Kind::from_str(name, false).map_err(|_| MixError::Unknown(name.to_owned()))?;
             let weight = weight.parse::<u16>().ok().filter(|weight| *weight > 0);
-            let weight = weight.ok_or_else(|| MixError::Weight(part.to_owned()))?;
+            let weight = weight.ok_or_else(|| MixError::Weight(item.to_owned()))?;
             if kinds.iter().any(|(known, _)| *known == kind) {
-                return Err(MixError::Twice(kind));
+                return Err(MixError::Duplicate(kind));
             }
             kinds.push((kind, weight.into()));
         }
@@ -142,12 +142,12 @@ impl FromStr for Mix {
 
 impl fmt::Display for Mix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts: Vec<String> = self
+        let items: Vec<String> = self
             .0
             .iter()
             .map(|(kind, weight)| if *weight == 1 { kind.to_string() } else { format!("{kind}={weight}") })
             .collect();
-        f.write_str(&parts.join(","))
+        f.write_str(&items.join(","))
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn mixes_are_written_as_they_are_read() {
+    fn mix_round_trips_through_text() {
         for text in ["register", "register,ttl=3", "set=2,append,lease"] {
             assert_eq!(text.parse::<Mix>().unwrap().to_string(), text);
         }
@@ -166,19 +166,19 @@ mod tests {
         assert_eq!("nothing".parse::<Mix>(), Err(MixError::Unknown("nothing".into())));
         assert_eq!("".parse::<Mix>(), Err(MixError::Unknown(String::new())));
         assert_eq!("ttl=0".parse::<Mix>(), Err(MixError::Weight("ttl=0".into())));
-        assert_eq!("ttl,ttl=2".parse::<Mix>(), Err(MixError::Twice(Kind::Ttl)));
+        assert_eq!("ttl,ttl=2".parse::<Mix>(), Err(MixError::Duplicate(Kind::Ttl)));
     }
 
     #[test]
-    fn kinds_are_drawn_by_weight() {
+    fn kinds_are_sampled_by_weight() {
         let mix: Mix = "register,ttl=3".parse().unwrap();
         let mut random = StdRng::seed_from_u64(1);
-        let drawn: usize = (0..4000).map(|_| mix.draw(&mut random)).sum();
-        assert!((2800..3200).contains(&drawn), "{drawn} of 4000");
+        let sampled: usize = (0..4000).map(|_| mix.sample(&mut random)).sum();
+        assert!((2800..3200).contains(&sampled), "{sampled} of 4000");
     }
 
     #[test]
-    fn every_kind_is_known_by_its_keys() {
+    fn kind_is_recognised_by_key_prefix() {
         for kind in Kind::value_variants() {
             assert_eq!(Kind::of(&format!("{}-3.1", kind.prefix())), Some(*kind));
         }

@@ -1,7 +1,8 @@
-//! Concurrent clients that write a history until told to stop.
+//! Workloads: concurrent clients that record a history until they are stopped.
 //!
-//! What they do is a mix of kinds ([`Kind`]), each a script of its own. Every choice comes from one seed, which is
-//! printed when the history is wrong; the interleaving is the machine's. Values are unique: client, then a counter.
+//! A workload is a mix of kinds ([`Kind`]), each with its own script. All choices derive from one seed, which
+//! is printed on failure; the interleaving is not deterministic. Values are unique: the client id followed by
+//! a counter.
 
 mod actor;
 mod clients;
@@ -35,27 +36,28 @@ use quorate_checker::history::Operation;
 use quorate_checker;
 use crate::wait;
 
-/// What clients do.
+/// The parameters of a workload.
 #[derive(Debug, Clone)]
 pub struct Workload {
     /// Number of clients.
     pub clients: u64,
-    /// How many of them ask one node only, each its own: they go on while others wait for a node that is cut off.
+    /// How many clients are pinned to a single node. They make progress while others are stuck on a
+    /// partitioned node.
     pub pinned: u64,
-    /// What they do, and how often each of it.
+    /// The weighted mix of operation kinds.
     pub mix: Mix,
-    /// What they speak.
+    /// The client protocol.
     pub protocol: Protocol,
-    /// Operations, or batches of them, that arrive in a second, whether or not earlier ones were answered. `None`:
-    /// each client goes on when it was answered.
+    /// The open-loop arrival rate, in operations (or batches) per second. `None` means closed loop: each
+    /// client waits for its previous response.
     pub rate: Option<f64>,
     /// Number of keys that registers share.
     pub keys: u64,
-    /// Number of the first of them. Workloads one after the other that differ in it share no key of any kind.
+    /// The number of the first register key. Workloads with different values share no key of any kind.
     pub first_key: u64,
-    /// Bytes each value is filled up to.
+    /// The size to which values are padded, in bytes.
     pub value_bytes: usize,
-    /// Where every choice comes from.
+    /// The random seed.
     pub seed: u64,
 }
 
@@ -70,71 +72,71 @@ impl Default for Workload {
             keys: 24,
             first_key: 0,
             value_bytes: 16,
-            seed: crate::seed::chosen(),
+            seed: crate::seed::from_env_or_random(),
         }
     }
 }
 
-/// A workload under way.
+/// A running workload.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningWorkload {
     shared: Arc<Shared>,
-    crew: JoinSet<anyhow::Result<Vec<Operation>>>,
+    clients: JoinSet<anyhow::Result<Vec<Operation>>>,
     seed: u64,
     first_key: u64,
 }
 
 impl Workload {
     /// Starts the clients against these nodes.
-    pub fn start(self, endpoints: Vec<(u64, SocketAddr)>) -> Running {
+    pub fn start(self, endpoints: Vec<(u64, SocketAddr)>) -> RunningWorkload {
         let shared = Arc::new(Shared::new(self.clients, self.protocol, endpoints));
         let (seed, first_key) = (self.seed, self.first_key);
-        let mut crew = JoinSet::new();
-        crew.spawn(clients::run(self, shared.clone()));
-        Running { shared, crew, seed, first_key }
+        let mut clients = JoinSet::new();
+        clients.spawn(clients::run(self, shared.clone()));
+        RunningWorkload { shared, clients, seed, first_key }
     }
 }
 
-impl Running {
+impl RunningWorkload {
     /// Waits until `count` more writes have been acknowledged, each within `pause_max` of the one before.
-    pub async fn acknowledges(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
+    pub async fn await_writes(&self, count: u64, pause_max: Duration) -> anyhow::Result<()> {
         wait::grows("another write is acknowledged", &self.shared.acknowledged, count, pause_max).await
     }
 
-    /// Has the clients use these nodes from now on; while there are none, they wait.
+    /// Switches the clients to these nodes. While the list is empty, they wait.
     pub fn use_nodes(&self, endpoints: Vec<(u64, SocketAddr)>) {
         self.shared.endpoints.send_replace(endpoints);
     }
 
-    /// What the clients speak.
+    /// The clients' protocol.
     pub fn protocol(&self) -> Protocol {
         self.shared.protocol
     }
 
-    /// What the times of the history count from.
+    /// The zero of the history's clock.
     pub fn epoch(&self) -> Instant {
         self.shared.epoch
     }
 
-    /// Stops the clients, reads every key once more at every running node, and judges the whole history. It is
-    /// kept in the cluster's folder.
-    pub async fn judge(self, cluster: &Cluster, keys: u64) -> anyhow::Result<Vec<Operation>> {
+    /// Stops the clients, reads every key once more at every running node, and checks the history. The
+    /// history is saved in the cluster's directory.
+    pub async fn stop_and_check(self, cluster: &Cluster, keys: u64) -> anyhow::Result<Vec<Operation>> {
         let seed = self.seed;
-        let nodes = cluster.speaking(self.shared.protocol);
+        let nodes = cluster.endpoints_for(self.shared.protocol);
         let history = self.finish(&nodes, keys).await?;
-        let file = cluster.folder().join("history.jsonl");
+        let file = cluster.dir().join("history.jsonl");
         history::write(&file, &history)?;
-        let judging = tokio::task::spawn_blocking(move || (quorate_checker::check(&history), history));
-        let (verdict, history) = judging.await?;
+        let checking = tokio::task::spawn_blocking(move || (quorate_checker::check(&history), history));
+        let (verdict, history) = checking.await?;
         ensure!(verdict.is_ok(), "seed {seed}, history {}: {verdict}", file.display());
         Ok(history)
     }
 
-    /// Stops the clients and reads every key once more at these nodes, the `keys` registers even if no client used
-    /// them: the whole history, by time.
+    /// Stops the clients and reads every key once more at these nodes, including the `keys` registers even if
+    /// unused. Returns the complete history, sorted by call time.
     pub async fn finish(mut self, nodes: &[(u64, SocketAddr)], keys: u64) -> anyhow::Result<Vec<Operation>> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let mut history = self.crew.join_next().await.context("the clients ended before")???;
+        let mut history = self.clients.join_next().await.context("the client task is missing")???;
         let registers = (self.first_key..self.first_key + keys).map(name);
         let used: BTreeSet<String> = registers.chain(history.iter().map(|op| op.key.clone())).collect();
         for node in nodes {

@@ -1,4 +1,4 @@
-//! What clients speak, and what of their work can be said in it.
+//! The client protocols, and which workloads each supports.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,38 +6,38 @@ use std::net::SocketAddr;
 use clap::ValueEnum;
 
 use super::kind::{Kind, Mix};
-use crate::client::{Client, Judged, Resp};
+use crate::client::{Client, OperationResult, RespClient};
 use quorate_checker::history::Input;
 
-/// What clients speak.
+/// The protocol that clients use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Protocol {
     /// The HTTP API.
     #[default]
     Http,
-    /// The Redis protocol at the port where any node serves any key.
+    /// The Redis protocol on the standalone port, where any node serves any key.
     Resp,
-    /// The same at the port that sends clients to the leader.
+    /// The Redis protocol on the cluster port, which redirects clients to the leader.
     RespCluster,
 }
 
 impl Protocol {
-    /// Whether work of this kind can be done: the Redis protocol tells no versions, by which locks are renewed, and no
-    /// group time, by which deadlines are judged.
-    pub fn can(self, kind: Kind) -> bool {
+    /// Whether this protocol supports a workload kind. The Redis protocol reports neither versions, which
+    /// lock renewal needs, nor group time, which deadline checks need.
+    pub fn supports(self, kind: Kind) -> bool {
         self == Self::Http || !matches!(kind, Kind::Ttl | Kind::Lease)
     }
 
-    /// Every kind of work that can be done, equally often.
+    /// All supported workload kinds, with equal weights.
     pub fn all(self) -> Mix {
-        Mix::all().only(|kind| self.can(kind))
+        Mix::all().only(|kind| self.supports(kind))
     }
 
     /// A client without connections.
-    pub(super) fn client(self) -> Speaker {
+    pub(super) fn client(self) -> ProtocolClient {
         match self {
-            Self::Http => Speaker::Http(Client::default()),
-            Self::Resp | Self::RespCluster => Speaker::Resp(Resp::default()),
+            Self::Http => ProtocolClient::Http(Client::default()),
+            Self::Resp | Self::RespCluster => ProtocolClient::Resp(RespClient::default()),
         }
     }
 }
@@ -48,39 +48,39 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// A client's connections.
+/// A client of either protocol.
 #[derive(Debug)]
-pub(super) enum Speaker {
+pub(super) enum ProtocolClient {
     Http(Client),
-    Resp(Resp),
+    Resp(RespClient),
 }
 
-impl Speaker {
-    /// What is asked when this is wanted.
-    pub(super) fn asks(&self, input: Input) -> Input {
+impl ProtocolClient {
+    /// Adapts an operation to what the protocol supports.
+    pub(super) fn adapt_input(&self, input: Input) -> Input {
         match self {
             Self::Http(_) => input,
-            Self::Resp(_) => Resp::asks(input),
+            Self::Resp(_) => RespClient::adapt_input(input),
         }
     }
 
-    /// Carries out one operation.
-    pub(super) async fn operate(&mut self, node: SocketAddr, key: &str, input: &Input) -> Judged {
+    /// Executes one operation.
+    pub(super) async fn execute(&mut self, node: SocketAddr, key: &str, input: &Input) -> OperationResult {
         match self {
-            Self::Http(client) => client.operate(node, key, input).await,
-            Self::Resp(client) => client.operate(node, key, input).await,
+            Self::Http(client) => client.execute(node, key, input).await,
+            Self::Resp(client) => client.execute(node, key, input).await,
         }
     }
 
-    /// Carries out several: in one request, or one after the other.
-    pub(super) async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<Judged> {
+    /// Executes several operations: as one request over HTTP, or sequentially over the Redis protocol.
+    pub(super) async fn batch(&mut self, node: SocketAddr, operations: &[(String, Input)]) -> Vec<OperationResult> {
         let client = match self {
             Self::Http(client) => return client.batch(node, operations).await,
             Self::Resp(client) => client,
         };
         let mut all = Vec::with_capacity(operations.len());
         for (key, input) in operations {
-            all.push(client.operate(node, key, input).await);
+            all.push(client.execute(node, key, input).await);
         }
         all
     }

@@ -1,4 +1,4 @@
-//! What one client draws: every choice comes from here, and so from the seed.
+//! The seeded source of one workload client's random choices.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use super::kind::Kind;
 use super::{Workload, value};
 use quorate_checker::history::Consistency;
 
-/// Spreads one seed over the clients.
+/// Multiplier that derives a seed for each client.
 const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-/// How long most kinds use the same keys: a key's history must stay short enough to be judged.
+/// How long most kinds use the same keys. This keeps each key's history short enough to check.
 const WINDOW: Duration = Duration::from_secs(20);
 
 /// One client's choices.
 #[derive(Debug)]
-pub(super) struct Draw {
+pub(super) struct Sampler {
     /// The client.
     pub(super) client: u64,
-    /// Where choices come from.
+    /// The client's random number generator.
     pub(super) random: StdRng,
     /// Number of keys registers have.
     pub(super) keys: u64,
@@ -30,8 +30,8 @@ pub(super) struct Draw {
     written: u64,
 }
 
-impl Draw {
-    /// Of client number `client`.
+impl Sampler {
+    /// Creates the sampler of client number `client`.
     pub(super) fn new(client: u64, workload: &Workload) -> Self {
         Self {
             client,
@@ -49,18 +49,18 @@ impl Draw {
         self.random.random_range(0..bound)
     }
 
-    /// Whether something of this many percent happens.
+    /// Returns `true` with a probability of `percent` percent.
     pub(super) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// A number between two bounds, both above 0: each order of magnitude equally likely.
-    pub(super) fn log_between(&mut self, least: u64, most: u64) -> u64 {
-        let (least, most) = ((least as f64).ln(), (most as f64).ln());
-        self.random.random_range(least..=most).exp().round() as u64
+    /// A log-uniform sample between two positive bounds.
+    pub(super) fn log_between(&mut self, low: u64, high: u64) -> u64 {
+        let (low, high) = ((low as f64).ln(), (high as f64).ln());
+        self.random.random_range(low..=high).exp().round() as u64
     }
 
-    /// How fresh a read asks to be.
+    /// A random consistency level for a read.
     pub(super) fn consistency(&mut self) -> Consistency {
         match self.below(100) {
             0..60 => Consistency::Linearizable,
@@ -74,13 +74,13 @@ impl Draw {
         format!("{:.<width$}", self.unique(), width = self.value_bytes)
     }
 
-    /// The same in few characters: digits and one `-`.
+    /// A short unique value: digits and one `-`.
     pub(super) fn unique(&mut self) -> String {
         self.written += 1;
         format!("{}-{}", self.client, self.written)
     }
 
-    /// A value of that many bytes, by its name.
+    /// A compact name that stands for a unique value of `bytes` bytes.
     pub(super) fn huge(&mut self, bytes: usize) -> String {
         value::huge(&self.unique(), bytes)
     }
@@ -91,7 +91,7 @@ impl Draw {
         super::name(key)
     }
 
-    /// One of `count` keys of a kind. Which ones these are changes with time.
+    /// One of `count` keys of a kind. The set of keys changes over time.
     pub(super) fn key(&mut self, kind: Kind, count: u64) -> String {
         let (window, number) = (self.now_ns / WINDOW.as_nanos() as u64, self.below(count));
         format!("{}-{}.{window}.{number}", kind.prefix(), self.first_key)

@@ -1,4 +1,4 @@
-//! What the clients of one run share, and how an operation is carried out and written down.
+//! The state shared by a workload's clients, and the execution and recording of operations.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use tokio::sync::{Semaphore, watch};
 
-use super::protocol::{Protocol, Speaker};
+use super::protocol::{Protocol, ProtocolClient};
 use super::value;
-use crate::client::Judged;
+use crate::client::OperationResult;
 use quorate_checker::history::{Input, Operation, Outcome, Output};
 
-/// A node: its id and the address clients speak to it at.
+/// A node's id and client address.
 pub(super) type Node = (u64, SocketAddr);
 
 /// What the clients of one run share.
@@ -23,15 +23,15 @@ pub(super) struct Shared {
     pub(super) acknowledged: AtomicU64,
     /// Elements of the set, added or being added.
     pub(super) elements: AtomicU64,
-    /// What there is to do at the moment, when it comes at a rate.
+    /// The queued arrivals, in open-loop mode.
     pub(super) arrivals: Semaphore,
     pub(super) endpoints: watch::Sender<Vec<Node>>,
-    /// What clients speak.
+    /// The clients' protocol.
     pub(super) protocol: Protocol,
 }
 
 impl Shared {
-    /// Of a run of so many clients against these nodes.
+    /// Creates the state for a run with this many clients and these nodes.
     pub(super) fn new(clients: u64, protocol: Protocol, endpoints: Vec<Node>) -> Self {
         Self {
             epoch: Instant::now(),
@@ -55,47 +55,47 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// A process number nobody had.
+    /// Allocates a new logical process id.
     pub(super) fn new_process(&self) -> u64 {
         self.processes.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// Who acts: a client and its connections, in its present life.
+/// A client with its connections and its current logical process.
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) client: u64,
     pub(super) process: u64,
-    speaker: Speaker,
+    protocol_client: ProtocolClient,
 }
 
 impl Caller {
-    /// A client whose first life has this number.
+    /// Creates a client that starts as logical process `process`.
     pub(super) fn new(client: u64, process: u64, protocol: Protocol) -> Self {
-        Self { client, process, speaker: protocol.client() }
+        Self { client, process, protocol_client: protocol.client() }
     }
 
-    /// Carries one operation out.
+    /// Executes one operation and returns its history record.
     pub(super) async fn one(&mut self, shared: &Shared, node: Node, key: String, input: Input) -> Operation {
-        let input = self.speaker.asks(input);
+        let input = self.protocol_client.adapt_input(input);
         let call_ns = shared.now_ns();
-        let judged = self.speaker.operate(node.1, &key, &travels(&input)).await;
-        self.record(shared, node, call_ns, (key, input), judged)
+        let result = self.protocol_client.execute(node.1, &key, &expand_input(&input)).await;
+        self.record(shared, node, call_ns, (key, input), result)
     }
 
-    /// Carries several out in one request.
+    /// Executes several operations in one request and returns their history records.
     pub(super) async fn batch(
         &mut self,
         shared: &Shared,
         node: Node,
         list: Vec<(String, Input)>,
     ) -> Vec<Operation> {
-        let list: Vec<_> = list.into_iter().map(|(key, input)| (key, self.speaker.asks(input))).collect();
+        let list: Vec<_> = list.into_iter().map(|(key, input)| (key, self.protocol_client.adapt_input(input))).collect();
         let call_ns = shared.now_ns();
-        let sent: Vec<_> = list.iter().map(|(key, input)| (key.clone(), travels(input))).collect();
-        let judged = self.speaker.batch(node.1, &sent).await;
-        let pairs = list.into_iter().zip(judged);
-        pairs.map(|(asked, judged)| self.record(shared, node, call_ns, asked, judged)).collect()
+        let sent: Vec<_> = list.iter().map(|(key, input)| (key.clone(), expand_input(input))).collect();
+        let results = self.protocol_client.batch(node.1, &sent).await;
+        let pairs = list.into_iter().zip(results);
+        pairs.map(|(request, result)| self.record(shared, node, call_ns, request, result)).collect()
     }
 
     fn record(
@@ -104,9 +104,9 @@ impl Caller {
         (node, address): Node,
         call_ns: u64,
         (key, input): (String, Input),
-        judged: Judged,
+        result: OperationResult,
     ) -> Operation {
-        let Judged { outcome, output, time_ms, age_ms, expires, error, .. } = judged;
+        let OperationResult { outcome, output, time_ms, age_ms, expires, error, .. } = result;
         Operation {
             client: self.client,
             process: self.process,
@@ -115,17 +115,18 @@ impl Caller {
             call_ns,
             return_ns: shared.now_ns(),
             input,
-            output: output.map(named),
+            output: output.map(contract_output),
             outcome,
             time_ms,
             age_ms,
             expires,
-            connection: self.speaker.connections(address),
+            connection: self.protocol_client.connections(address),
             error,
         }
     }
 
-    /// After an operation of unknown outcome a client goes on as another: its old life may still act.
+    /// Switches to a new logical process after an operation with unknown outcome, since that operation may
+    /// still take effect.
     pub(super) fn learn(&mut self, shared: &Shared, done: &[Operation]) {
         if done.iter().any(|op| op.outcome == Outcome::Unknown) {
             self.process = shared.new_process();
@@ -133,8 +134,8 @@ impl Caller {
     }
 }
 
-/// The input with its value as it travels.
-fn travels(input: &Input) -> Input {
+/// The input with a huge value expanded for sending.
+fn expand_input(input: &Input) -> Input {
     let mut input = input.clone();
     if let Input::Set { value, .. } | Input::Cas { value, .. } = &mut input {
         *value = value::expand(value).into_owned();
@@ -142,8 +143,8 @@ fn travels(input: &Input) -> Input {
     input
 }
 
-/// The output with its value as histories keep it.
-fn named(mut output: Output) -> Output {
+/// The output with a huge value contracted to its name for the history.
+fn contract_output(mut output: Output) -> Output {
     if let Output::Read(Some(seen)) = &mut output {
         seen.value = value::contract(std::mem::take(&mut seen.value));
     }

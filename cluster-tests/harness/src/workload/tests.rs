@@ -1,4 +1,4 @@
-//! Workloads and checker together: a right store passes, each wrong one is caught.
+//! End-to-end tests of the workloads and the checker: a correct store passes, and every buggy one is caught.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,14 +6,15 @@ use std::time::Duration;
 use super::stub::{Fault, serve};
 use super::*;
 use quorate_checker::Verdict;
-use quorate_checker::clock_bounds::Bounds;
+use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::history::{Input, Outcome, Output};
 
 const KEYS: u64 = 4;
-/// Writes acknowledged before a history is judged: the stub's faults strike every few operations.
+/// Writes to acknowledge before checking a history. The stub's faults trigger every few operations.
 const WRITES: u64 = 1000;
-/// The same of keys with short lives, which are left alone until they expire. That one goes early is seen by who happens to
-/// look in the middle of its life: on a busy machine some ten times in 200 writes, and in one run of sixty never.
+/// The same for the TTL workload, whose keys are left alone until they expire. Early expiry is only detected
+/// by a read in the middle of a key's TTL. On a busy machine that happens about ten times in 200 writes, and
+/// not at all in one run of sixty.
 const TTL_WRITES: u64 = 600;
 /// How long that may take on a busy machine.
 const WRITES_WITHIN: Duration = Duration::from_secs(60);
@@ -22,7 +23,7 @@ async fn run(fault: Fault, workload: Workload) -> Vec<Operation> {
     let nodes = vec![(1, serve(fault).await)];
     let only_ttl = is_only_ttl(&workload.mix);
     let running = workload.start(nodes.clone());
-    running.acknowledges(if only_ttl { TTL_WRITES } else { WRITES }, WRITES_WITHIN).await.unwrap();
+    running.await_writes(if only_ttl { TTL_WRITES } else { WRITES }, WRITES_WITHIN).await.unwrap();
     running.finish(&nodes, KEYS).await.unwrap()
 }
 
@@ -32,20 +33,20 @@ fn is_only_ttl(mix: &Mix) -> bool {
 
 fn workload(mix: &str) -> Workload {
     let mix: Mix = mix.parse().unwrap();
-    // Who sets keys with short lives waits for them most of the time.
+    // TTL clients spend most of their time waiting for deadlines.
     let clients = if is_only_ttl(&mix) { 24 } else { 8 };
     Workload { clients, keys: KEYS, mix, ..Workload::default() }
 }
 
-async fn judged(fault: Fault, mix: &str) -> (Vec<Operation>, Verdict) {
+async fn run_and_check(fault: Fault, mix: &str) -> (Vec<Operation>, Verdict) {
     let history = run(fault, workload(mix)).await;
-    let verdict = quorate_checker::check_within(&history, &Bounds::STATED);
+    let verdict = quorate_checker::check_with_tolerances(&history, &Tolerances::DOCUMENTED);
     (history, verdict)
 }
 
 /// The kinds of violation a fault is caught by.
 async fn caught(fault: Fault, mix: &str) -> BTreeSet<String> {
-    let (_, verdict) = judged(fault, mix).await;
+    let (_, verdict) = run_and_check(fault, mix).await;
     kinds(&verdict)
 }
 
@@ -58,38 +59,38 @@ fn assert_any(kinds: &BTreeSet<String>, any: &[&str]) {
 }
 
 #[tokio::test]
-async fn right_store_passes_every_workload() {
-    let (history, verdict) = judged(Fault::None, "all").await;
+async fn correct_store_passes_every_workload() {
+    let (history, verdict) = run_and_check(Fault::None, "all").await;
     assert!(verdict.is_ok(), "{verdict}");
     let good: Vec<_> = history.iter().filter(|op| op.outcome == Outcome::Ok).collect();
     for kind in Mix::all().kinds() {
         assert!(good.iter().any(|op| Kind::of(&op.key) == Some(kind)), "nothing of {kind}");
     }
-    let asked = |wanted: fn(&Input) -> bool| good.iter().any(|op| wanted(&op.input));
+    let has_input = |predicate: fn(&Input) -> bool| good.iter().any(|op| predicate(&op.input));
     assert!(
-        asked(|input| matches!(input, Input::Delete)) && asked(|input| matches!(input, Input::Cas { .. }))
+        has_input(|input| matches!(input, Input::Delete)) && has_input(|input| matches!(input, Input::Cas { .. }))
     );
     assert!(history.iter().all(|op| op.outcome != Outcome::Unknown));
 }
 
-/// A run of its own: a quick machine is done with everything at once before many keys had short lives, or any expired.
+/// A separate run, because on a fast machine the full mix finishes before many keys get a TTL or any expire.
 #[tokio::test]
-async fn right_store_passes_keys_with_short_lives() {
-    let (history, verdict) = judged(Fault::None, "ttl").await;
+async fn correct_store_passes_ttl_workload() {
+    let (history, verdict) = run_and_check(Fault::None, "ttl").await;
     assert!(verdict.is_ok(), "{verdict}");
     let good: Vec<_> = history.iter().filter(|op| op.outcome == Outcome::Ok).collect();
-    let asked = |wanted: fn(&Input) -> bool| good.iter().any(|op| wanted(&op.input));
-    assert!(asked(|input| matches!(input, Input::Touch { .. })) && asked(|input| *input == Input::Persist));
+    let has_input = |predicate: fn(&Input) -> bool| good.iter().any(|op| predicate(&op.input));
+    assert!(has_input(|input| matches!(input, Input::Touch { .. })) && has_input(|input| *input == Input::Persist));
     assert!(good.iter().any(|op| op.output == Some(Output::Missing)), "no touch came too late");
 }
 
 #[tokio::test]
-async fn hanging_up_after_a_write_is_no_fault_and_ends_the_process() {
-    let (history, verdict) = judged(Fault::HangUp, "register,counter,append,ttl,lease").await;
+async fn hang_up_after_a_write_is_valid_and_starts_a_new_process() {
+    let (history, verdict) = run_and_check(Fault::HangUp, "register,counter,append,ttl,lease").await;
     assert!(verdict.is_ok(), "{verdict}");
-    let lost = history.iter().find(|op| op.outcome == Outcome::Unknown).expect("some answer was lost");
+    let lost = history.iter().find(|op| op.outcome == Outcome::Unknown).expect("a response was lost");
     let after = history.iter().find(|op| op.client == lost.client && op.call_ns > lost.return_ns);
-    let after = after.expect("the client went on");
+    let after = after.expect("the client continued");
     assert_ne!(after.process, lost.process);
     assert!(after.connection > lost.connection, "over a new connection");
 }
@@ -111,10 +112,11 @@ async fn stale_reads_are_caught() {
 }
 
 #[tokio::test]
-async fn local_reads_older_than_they_say_are_caught() {
-    // Ages are whole milliseconds, so a key must be left alone for longer than one: by eight clients in turn, of many keys.
+async fn local_reads_older_than_reported_are_caught() {
+    // Ages are whole milliseconds, so a key must stay unchanged for longer than that. Use many keys for the
+    // eight clients.
     let workload = Workload { keys: 16 * KEYS, ..workload("register") };
-    let verdict = quorate_checker::check_within(&run(Fault::StaleLocal, workload).await, &Bounds::STATED);
+    let verdict = quorate_checker::check_with_tolerances(&run(Fault::StaleLocal, workload).await, &Tolerances::DOCUMENTED);
     assert_any(&kinds(&verdict), &["LocalStale"]);
 }
 
@@ -127,8 +129,8 @@ async fn failed_writes_that_appear_are_caught() {
 }
 
 #[tokio::test]
-async fn additions_and_appends_done_twice_or_never_are_caught() {
-    assert_any(&caught(Fault::DoubleIncr, "counter").await, &["CounterOff", "NotLinearizable"]);
+async fn duplicated_or_lost_increments_and_appends_are_caught() {
+    assert_any(&caught(Fault::DoubleIncr, "counter").await, &["CounterOutOfRange", "NotLinearizable"]);
     assert_any(&caught(Fault::LoseAppend, "append").await, &["LostWrite"]);
     assert_any(&caught(Fault::DoubleAppend, "append").await, &["AppliedTwice"]);
 }
@@ -145,11 +147,11 @@ async fn keys_that_expire_late_are_caught() {
 
 #[tokio::test]
 async fn two_holders_of_a_lock_are_caught() {
-    assert_any(&caught(Fault::TwoHolders, "lease").await, &["HeldTwice"]);
+    assert_any(&caught(Fault::TwoHolders, "lease").await, &["GrantedTwice"]);
 }
 
 #[tokio::test]
-async fn partial_batches_reported_as_whole_are_caught() {
+async fn partially_applied_batches_are_caught() {
     let kinds = caught(Fault::PartialBatch, "batch").await;
     assert_any(&kinds, &["StaleRead", "LostWrite", "Resurrected", "NotLinearizable"]);
 }
@@ -160,10 +162,10 @@ async fn damaged_huge_values_are_phantoms() {
 }
 
 #[tokio::test]
-async fn load_at_a_rate_keeps_to_it() {
+async fn open_loop_load_does_not_exceed_its_rate() {
     let nodes = vec![(1, serve(Fault::None).await)];
     let running = Workload { rate: Some(400.0), clients: 1, ..workload("register") }.start(nodes.clone());
-    running.acknowledges(200, WRITES_WITHIN).await.unwrap();
+    running.await_writes(200, WRITES_WITHIN).await.unwrap();
     let history = running.finish(&nodes, 0).await.unwrap();
     let took_s = history.last().unwrap().call_ns as f64 / 1e9;
     let rate = history.len() as f64 / took_s;
@@ -177,7 +179,7 @@ async fn a_seed_gives_a_client_the_same_choices() {
         let nodes = vec![(1, serve(Fault::None).await)];
         let running =
             Workload { clients: 1, seed, ..workload("register,counter,append") }.start(nodes.clone());
-        running.acknowledges(50, WRITES_WITHIN).await.unwrap();
+        running.await_writes(50, WRITES_WITHIN).await.unwrap();
         let history = running.finish(&nodes, 0).await.unwrap();
         history.into_iter().take(80).map(|op| (op.key, op.input)).collect()
     };
@@ -190,9 +192,9 @@ async fn a_seed_gives_a_client_the_same_choices() {
 async fn clients_wait_while_there_is_no_node() {
     let nodes = vec![(1, serve(Fault::None).await)];
     let running = workload("register").start(Vec::new());
-    assert!(running.acknowledges(1, Duration::from_millis(50)).await.is_err());
+    assert!(running.await_writes(1, Duration::from_millis(50)).await.is_err());
     running.use_nodes(nodes.clone());
-    running.acknowledges(10, WRITES_WITHIN).await.unwrap();
+    running.await_writes(10, WRITES_WITHIN).await.unwrap();
     let history = running.finish(&nodes, KEYS + 1).await.unwrap();
     for key in 0..=KEYS {
         let last = history.iter().rfind(|op| op.key == name(key)).expect("every register is read in the end");
@@ -201,13 +203,13 @@ async fn clients_wait_while_there_is_no_node() {
 }
 
 #[tokio::test]
-async fn pinned_clients_ask_one_node_each() {
+async fn pinned_clients_use_one_node_each() {
     let nodes = vec![(1, serve(Fault::None).await), (2, serve(Fault::None).await)];
     let running = Workload { pinned: 2, clients: 3, ..workload("counter") }.start(nodes);
-    running.acknowledges(200, WRITES_WITHIN).await.unwrap();
+    running.await_writes(200, WRITES_WITHIN).await.unwrap();
     let history = running.finish(&[], 0).await.unwrap();
-    let asked = |client| -> BTreeSet<u64> {
+    let nodes_used = |client| -> BTreeSet<u64> {
         history.iter().filter(|op| op.client == client).map(|op| op.node).collect()
     };
-    assert_eq!((asked(0), asked(1), asked(2)), ([1].into(), [2].into(), [1, 2].into()));
+    assert_eq!((nodes_used(0), nodes_used(1), nodes_used(2)), ([1].into(), [2].into(), [1, 2].into()));
 }

@@ -1,7 +1,7 @@
-//! What goes wrong in a simulation, and when it is right again.
+//! Fault injection and healing in the simulator.
 //!
-//! Which faults there are and how often they come is the [`Plan`]'s; this draws each one's moment, place and length, does it and
-//! undoes it. Faults overlap as they fall.
+//! The [`Plan`] sets the kinds and rate of faults. This module samples each fault's time, target and
+//! duration, injects it, and undoes it. Faults may overlap.
 
 mod admin;
 mod partition;
@@ -22,58 +22,58 @@ use crate::net::Link;
 use crate::plan::Fault;
 use crate::seed::Seed;
 
-pub(crate) use admin::end_moves;
+pub(crate) use admin::cancel_operations;
 
-/// Most parts in a million that a clock is fast or slow: far worse than quartz, and well within what a lease allows for.
+/// Maximum clock drift in parts per million: far worse than quartz, but well within what leases tolerate.
 const DRIFT_PPM_MAX: i64 = 20_000;
 /// Longest a slow sync takes, ns.
 const SLOW_SYNC_NS: u64 = 300 * MS;
 /// Milliseconds in ten years.
 const TEN_YEARS_MS: i64 = 315_360_000_000;
-/// Largest room left on a disk that is said to be full, bytes.
+/// Maximum free space left on a full disk, in bytes.
 const LEFT_ON_FULL_DISK: usize = 2 << 20;
 
-/// What ends a fault.
+/// How to end a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Undo {
     Start(u64),
     Resume(u64),
-    Mend(Vec<(u64, u64)>),
+    HealLinks(Vec<(u64, u64)>),
     Reach(u64),
     NoDrift(u64),
-    Room(u64),
+    FreeSpace(u64),
     FastSync(u64),
-    /// No end but the second step of [`Fault::ForgetfulVoter`] and [`Fault::LonelyLeader`].
-    Forget {
+    /// Not an undo, but the second step of [`Fault::ForgetfulVoter`] and [`Fault::LonelyLeader`].
+    CrashVoter {
         leader: u64,
         voter: u64,
         power_lost: bool,
     },
 }
 
-/// Does faults, by a plan and a seed.
+/// Injects faults according to a plan and a seed.
 pub(crate) struct Nemesis {
     random: StdRng,
     next_ns: u64,
     undo: BTreeMap<(u64, u64), Undo>,
-    done: u64,
-    folder: PathBuf,
-    /// Machines that lost everything: they stay off.
+    sequence: u64,
+    dir: PathBuf,
+    /// Machines that permanently lost their disks. They stay off.
     pub(crate) lost: Vec<u64>,
 }
 
 impl Nemesis {
-    pub(crate) fn new(seed: Seed, folder: &Path) -> Self {
-        let (random, folder) = (seed.stream("faults"), folder.to_owned());
-        Self { random, next_ns: 0, undo: BTreeMap::new(), done: 0, folder, lost: Vec::new() }
+    pub(crate) fn new(seed: Seed, dir: &Path) -> Self {
+        let (random, dir) = (seed.stream("faults"), dir.to_owned());
+        Self { random, next_ns: 0, undo: BTreeMap::new(), sequence: 0, dir, lost: Vec::new() }
     }
 
-    /// Does what is due now.
-    pub(crate) fn turn(&mut self, cluster: &mut Cluster) {
+    /// Starts and ends the faults that are due.
+    pub(crate) fn tick(&mut self, cluster: &mut Cluster) {
         self.end_due(cluster);
         if cluster.now_ns >= self.next_ns {
-            let gap_ns = self.random.random_range(0..=2 * cluster.plan.gap_ns);
-            self.next_ns = cluster.now_ns + gap_ns;
+            let interval_ns = self.random.random_range(0..=2 * cluster.plan.fault_interval_ns);
+            self.next_ns = cluster.now_ns + interval_ns;
             let faults = cluster.plan.faults.clone();
             if let Some(&fault) = faults.choose(&mut self.random) {
                 self.begin(fault, cluster);
@@ -81,11 +81,11 @@ impl Nemesis {
         }
     }
 
-    /// Ends what is due to end, and starts what ended by itself.
+    /// Ends the faults that are due, and schedules restarts for processes that exited.
     pub(crate) fn end_due(&mut self, cluster: &mut Cluster) {
-        for (number, _) in std::mem::take(&mut cluster.ended) {
-            let lasts_ns = self.random.random_range(0..=cluster.plan.lasts_ns);
-            self.later(cluster, lasts_ns, Undo::Start(number));
+        for (number, _) in std::mem::take(&mut cluster.exited) {
+            let duration_ns = self.random.random_range(0..=cluster.plan.fault_duration_ns);
+            self.schedule(cluster, duration_ns, Undo::Start(number));
         }
         while let Some(entry) = self.undo.first_entry()
             && entry.key().0 <= cluster.now_ns
@@ -95,39 +95,39 @@ impl Nemesis {
         }
     }
 
-    /// Everything is right again, but for what is lost.
+    /// Heals all faults, except permanently lost machines.
     pub(crate) fn heal(&mut self, cluster: &mut Cluster) {
         self.end_due(cluster);
-        let begun = |undo: &Undo| !matches!(undo, Undo::Forget { .. });
-        for undo in std::mem::take(&mut self.undo).into_values().filter(begun) {
+        let is_undo = |undo: &Undo| !matches!(undo, Undo::CrashVoter { .. });
+        for undo in std::mem::take(&mut self.undo).into_values().filter(is_undo) {
             self.end(undo, cluster);
         }
-        cluster.wire.heal(cluster.plan.link);
+        cluster.network.heal(cluster.plan.link);
         cluster.unreachable.clear();
         for number in cluster.numbers(|machine| !machine.is_up()) {
             self.end(Undo::Start(number), cluster);
         }
     }
 
-    fn later(&mut self, cluster: &Cluster, after_ns: u64, undo: Undo) {
-        self.done += 1;
-        self.undo.insert((cluster.now_ns + after_ns, self.done), undo);
+    fn schedule(&mut self, cluster: &Cluster, after_ns: u64, undo: Undo) {
+        self.sequence += 1;
+        self.undo.insert((cluster.now_ns + after_ns, self.sequence), undo);
     }
 
     fn end(&mut self, undo: Undo, cluster: &mut Cluster) {
         cluster.trace.event(format!("{undo:?}"));
-        if let Undo::Forget { leader, voter, power_lost } = undo {
-            return self.forget(cluster, leader, voter, power_lost);
+        if let Undo::CrashVoter { leader, voter, power_lost } = undo {
+            return self.crash_voter(cluster, leader, voter, power_lost);
         }
-        if let Undo::Mend(links) = undo {
+        if let Undo::HealLinks(links) = undo {
             let usual = cluster.plan.link;
-            return links.into_iter().for_each(|(from, to)| cluster.wire.set_link(from, to, usual));
+            return links.into_iter().for_each(|(from, to)| cluster.network.set_link(from, to, usual));
         }
         let (Undo::Start(number)
         | Undo::Resume(number)
         | Undo::Reach(number)
         | Undo::NoDrift(number)
-        | Undo::Room(number)
+        | Undo::FreeSpace(number)
         | Undo::FastSync(number)) = undo
         else {
             return;
@@ -142,22 +142,22 @@ impl Nemesis {
             Undo::Start(_) => machine.start(),
             Undo::Resume(_) => machine.resume(),
             Undo::NoDrift(_) => machine.clock.drift(0),
-            Undo::Room(_) => machine.set_room(None),
+            Undo::FreeSpace(_) => machine.set_free_space(None),
             Undo::FastSync(_) => machine.sync_ns = usual_sync_ns,
-            Undo::Mend(_) | Undo::Reach(_) | Undo::Forget { .. } => {}
+            Undo::HealLinks(_) | Undo::Reach(_) | Undo::CrashVoter { .. } => {}
         }
     }
 
     fn begin(&mut self, fault: Fault, cluster: &mut Cluster) {
         let up = cluster.numbers(|machine| machine.is_up());
         let Some(&number) = up.choose(&mut self.random) else { return };
-        let lasts_ns = self.random.random_range(0..=cluster.plan.lasts_ns);
-        cluster.trace.event(format!("{fault:?} (node {number}, {} ms)", lasts_ns / MS));
+        let duration_ns = self.random.random_range(0..=cluster.plan.fault_duration_ns);
+        cluster.trace.event(format!("{fault:?} (node {number}, {} ms)", duration_ns / MS));
         match fault {
-            Fault::Kill => self.crash(cluster, &[number], false, lasts_ns),
-            Fault::PowerLoss => self.crash(cluster, &[number], true, lasts_ns),
-            Fault::KillMany => self.crash_many(cluster, up, false, lasts_ns),
-            Fault::PowerLossMany => self.crash_many(cluster, up, true, lasts_ns),
+            Fault::Kill => self.crash(cluster, &[number], false, duration_ns),
+            Fault::PowerLoss => self.crash(cluster, &[number], true, duration_ns),
+            Fault::KillMany => self.crash_many(cluster, up, false, duration_ns),
+            Fault::PowerLossMany => self.crash_many(cluster, up, true, duration_ns),
             Fault::IsolateLeader
             | Fault::RefuseLeader
             | Fault::Halves
@@ -165,16 +165,16 @@ impl Nemesis {
             | Fault::Bridge
             | Fault::Ring
             | Fault::SlowLink
-            | Fault::ThinLink => self.cut(fault, cluster, number, lasts_ns),
+            | Fault::ThinLink => self.cut(fault, cluster, number, duration_ns),
             Fault::ClientLinks => {
                 cluster.unreachable.push(number);
-                self.later(cluster, lasts_ns, Undo::Reach(number));
+                self.schedule(cluster, duration_ns, Undo::Reach(number));
             }
-            Fault::Reset => drop(cluster.wire.reset_one(&mut self.random)),
+            Fault::Reset => drop(cluster.network.reset_one(&mut self.random)),
             Fault::Transfer | Fault::Snapshot | Fault::Members => self.change(fault, cluster, number),
             Fault::Replace => self.replace(cluster, number),
             Fault::MoveSlots => self.move_slots(cluster, number),
-            Fault::LateAnswers => self.late_answers(cluster),
+            Fault::LateResponses => self.transfer_with_late_responses(cluster),
             Fault::ForgetfulVoter => self.cut_one_voter_off(cluster, false),
             Fault::LonelyLeader => self.cut_one_voter_off(cluster, true),
             Fault::LateSurvivor => self.outlive_majority(cluster),
@@ -185,12 +185,12 @@ impl Nemesis {
             | Fault::FailedSync
             | Fault::SlowSync
             | Fault::FullDisk
-            | Fault::FailedSnapshot => self.hurt(fault, cluster, number, lasts_ns),
+            | Fault::FailedSnapshot => self.machine_fault(fault, cluster, number, duration_ns),
         }
     }
 
-    /// Faults of one machine's clocks, disks and process.
-    fn hurt(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, lasts_ns: u64) {
+    /// Injects a fault into one machine's clocks, disk or process.
+    fn machine_fault(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, duration_ns: u64) {
         let Some(machine) = cluster.machines.get_mut(&number) else { return };
         let random = &mut self.random;
         let undo = match fault {
@@ -218,36 +218,36 @@ impl Nemesis {
                 Undo::FastSync(number)
             }
             _ => {
-                machine.set_room(Some(random.random_range(0..=LEFT_ON_FULL_DISK)));
-                Undo::Room(number)
+                machine.set_free_space(Some(random.random_range(0..=LEFT_ON_FULL_DISK)));
+                Undo::FreeSpace(number)
             }
         };
-        self.later(cluster, lasts_ns, undo);
+        self.schedule(cluster, duration_ns, undo);
     }
 
-    fn crash(&mut self, cluster: &mut Cluster, numbers: &[u64], power_lost: bool, lasts_ns: u64) {
+    fn crash(&mut self, cluster: &mut Cluster, numbers: &[u64], power_lost: bool, duration_ns: u64) {
         for &number in numbers {
             let power_lost = power_lost && cluster.may_lose_power(number);
             if let Some(machine) = cluster.machines.get_mut(&number) {
                 machine.crash(power_lost);
             }
-            let lasts_ns = self.random.random_range(0..=lasts_ns);
-            self.later(cluster, lasts_ns, Undo::Start(number));
+            let duration_ns = self.random.random_range(0..=duration_ns);
+            self.schedule(cluster, duration_ns, Undo::Start(number));
         }
     }
 
-    /// A majority, or more.
-    fn crash_many(&mut self, cluster: &mut Cluster, mut up: Vec<u64>, power_lost: bool, lasts_ns: u64) {
+    /// Crashes at least a majority of the running machines.
+    fn crash_many(&mut self, cluster: &mut Cluster, mut up: Vec<u64>, power_lost: bool, duration_ns: u64) {
         up.shuffle(&mut self.random);
         let count = self.random.random_range(up.len() / 2 + 1..=up.len());
-        self.crash(cluster, &up[..count], power_lost, lasts_ns);
+        self.crash(cluster, &up[..count], power_lost, duration_ns);
     }
 
-    /// Another state of cables, for a while.
-    fn relink(&mut self, cluster: &Cluster, links: Vec<(u64, u64)>, link: Link, lasts_ns: u64) {
+    /// Changes the conditions of these links temporarily.
+    fn degrade_links(&mut self, cluster: &Cluster, links: Vec<(u64, u64)>, link: Link, duration_ns: u64) {
         for &(from, to) in &links {
-            cluster.wire.set_link(from, to, link);
+            cluster.network.set_link(from, to, link);
         }
-        self.later(cluster, lasts_ns, Undo::Mend(links));
+        self.schedule(cluster, duration_ns, Undo::HealLinks(links));
     }
 }

@@ -1,4 +1,4 @@
-//! Cables that are cut or bad: partitions of every shape.
+//! Network faults in the simulator: partitions of various shapes, and slow or throttled links.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -10,48 +10,48 @@ use crate::net::Link;
 use crate::plan::Fault;
 
 impl Nemesis {
-    pub(super) fn cut(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, lasts_ns: u64) {
+    pub(super) fn cut(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, duration_ns: u64) {
         let mut all: Vec<u64> = cluster.machines.keys().copied().collect();
         all.shuffle(&mut self.random);
         let usual = cluster.plan.link;
         let cut = Link { cut: true, ..usual };
         let (links, link) = match fault {
-            Fault::IsolateLeader => (around(&all, self.some_leader(cluster).unwrap_or(number)), cut),
+            Fault::IsolateLeader => (links_of(&all, self.some_leader(cluster).unwrap_or(number)), cut),
             Fault::RefuseLeader => {
                 let refuses = Link { refuses: true, ..usual };
-                (around(&all, self.some_leader(cluster).unwrap_or(number)), refuses)
+                (links_of(&all, self.some_leader(cluster).unwrap_or(number)), refuses)
             }
             Fault::OneWay => (self.one_way(&all, number), cut),
             Fault::SlowLink => (self.some_of(&all, number), self.slow(usual)),
             Fault::ThinLink => (self.some_of(&all, number), Link { bytes_per_ms: 5, ..usual }),
-            Fault::Ring => (apart(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == all.len() - 1), cut),
+            Fault::Ring => (links_except(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == all.len() - 1), cut),
             Fault::Bridge => {
                 let middle = all.len() / 2;
-                (apart(&all, |a, b| a == middle || b == middle || (a < middle) == (b < middle)), cut)
+                (links_except(&all, |a, b| a == middle || b == middle || (a < middle) == (b < middle)), cut)
             }
             _ => {
                 let border = self.random.random_range(0..=all.len());
-                (apart(&all, |a, b| (a < border) == (b < border)), cut)
+                (links_except(&all, |a, b| (a < border) == (b < border)), cut)
             }
         };
-        self.relink(cluster, links, link, lasts_ns);
+        self.degrade_links(cluster, links, link, duration_ns);
     }
 
-    /// The leader of one of the groups, if anybody knows one.
+    /// The leader of a random group, if it has one.
     pub(super) fn some_leader(&mut self, cluster: &Cluster) -> Option<u64> {
         let group = self.random.random_range(0..=cluster.plan.groups);
         cluster.leader_of(group)
     }
 
     fn one_way(&mut self, all: &[u64], number: u64) -> Vec<(u64, u64)> {
-        let deaf = self.random.random_bool(0.5);
-        let one_direction = |(from, to): &(u64, u64)| if deaf { *to == number } else { *from == number };
-        around(all, number).into_iter().filter(one_direction).collect()
+        let inbound = self.random.random_bool(0.5);
+        let one_direction = |(from, to): &(u64, u64)| if inbound { *to == number } else { *from == number };
+        links_of(all, number).into_iter().filter(one_direction).collect()
     }
 
-    /// Some of the cables of one machine.
+    /// A random subset of one machine's links.
     fn some_of(&mut self, all: &[u64], number: u64) -> Vec<(u64, u64)> {
-        let mut links = around(all, number);
+        let mut links = links_of(all, number);
         links.retain(|_| self.random.random_bool(0.6));
         links
     }
@@ -63,16 +63,16 @@ impl Nemesis {
     }
 }
 
-/// Both directions of every cable of one machine.
-pub(super) fn around(all: &[u64], number: u64) -> Vec<(u64, u64)> {
+/// All links of one machine, in both directions.
+pub(super) fn links_of(all: &[u64], number: u64) -> Vec<(u64, u64)> {
     let others = all.iter().filter(|&&other| other != number);
     others.flat_map(|&other| [(number, other), (other, number)]).collect()
 }
 
-/// Both directions of every cable between two machines, by their places, that `joined` does not name.
-fn apart(all: &[u64], joined: impl Fn(usize, usize) -> bool) -> Vec<(u64, u64)> {
-    let places = 0..all.len();
-    let pairs = places.clone().flat_map(|a| places.clone().map(move |b| (a, b)));
+/// All directed links between machines for whose indices `joined` is false.
+fn links_except(all: &[u64], joined: impl Fn(usize, usize) -> bool) -> Vec<(u64, u64)> {
+    let indices = 0..all.len();
+    let pairs = indices.clone().flat_map(|a| indices.clone().map(move |b| (a, b)));
     pairs.filter(|&(a, b)| a != b && !joined(a, b)).map(|(a, b)| (all[a], all[b])).collect()
 }
 
@@ -81,12 +81,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shapes_of_partitions() {
-        assert_eq!(around(&[1, 2, 3], 2), [(2, 1), (1, 2), (2, 3), (3, 2)]);
+    fn partition_shapes_cut_the_right_links() {
+        assert_eq!(links_of(&[1, 2, 3], 2), [(2, 1), (1, 2), (2, 3), (3, 2)]);
         let all = [1, 2, 3, 4];
-        let halves = apart(&all, |a, b| (a < 1) == (b < 1));
+        let halves = links_except(&all, |a, b| (a < 1) == (b < 1));
         assert_eq!(halves, [(1, 2), (1, 3), (1, 4), (2, 1), (3, 1), (4, 1)]);
-        let ring = apart(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == 3);
+        let ring = links_except(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == 3);
         assert_eq!(ring, [(1, 3), (2, 4), (3, 1), (4, 2)]);
     }
 }

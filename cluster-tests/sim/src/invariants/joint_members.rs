@@ -1,18 +1,19 @@
-//! Members change by joint consensus: any majority under one configuration meets any majority under the next (Ongaro and
+//! Joint consensus: every quorum of one configuration intersects every quorum of the next (Ongaro and
 //! Ousterhout 2014, section 6).
 //!
-//! Looked at where it is decided: at leaders, of which each change is seen, since it must reach a disk before the next.
+//! This is checked at leaders. Every change is observed there, because it must reach the disk before the next
+//! one starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Broken, Invariant, Leadership, Members, Replica};
+use super::{InvariantResult, Invariant, Leadership, Members, Replica};
 
-/// Most voters there are in a simulation, old and new together.
+/// Maximum number of voters in a simulation, counting old and new ones.
 const VOTERS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct JointMembers {
-    /// What each leader last made of its group's members.
+    /// The last configuration observed at each leader.
     last: BTreeMap<(u32, Leadership), Members>,
 }
 
@@ -21,7 +22,7 @@ impl Invariant for JointMembers {
         "joint-members"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         if !replica.leads {
             return Ok(());
         }
@@ -29,26 +30,26 @@ impl Invariant for JointMembers {
         let Some(before) = self.last.insert((replica.group, replica.vote.0), now.clone()) else {
             return Ok(());
         };
-        if before == *now || always_meet(&before.voters, &now.voters) {
+        if before == *now || quorums_intersect(&before.voters, &now.voters) {
             return Ok(());
         }
-        Err(format!("majorities of {:?} and of {:?} need not meet", before.voters, now.voters))
+        Err(format!("quorums of {:?} and {:?} can be disjoint", before.voters, now.voters))
     }
 }
 
 /// Whether every quorum of `old` has a node in common with every quorum of `new`.
-fn always_meet(old: &[BTreeSet<u64>], new: &[BTreeSet<u64>]) -> bool {
+fn quorums_intersect(old: &[BTreeSet<u64>], new: &[BTreeSet<u64>]) -> bool {
     let all: Vec<u64> =
         old.iter().chain(new).flatten().copied().collect::<BTreeSet<_>>().into_iter().collect();
     assert!(all.len() <= VOTERS_MAX, "simulated clusters are small");
-    // Two quorums without a common node exist just if one does whose complement is another.
+    // Two disjoint quorums exist if and only if some old quorum's complement is a new quorum.
     !(0..1_u32 << all.len()).any(|chosen| {
-        let part = |inside: bool| {
-            let places =
-                all.iter().enumerate().filter(move |(place, _)| (chosen >> place & 1 == 1) == inside);
-            places.map(|(_, node)| *node).collect::<BTreeSet<u64>>()
+        let subset = |inside: bool| {
+            let nodes =
+                all.iter().enumerate().filter(move |(index, _)| (chosen >> index & 1 == 1) == inside);
+            nodes.map(|(_, node)| *node).collect::<BTreeSet<u64>>()
         };
-        is_quorum(old, &part(true)) && is_quorum(new, &part(false))
+        is_quorum(old, &subset(true)) && is_quorum(new, &subset(false))
     })
 }
 
@@ -61,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quorums_of_one_change_meet_and_of_two_at_once_do_not() {
+    fn quorums_intersect_for_single_and_joint_changes_only() {
         let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
         let (old, one_more, other) = (set(&[1, 2, 3]), set(&[1, 2, 3, 4]), set(&[3, 4, 5]));
         let meet = |old: &[&BTreeSet<u64>], new: &[&BTreeSet<u64>]| {
             let owned = |config: &[&BTreeSet<u64>]| config.iter().map(|&set| set.clone()).collect::<Vec<_>>();
-            always_meet(&owned(old), &owned(new))
+            quorums_intersect(&owned(old), &owned(new))
         };
         assert!(meet(&[&old], &[&old]) && meet(&[&old], &[&one_more]));
         assert!(!meet(&[&old], &[&other]));

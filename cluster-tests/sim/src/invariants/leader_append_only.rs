@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Id, Invariant, Leadership, Replica};
+use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct LeaderAppendOnly {
     /// The last entry of each leadership's leader.
-    last: BTreeMap<(u32, Leadership), Id>,
+    last: BTreeMap<(u32, Leadership), LogId>,
 }
 
 impl Invariant for LeaderAppendOnly {
@@ -16,18 +16,18 @@ impl Invariant for LeaderAppendOnly {
         "leader-append-only"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
-        // What a replica says of itself may be older than its log; but it stores the vote for another leader before it
-        // takes entries from it.
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
+        // A replica's reported role may be older than its log, but it stores the vote for a new leader before
+        // accepting that leader's entries.
         let leads = replica.leads && replica.stored_vote == Some(replica.vote);
         let (true, Some(last)) = (leads, replica.last) else { return Ok(()) };
         let before = self.last.insert((replica.group, replica.vote.0), last);
         if before.is_some_and(|before| last.index < before.index) {
             return Err(format!("its log went from {before:?} back to {last:?} while it led"));
         }
-        let foreign = |id: &&Id| before.is_some_and(|before| id.index <= before.index);
+        let foreign = |id: &&LogId| before.is_some_and(|before| id.index <= before.index);
         match replica.new_entries.iter().find(foreign) {
-            Some(id) => Err(format!("it led, had {before:?} and replaced an entry by {id:?}")),
+            Some(id) => Err(format!("as leader, with its log at {before:?}, it replaced an entry with {id:?}")),
             None => Ok(()),
         }
     }

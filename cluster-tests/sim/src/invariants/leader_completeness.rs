@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Broken, Id, Invariant, Leadership, Replica};
+use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct LeaderCompleteness {
-    /// The newest entry known to be committed in each group, and under which leaderships.
-    committed: BTreeMap<u32, Id>,
-    /// Leaderships that were looked at as they began.
+    /// The newest entry known to be committed in each group.
+    committed: BTreeMap<u32, LogId>,
+    /// The leaderships already checked at their start.
     seen: BTreeSet<(u32, Leadership)>,
 }
 
@@ -18,15 +18,15 @@ impl Invariant for LeaderCompleteness {
         "leader-completeness"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let known = self.committed.get(&replica.group).copied();
         if replica.leads && self.seen.insert((replica.group, replica.vote.0)) {
             let lacks = known.is_some_and(|known| {
-                // What was committed under a later leadership says nothing about this one.
+                // Entries committed under a later leadership do not constrain this one.
                 known.by < replica.vote.0 && replica.last.is_none_or(|last| last.index < known.index)
             });
             if lacks {
-                return Err(format!("it begins to lead with {:?}, but {known:?} is committed", replica.last));
+                return Err(format!("it became leader with its log at {:?}, but {known:?} is committed", replica.last));
             }
         }
         let newest = known.into_iter().chain(replica.committed).max_by_key(|id| id.index);

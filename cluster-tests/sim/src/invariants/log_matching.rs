@@ -1,16 +1,13 @@
-//! Log matching: "if two logs contain an entry with the same index and term, then the logs are identical in all entries up
-//! through the given index" (Ongaro and Ousterhout 2014, figure 3).
-//!
-//! It is enough that equal entries have equal entries before them, everywhere and for ever.
+//! It suffices to check that an entry always has the same predecessor, in every log and at all times.
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Id, Invariant, Replica};
+use super::{InvariantResult, LogId, Invariant, Replica};
 
 #[derive(Default)]
 pub(super) struct LogMatching {
-    /// What stands before an entry.
-    before: BTreeMap<(u32, Id), Id>,
+    /// The predecessor of each entry.
+    before: BTreeMap<(u32, LogId), LogId>,
 }
 
 impl Invariant for LogMatching {
@@ -18,16 +15,16 @@ impl Invariant for LogMatching {
         "log-matching"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
-        let entries: Vec<Id> = replica.before_new.into_iter().chain(replica.new_entries.clone()).collect();
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
+        let entries: Vec<LogId> = replica.before_new.into_iter().chain(replica.new_entries.clone()).collect();
         for pair in entries.windows(2) {
             let (first, second) = (pair[0], pair[1]);
             if second.index != first.index + 1 || second.by < first.by {
-                return Err(format!("{second:?} stands behind {first:?}"));
+                return Err(format!("{second:?} cannot follow {first:?}"));
             }
             let known = *self.before.entry((replica.group, second)).or_insert(first);
             if known != first {
-                return Err(format!("before {second:?} stands {first:?}; elsewhere {known:?} did"));
+                return Err(format!("{second:?} follows {first:?} here, but followed {known:?} elsewhere"));
             }
         }
         Ok(())

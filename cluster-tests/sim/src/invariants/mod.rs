@@ -1,7 +1,8 @@
-//! What must hold at every moment of a simulation, one file each with where it is stated.
+//! Safety invariants that must hold throughout a simulation. Each cites its source.
 //!
-//! After each tick every replica that changed is looked at ([`Replica`]); each invariant keeps of what it saw just what
-//! it needs. They look at real nodes from outside, so none of them can be satisfied by a node that is wrong about itself.
+//! After each tick, every replica that changed is inspected ([`Replica`]), and each invariant retains only
+//! the state it needs. The invariants observe real nodes from outside, so they do not rely on a node's own
+//! checks.
 
 mod election_safety;
 mod joint_members;
@@ -22,89 +23,89 @@ use std::collections::BTreeSet;
 
 use quorate_state::map::SlotSet;
 
-/// Where an entry came from, as Raft numbers leaderships: term, then node, since here votes of one term are ordered by node.
+/// Identifies a leadership by term and node, since openraft orders the votes of one term by node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leadership {
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// Who leads.
+    /// The leader's node id.
     pub node: u64,
 }
 
 /// The id of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Id {
-    /// Who appended it first.
+pub struct LogId {
+    /// The leadership that created the entry.
     pub by: Leadership,
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
 }
 
-/// A group's members as a replica has them.
+/// A group's membership configuration, as one replica sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// The entry that says so; `None`: none does.
-    pub at: Option<Id>,
-    /// Sets of voters of which each must agree by majority: two while members change.
+    /// The log entry that contains the configuration, if any.
+    pub at: Option<LogId>,
+    /// The voter sets, each of which needs a majority. There are two during joint consensus.
     pub voters: Vec<BTreeSet<u64>>,
 }
 
-/// One replica at one moment.
+/// The observed state of one replica at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replica {
-    /// Where it is.
+    /// The id of the replica's node.
     pub node: u64,
-    /// The how manieth process there it belongs to.
+    /// The sequence number of the node's current process.
     pub process: u64,
-    /// How often the replica was closed before: one that left its group and is taken in again begins anew.
+    /// How often the replica was closed. One that leaves its group and is added again starts from scratch.
     pub closings: u64,
     /// Its group.
     pub group: u32,
     /// The newest vote it holds, and whether a quorum confirmed it.
     pub vote: (Leadership, bool),
-    /// Whether its log has failed: it shows no votes and no entries any more, and its process is about to end.
+    /// Whether its log has failed. If so, it reports no votes or entries, and its process is about to exit.
     pub log_failed: bool,
-    /// The newest vote its disk has.
+    /// The newest vote on its disk.
     pub stored_vote: Option<(Leadership, bool)>,
     /// Whether it leads.
     pub leads: bool,
-    /// The last entry its log let go of.
-    pub purged: Option<Id>,
+    /// The last entry purged from its log.
+    pub purged: Option<LogId>,
     /// Its last entry.
-    pub last: Option<Id>,
-    /// Entries of its log that were not seen in it before, in order.
-    pub new_entries: Vec<Id>,
-    /// The entry before those, if its log has that.
-    pub before_new: Option<Id>,
+    pub last: Option<LogId>,
+    /// The log entries that are new since the last observation, in order.
+    pub new_entries: Vec<LogId>,
+    /// The entry just before the new ones, if the log has it.
+    pub before_new: Option<LogId>,
     /// The last entry it knows to be committed.
-    pub committed: Option<Id>,
+    pub committed: Option<LogId>,
     /// The last entry it applied.
-    pub applied: Option<Id>,
+    pub applied: Option<LogId>,
     /// The last entry in its current snapshot.
-    pub snapshot: Option<Id>,
+    pub snapshot: Option<LogId>,
     /// Its newest configuration.
     pub members: Members,
     /// Group time, ms.
     pub time_ms: u64,
     /// The group's mutation counter.
     pub version: u64,
-    /// Checksum of everything replicated, where it was computed.
+    /// The checksum of the replicated state, if it was computed.
     pub digest: Option<u64>,
-    /// Slots it takes for the group's.
+    /// The slots that the replica believes its group owns.
     pub slots: SlotSet,
 }
 
-/// What an invariant found.
-pub(crate) type Broken = Result<(), String>;
+/// The result of an invariant check. The error describes the violation.
+pub(crate) type InvariantResult = Result<(), String>;
 
 /// One invariant.
 pub(crate) trait Invariant {
-    /// Its name.
+    /// The invariant's name in reports.
     fn name(&self) -> &'static str;
-    /// Looks at a replica that changed.
-    fn see(&mut self, replica: &Replica) -> Broken;
-    /// Compares replicas with each other, once all that changed were seen.
-    fn compare(&mut self) -> Broken {
+    /// Checks a replica that changed.
+    fn observe(&mut self, replica: &Replica) -> InvariantResult;
+    /// Compares the replicas with each other, after all changed ones were observed.
+    fn compare(&mut self) -> InvariantResult {
         Ok(())
     }
 }
@@ -121,7 +122,7 @@ impl Default for Invariants {
             Box::<leader_completeness::LeaderCompleteness>::default(),
             Box::<state_machine_safety::StateMachineSafety>::default(),
             Box::<same_state::SameState>::default(),
-            Box::<vote_durability::VotesKept>::default(),
+            Box::<vote_durability::VoteDurability>::default(),
             Box::<time_and_versions::TimeAndVersions>::default(),
             Box::<snapshot_covers_purge::SnapshotCoversPurge>::default(),
             Box::<joint_members::JointMembers>::default(),
@@ -132,7 +133,7 @@ impl Default for Invariants {
 }
 
 impl Invariants {
-    /// Those that also hold where committed entries are lost, and others take their indexes.
+    /// The invariants that still hold when committed entries are lost and their indexes reused.
     pub(crate) fn despite_losses() -> Self {
         let by_index = ["leader-completeness", "state-machine-safety", "time-and-versions"];
         Self(
@@ -140,10 +141,11 @@ impl Invariants {
         )
     }
 
-    /// Shows a replica that changed to all of them; the first that is broken, and how.
-    pub(crate) fn see(&mut self, replica: &Replica) -> Result<(), (&'static str, String)> {
+    /// Checks a changed replica against all invariants. Returns the name and description of the first
+    /// violation.
+    pub(crate) fn observe(&mut self, replica: &Replica) -> Result<(), (&'static str, String)> {
         for invariant in &mut self.0 {
-            invariant.see(replica).map_err(|how| {
+            invariant.observe(replica).map_err(|how| {
                 let Replica { node, group, .. } = replica;
                 (invariant.name(), format!("group {group} on node {node}: {how}"))
             })?;
@@ -151,7 +153,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Lets all of them compare replicas with each other.
+    /// Runs every invariant's cross-replica comparison.
     pub(crate) fn compare(&mut self) -> Result<(), (&'static str, String)> {
         self.0.iter_mut().try_for_each(|invariant| invariant.compare().map_err(|how| (invariant.name(), how)))
     }

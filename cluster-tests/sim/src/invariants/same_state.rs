@@ -1,16 +1,17 @@
-//! Identical state at equal log ids: replicas are one deterministic state machine (Schneider, "Implementing Fault-Tolerant
-//! Services Using the State Machine Approach", 1990), whatever snapshots they took or got on the way.
+//! Replicas have identical state at equal log ids: they are one deterministic state machine (Schneider,
+//! "Implementing Fault-Tolerant Services Using the State Machine Approach", 1990), whatever snapshots they
+//! took or installed.
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Id, Invariant, Replica};
+use super::{InvariantResult, LogId, Invariant, Replica};
 
-/// States remembered for each group: more than replicas are ever apart and still look at.
-const KEPT_MAX: usize = 4096;
+/// The number of digests remembered per group, more than the lag between replicas that matters here.
+const DIGESTS_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct SameState {
-    digests: BTreeMap<u32, BTreeMap<Id, (u64, u64)>>,
+    digests: BTreeMap<u32, BTreeMap<LogId, (u64, u64)>>,
 }
 
 impl Invariant for SameState {
@@ -18,12 +19,12 @@ impl Invariant for SameState {
         "same-state"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let (Some(applied), Some(digest)) = (replica.applied, replica.digest) else { return Ok(()) };
-        let kept = self.digests.entry(replica.group).or_default();
-        let (known, node) = *kept.entry(applied).or_insert((digest, replica.node));
-        if kept.len() > KEPT_MAX {
-            kept.pop_first();
+        let digests = self.digests.entry(replica.group).or_default();
+        let (known, node) = *digests.entry(applied).or_insert((digest, replica.node));
+        if digests.len() > DIGESTS_MAX {
+            digests.pop_first();
         }
         if known == digest {
             return Ok(());

@@ -1,18 +1,18 @@
-//! One owner of a slot: no two groups take the same slot for theirs (`ARCHITECTURE.md`, invariant 8), or a request routed
-//! by an outdated table would be answered by the wrong one.
+//! Every slot has at most one owning group (`ARCHITECTURE.md`, invariant 8). Otherwise the wrong group could
+//! serve a request routed by an outdated slot table.
 
 use std::collections::BTreeMap;
 
 use quorate_state::map::SlotSet;
 
-use super::{Broken, Invariant, Replica};
+use super::{InvariantResult, Invariant, Replica};
 
 /// Group 0.
 const META_GROUP: u32 = 0;
 
 #[derive(Default)]
 pub(super) struct SlotOwner {
-    /// What each group owned after the newest entry that was seen applied.
+    /// Each group's slots at the newest applied index observed.
     owned: BTreeMap<u32, (u64, SlotSet)>,
     /// Whether that has changed since the owners were compared.
     has_changed: bool,
@@ -23,9 +23,9 @@ impl Invariant for SlotOwner {
         "slot-owner"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let Some(applied) = replica.applied.map(|id| id.index) else { return Ok(()) };
-        // The meta group holds the cluster's own document, and no client's key.
+        // The meta group stores only the cluster metadata, no client keys.
         if replica.group == META_GROUP {
             return Ok(());
         }
@@ -37,17 +37,17 @@ impl Invariant for SlotOwner {
         Ok(())
     }
 
-    /// The old owner of a slot may be looked at after the new one, so they are compared when all were.
-    fn compare(&mut self) -> Broken {
+    /// A slot's old owner may be observed after its new one, so compare only after all groups were observed.
+    fn compare(&mut self) -> InvariantResult {
         if !std::mem::take(&mut self.has_changed) {
             return Ok(());
         }
         let mut all = SlotSet::none();
         for (group, (_, slots)) in &self.owned {
-            if let Some(slot) = all.within(slots).iter().next() {
+            if let Some(slot) = all.intersection(slots).iter().next() {
                 return Err(format!("group {group} owns slot {slot}, and another group does too"));
             }
-            all = all.with(slots);
+            all = all.union(slots);
         }
         Ok(())
     }

@@ -1,9 +1,11 @@
-//! A log lets go of nothing that no snapshot has: "once a server completes writing a snapshot, it may delete all log entries up
-//! through the last included index" (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 5.1), and not before.
+//! A log purges only entries that a snapshot includes: "once a server completes writing a snapshot, it may
+//! delete all log entries up through the last included index" (Ongaro, "Consensus: Bridging Theory and
+//! Practice", 2014, section 5.1), and not before.
 //!
-//! A replica that lost its snapshot is closed until a peer gives it one, and is not seen here.
+//! A replica that lost its snapshot stays closed until it receives one from a peer, so it is not observed
+//! here.
 
-use super::{Broken, Invariant, Replica};
+use super::{InvariantResult, Invariant, Replica};
 
 #[derive(Default)]
 pub(super) struct SnapshotCoversPurge;
@@ -13,11 +15,11 @@ impl Invariant for SnapshotCoversPurge {
         "snapshot-covers-purge"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let Some(purged) = replica.purged else { return Ok(()) };
         match replica.snapshot {
             Some(snapshot) if snapshot.index >= purged.index => Ok(()),
-            other => Err(format!("its log begins behind {purged:?}, its snapshot ends at {other:?}")),
+            other => Err(format!("its log is purged up to {purged:?}, but its snapshot ends at {other:?}")),
         }
     }
 }

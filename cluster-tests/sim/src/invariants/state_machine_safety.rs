@@ -4,18 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Id, Invariant, Leadership, Replica};
+use super::{InvariantResult, LogId, Invariant, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct StateMachineSafety {
-    /// Who appended what stands at each index for good.
+    /// The leadership that created the committed entry at each index.
     chosen: BTreeMap<(u32, u64), Leadership>,
-    /// How far each process has come, from when it opened the replica until it closes it.
+    /// The applied index of each replica instance, from its opening to its closing.
     applied: BTreeMap<(u32, u64, u64, u64), u64>,
 }
 
 impl StateMachineSafety {
-    fn choose(&mut self, group: u32, id: Option<Id>, what: &str) -> Broken {
+    fn choose(&mut self, group: u32, id: Option<LogId>, what: &str) -> InvariantResult {
         let Some(id) = id else { return Ok(()) };
         let by = *self.chosen.entry((group, id.index)).or_insert(id.by);
         if by == id.by {
@@ -30,12 +30,12 @@ impl Invariant for StateMachineSafety {
         "state-machine-safety"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         self.choose(replica.group, replica.applied, "applied")?;
         self.choose(replica.group, replica.committed, "committed")?;
         let Some(now) = replica.applied.map(|id| id.index) else { return Ok(()) };
-        let place = (replica.group, replica.node, replica.process, replica.closings);
-        let before = self.applied.insert(place, now);
+        let instance = (replica.group, replica.node, replica.process, replica.closings);
+        let before = self.applied.insert(instance, now);
         if before.is_some_and(|before| now < before) {
             return Err(format!("it had applied {before:?} and has now applied {now}"));
         }

@@ -1,13 +1,14 @@
-//! Group time and versions only grow with the log, and are the same at the same entry: `ARCHITECTURE.md`, invariants 6 and
-//! 7; the rule `max(old, stamped)` is TigerBeetle's (`src/vsr/clock.zig`).
+//! Group time and versions never decrease along the log, and are equal on all replicas at the same entry
+//! (`ARCHITECTURE.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
+//! (`src/vsr/clock.zig`).
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Invariant, Replica};
+use super::{InvariantResult, Invariant, Replica};
 
 #[derive(Default)]
 pub(super) struct TimeAndVersions {
-    /// Time and version after each entry that was seen applied.
+    /// The group time and version at each applied index observed.
     at: BTreeMap<(u32, u64), (u64, u64)>,
 }
 
@@ -16,7 +17,7 @@ impl Invariant for TimeAndVersions {
         "time-and-versions"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         let Some(applied) = replica.applied else { return Ok(()) };
         let (group, now) = (replica.group, (replica.time_ms, replica.version));
         let same = *self.at.entry((group, applied.index)).or_insert(now);
@@ -26,9 +27,9 @@ impl Invariant for TimeAndVersions {
             ));
         }
         let before = self.at.range((group, 0)..(group, applied.index)).next_back();
-        let behind = self.at.range((group, applied.index + 1)..=(group, u64::MAX)).next();
+        let after = self.at.range((group, applied.index + 1)..=(group, u64::MAX)).next();
         let grows = |(low, high): ((u64, u64), (u64, u64))| low.0 <= high.0 && low.1 <= high.1;
-        let pairs = [before.map(|(_, low)| (*low, now)), behind.map(|(_, high)| (now, *high))];
+        let pairs = [before.map(|(_, low)| (*low, now)), after.map(|(_, high)| (now, *high))];
         match pairs.into_iter().flatten().find(|pair| !grows(*pair)) {
             Some((low, high)) => {
                 Err(format!("around {applied:?} time and version go from {low:?} to {high:?}"))

@@ -1,38 +1,38 @@
-//! Votes are never forgotten: `currentTerm` and `votedFor` are "updated on stable storage before responding to RPCs" (Ongaro
-//! and Ousterhout 2014, figure 2), so what a disk has of them never goes back, across restarts too.
+//! Votes are durable: `currentTerm` and `votedFor` are "updated on stable storage before responding to RPCs"
+//! (Ongaro and Ousterhout 2014, figure 2), so a stored vote never goes backwards, even across restarts.
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Invariant, Leadership, Replica};
+use super::{InvariantResult, Invariant, Leadership, Replica};
 
 #[derive(Default)]
-pub(super) struct VotesKept {
+pub(super) struct VoteDurability {
     /// The newest vote each replica had on disk.
-    kept: BTreeMap<(u32, u64), (Leadership, bool)>,
+    stored: BTreeMap<(u32, u64), (Leadership, bool)>,
     /// The newest vote that was on disk when each process was first seen.
-    found: BTreeMap<(u32, u64, u64), Option<(Leadership, bool)>>,
+    at_start: BTreeMap<(u32, u64, u64), Option<(Leadership, bool)>>,
 }
 
-impl Invariant for VotesKept {
+impl Invariant for VoteDurability {
     fn name(&self) -> &'static str {
         "votes-kept"
     }
 
-    fn see(&mut self, replica: &Replica) -> Broken {
+    fn observe(&mut self, replica: &Replica) -> InvariantResult {
         if replica.log_failed {
             return Ok(());
         }
         let (group, node) = (replica.group, replica.node);
-        let kept = self.kept.get(&(group, node)).copied();
-        if replica.stored_vote < kept {
-            return Err(format!("it had the vote {kept:?} on disk and has {:?} now", replica.stored_vote));
+        let stored = self.stored.get(&(group, node)).copied();
+        if replica.stored_vote < stored {
+            return Err(format!("it had the vote {stored:?} on disk and has {:?} now", replica.stored_vote));
         }
-        self.kept.extend(replica.stored_vote.map(|vote| ((group, node), vote)));
-        let found = *self.found.entry((group, node, replica.process)).or_insert(kept);
-        // What a replica says of itself may be older than its disk, but not than its process; and before the
-        // first turn of its Raft core it says nothing.
-        if replica.vote.0.term > 0 && Some(replica.vote) < found {
-            return Err(format!("its process found the vote {found:?} and goes by {:?}", replica.vote));
+        self.stored.extend(replica.stored_vote.map(|vote| ((group, node), vote)));
+        let at_start = *self.at_start.entry((group, node, replica.process)).or_insert(stored);
+        // A replica's reported vote may lag behind its disk, but not behind the vote that its process started
+        // with. It reports no vote before the first iteration of its Raft core.
+        if replica.vote.0.term > 0 && Some(replica.vote) < at_start {
+            return Err(format!("its process started with the vote {at_start:?} but now uses {:?}", replica.vote));
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! Seeded bugs in the product, each of which the simulator has to catch within a stated number of seeds: a suite that
-//! passes is worth what it is known to catch.
+//! Mutation testing: the simulator must catch each seeded bug (mutant) within a given number of seeds. This
+//! shows what a passing simulation is worth.
 //!
-//! The bugs are `quorate_base::mutants`; the product as it is runs over as many seeds and must be found without fault.
+//! The bugs are defined in `raft_store::mutants`. As a control, the unmodified code runs for as many seeds
+//! and must show no violation.
 
 mod cases;
 mod search;
@@ -13,41 +14,41 @@ use quorate_base::mutants;
 use quorate_base::mutants::Mutant;
 
 pub use cases::Case;
-pub use search::{Hunt, Kind, hunt};
+pub use search::{SeedSearch, CaughtBy, search_seeds};
 pub use table::Row;
 
-use crate::profiles::Focus;
+use crate::profiles::Profile;
 use crate::{Options, Violation};
 
-/// The row of the product as it is.
+/// The name of the control row, which has no mutant.
 const CONTROL: &str = "(none)";
 
-/// Which mutants, and how.
+/// The parameters of a mutation test.
 #[derive(Debug, Clone)]
-pub struct Score {
-    /// All when none is named.
+pub struct MutationTest {
+    /// The mutants to run; all if empty.
     pub mutants: Vec<Mutant>,
-    /// Seeds to try at the most for each; its stated bound when not given.
+    /// Maximum number of seeds per mutant. Defaults to the mutant's own limit.
     pub seeds: Option<u64>,
     /// The first seed.
     pub first: u64,
-    /// How long faults go on in each, simulated seconds; drawn from the seed when not given.
+    /// How long faults are injected per run, in simulated seconds. By default it is derived from the seed.
     pub seconds: Option<u64>,
-    /// Seeds at once.
+    /// Number of seeds to run in parallel.
     pub jobs: usize,
 }
 
-impl Score {
-    /// Hunts each mutant, and then the product as it is over as many seeds as the hardest mutant took; prints the table as it
-    /// goes. Whether all went as it has to.
+impl MutationTest {
+    /// Runs each mutant, then the control for as many seeds as the hardest mutant needed, printing a table
+    /// row for each. Returns whether every mutant was caught in time and the control passed.
     ///
     /// # Errors
-    /// The table could not be printed.
+    /// If the table could not be printed.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<bool> {
-        writeln!(out, "{}", Row::head())?;
+        writeln!(out, "{}", Row::header())?;
         let mut rows = Vec::new();
-        for case in cases::CASES.iter().filter(|case| self.asks_for(case.mutant)) {
-            let row = self.hunt(case);
+        for case in cases::CASES.iter().filter(|case| self.is_selected(case.mutant)) {
+            let row = self.run_case(case);
             writeln!(out, "{row}")?;
             rows.push(row);
         }
@@ -55,46 +56,46 @@ impl Score {
             writeln!(out, "{control}")?;
             rows.push(control);
         }
-        Ok(rows.iter().all(Row::is_good))
+        Ok(rows.iter().all(Row::passed))
     }
 
-    fn options(&self, focus: Focus) -> Options {
-        Options { focus, seconds: self.seconds, ..Options::default() }
+    fn options(&self, profile: Profile) -> Options {
+        Options { profile, seconds: self.seconds, ..Options::default() }
     }
 
-    fn asks_for(&self, mutant: Mutant) -> bool {
+    fn is_selected(&self, mutant: Mutant) -> bool {
         self.mutants.is_empty() || self.mutants.contains(&mutant)
     }
 
-    fn hunt(&self, case: &Case) -> Row {
-        let seeds_max = self.seeds.unwrap_or(case.bound);
-        let options = self.options(case.focus);
-        let hunt = hunt(self.first, seeds_max, self.jobs, |seed| judge(Some(case.mutant), seed, &options));
+    fn run_case(&self, case: &Case) -> Row {
+        let seeds_max = self.seeds.unwrap_or(case.seed_limit);
+        let options = self.options(case.profile);
+        let search = search_seeds(self.first, seeds_max, self.jobs, |seed| run_seed(Some(case.mutant), seed, &options));
         let (number, name) = (case.mutant.number(), case.mutant.name());
-        Row { number, name, focus: case.focus.name(), hunt, bound: Some(case.bound) }
+        Row { number, name, profile: case.profile.name(), search, seed_limit: Some(case.seed_limit) }
     }
 
-    /// The product as it is, for each focus that was used as many seeds as the mutants under it needed at the most.
+    /// Runs the unmodified code under each profile used, for as many seeds as its hardest mutant needed.
     fn controls(&self, rows: &[Row]) -> Vec<Row> {
-        let used = cases::FOCUSES.iter().filter_map(|&focus| {
+        let used = cases::PROFILES.iter().filter_map(|&profile| {
             let seeds =
-                rows.iter().filter(|row| row.focus == focus.name()).map(|row| row.hunt.seeds).max()?;
-            let options = self.options(focus);
-            let hunt = hunt(self.first, seeds, self.jobs, |seed| judge(None, seed, &options));
-            Some(Row { number: 0, name: CONTROL, focus: focus.name(), hunt, bound: None })
+                rows.iter().filter(|row| row.profile == profile.name()).map(|row| row.search.seeds).max()?;
+            let options = self.options(profile);
+            let search = search_seeds(self.first, seeds, self.jobs, |seed| run_seed(None, seed, &options));
+            Some(Row { number: 0, name: CONTROL, profile: profile.name(), search, seed_limit: None })
         });
         used.collect()
     }
 }
 
-/// What a seed finds.
-fn judge(mutant: Option<Mutant>, seed: u64, options: &Options) -> Option<Kind> {
+/// Simulates one seed and returns the kind of violation, if any.
+fn run_seed(mutant: Option<Mutant>, seed: u64, options: &Options) -> Option<CaughtBy> {
     let outcome = mutants::with(mutant, || crate::run(seed, options));
     outcome.violation.map(|violation| kind_of(&violation))
 }
 
-/// The invariant's name, or what the history's checker found first.
-fn kind_of(violation: &Violation) -> Kind {
+/// The name of the violated invariant, or the history checker's first finding.
+fn kind_of(violation: &Violation) -> CaughtBy {
     let found = violation.detail.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
     match violation.kind.as_str() {
         "history" => format!("history: {found}"),

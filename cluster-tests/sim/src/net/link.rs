@@ -1,4 +1,4 @@
-//! How one machine's packets reach another: one direction of a cable.
+//! The conditions of one direction of a simulated network link.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use rand::rngs::StdRng;
 
 use crate::clock::MS;
 
-/// Bytes between two machines of one data centre: about 1 Gbit/s.
+/// The default bandwidth: about 1 Gbit/s, as within a data centre.
 const BYTES_PER_MS: u64 = 125_000;
-/// How long TCP waits before it sends again what was lost: Linux's shortest retransmission timeout.
+/// The maximum retransmission delay: Linux's minimum retransmission timeout.
 const RETRANSMIT_NS: u64 = 200 * MS;
 
 /// One direction of a connection between two machines.
@@ -17,15 +17,15 @@ const RETRANSMIT_NS: u64 = 200 * MS;
 pub struct Link {
     /// Nothing gets through.
     pub cut: bool,
-    /// Something on the way answers in the place of the machine behind it, that nobody listens there, and ends what stood.
+    /// A middlebox refuses new connections and resets existing ones, as if the peer were not listening.
     pub refuses: bool,
-    /// Shortest time on the way, ns.
+    /// The minimum latency, in ns.
     pub latency_ns: u64,
-    /// Most that is added to it, ns.
+    /// The maximum additional latency, in ns.
     pub jitter_ns: u64,
-    /// Bytes in a millisecond.
+    /// The bandwidth, in bytes per millisecond.
     pub bytes_per_ms: u64,
-    /// How many in a million pieces are lost and sent again.
+    /// How many segments per million are lost and retransmitted.
     pub loss_ppm: u32,
 }
 
@@ -43,20 +43,20 @@ impl Default for Link {
 }
 
 impl Link {
-    /// How long a piece is on its way once its last byte has left.
+    /// Samples a segment's delay after its last byte was sent.
     pub(super) fn delay_ns(&self, random: &mut StdRng) -> u64 {
         let jitter = random.random_range(0..=self.jitter_ns);
         let lost = random.random_ratio(self.loss_ppm.min(1_000_000), 1_000_000);
         self.latency_ns + jitter + if lost { retransmit_ns(random) } else { 0 }
     }
 
-    /// How long the line is busy with so many bytes.
+    /// The transmission time of this many bytes.
     pub(super) fn busy_ns(&self, bytes: usize) -> u64 {
         bytes as u64 * MS / self.bytes_per_ms.max(1)
     }
 }
 
-/// How long after a cable works again TCP finds out: its timeout doubles meanwhile.
+/// Samples the delay until TCP retransmits, after a loss or after a link recovers.
 pub(super) fn retransmit_ns(random: &mut StdRng) -> u64 {
     random.random_range(MS..=RETRANSMIT_NS)
 }
@@ -77,13 +77,13 @@ impl Links {
         self.all.insert((from, to), link);
     }
 
-    /// What links are unless they were set, from now on; forgets what was set.
+    /// Resets all links to `usual`, which becomes the default.
     pub(super) fn reset(&mut self, usual: Link) {
         self.all.clear();
         self.usual = usual;
     }
 
-    /// Whether a connection is refused on its way.
+    /// Whether connections between two machines are refused.
     pub(super) fn refuses(&self, a: u64, b: u64) -> bool {
         self.get(a, b).refuses || self.get(b, a).refuses
     }

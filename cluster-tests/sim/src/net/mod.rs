@@ -1,11 +1,11 @@
-//! The network between simulated machines: connections like TCP's, with everything that happens to those.
+//! The simulated network: TCP-like connections between machines, and their failure modes.
 //!
-//! Simulated are latency, jitter, bandwidth, loss (as the delay it causes), cables cut in one or both directions, resets,
-//! refused connections, and peers that vanish without a word. Not simulated: single packets, since their loss, doubling and
-//! reordering never reach a program that speaks TCP.
+//! It simulates latency, jitter, bandwidth, loss (as the delay it causes), one-way and two-way partitions,
+//! resets, refused connections, and peers that vanish silently. It does not simulate individual packets,
+//! since TCP hides their loss, duplication and reordering.
 //!
-//! A machine's address is `10.0.0.N:port`, N being its number; it listens on one port. Guarantees that what happens
-//! depends on the seed and on the order of the calls alone, and that nothing is delivered but by [`Wire::advance`].
+//! Machine N listens on one port at `10.0.0.N`. The network's behaviour depends only on the seed and the
+//! order of calls, and only [`SimNetwork::advance`] delivers data.
 
 mod link;
 mod node;
@@ -28,15 +28,15 @@ use crate::trace::Trace;
 
 pub use self::link::Link;
 pub use self::node::NodeNet;
-pub use self::stream::End;
+pub use self::stream::Socket;
 
-/// All cables and sockets. Clones are the same network.
+/// All links and sockets. Clones share the same network.
 #[derive(Clone)]
-pub struct Wire(Arc<Mutex<State>>);
+pub struct SimNetwork(Arc<Mutex<State>>);
 
-impl std::fmt::Debug for Wire {
+impl std::fmt::Debug for SimNetwork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Wire")
+        f.write_str("SimNetwork")
     }
 }
 
@@ -50,19 +50,19 @@ fn machine(address: &str) -> Option<u64> {
     address.strip_prefix("10.0.0.")?.split_once(':')?.0.parse().ok()
 }
 
-impl Wire {
-    /// A network on which nobody listens.
+impl SimNetwork {
+    /// A network without listeners.
     pub fn new(random: StdRng, trace: Trace) -> Self {
         Self(Arc::new(Mutex::new(State::new(random, trace))))
     }
 
-    /// Lets everything happen that happens until `now_ns`.
+    /// Processes all events up to `now_ns`.
     pub fn advance(&self, now_ns: u64) {
         self.lock().advance(now_ns);
     }
 
-    /// Connects machine `from` to whoever listens at an address. An address nobody has is refused.
-    pub fn connect(&self, from: u64, to: &str) -> impl Future<Output = io::Result<End>> + Send + use<> {
+    /// Connects machine `from` to an address. Fails if it is not a simulated machine's address.
+    pub fn connect(&self, from: u64, to: &str) -> impl Future<Output = io::Result<Socket>> + Send + use<> {
         let attempt = machine(to).map(|to| Connecting::begin(self, from, to));
         async move {
             match attempt {
@@ -72,7 +72,7 @@ impl Wire {
         }
     }
 
-    /// Begins to accept on machine `number`; an error when its port is taken.
+    /// Starts listening on machine `number`. Fails if its port is in use.
     pub fn listen(&self, number: u64) -> io::Result<()> {
         let mut state = self.lock();
         if state.listening.contains_key(&number) {
@@ -83,7 +83,7 @@ impl Wire {
     }
 
     /// The next connection that machine `number` accepts.
-    pub fn poll_accept(&self, number: u64, context: &mut Context<'_>) -> Poll<io::Result<(End, u64)>> {
+    pub fn poll_accept(&self, number: u64, context: &mut Context<'_>) -> Poll<io::Result<(Socket, u64)>> {
         let mut state = self.lock();
         let Some(listening) = state.listening.get_mut(&number) else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
@@ -93,10 +93,10 @@ impl Wire {
             return Poll::Pending;
         };
         let from = state.connections.get(&connection).map_or(0, |pipes| pipes[0].from);
-        Poll::Ready(Ok((End::new(self.clone(), connection, 1), from)))
+        Poll::Ready(Ok((Socket::new(self.clone(), connection, 1), from)))
     }
 
-    /// Machine `number` accepts no more.
+    /// Closes the listener of machine `number`.
     pub fn stop_listening(&self, number: u64) {
         let mut state = self.lock();
         let waiting = state.listening.remove(&number).map(|listening| listening.accepted);
@@ -105,32 +105,32 @@ impl Wire {
         }
     }
 
-    /// The process on a machine is gone. The system closes its connections; with `power_lost` nobody does, and the
-    /// machine answers nothing until [`Self::power_on`].
+    /// Handles the death of a machine's process. The kernel closes its connections; with `power_lost` they
+    /// stay half-open, and the machine is silent until [`Self::power_on`].
     pub fn crash(&self, number: u64, power_lost: bool) {
         let mut state = self.lock();
         state.listening.remove(&number);
         if power_lost {
-            state.dark.insert(number);
+            state.powered_off.insert(number);
         }
         let ends: Vec<_> = state.ends_of(number).collect();
         for (connection, side) in ends {
-            let polite = state.random.random_bool(0.5);
-            let how = if polite { Close::End } else { Close::Reset };
+            let graceful = state.random.random_bool(0.5);
+            let how = if graceful { Close::Fin } else { Close::Reset };
             state.close(connection, side, if power_lost { Close::Silence } else { how });
         }
         state.attempts.retain(|_, attempt| attempt.from != number);
     }
 
-    /// A machine has power again: what is sent to connections it has forgotten is answered by a reset.
+    /// Powers a machine on. Data sent to the connections it has forgotten then gets a reset.
     pub fn power_on(&self, number: u64) {
         let mut state = self.lock();
-        if state.dark.remove(&number) {
+        if state.powered_off.remove(&number) {
             state.resume(|pipe| pipe.to == number);
         }
     }
 
-    /// Breaks one connection between any two machines; `false`: there is none.
+    /// Resets one random connection. Returns `false` if there is none.
     pub fn reset_one(&self, random: &mut StdRng) -> bool {
         let mut state = self.lock();
         let numbers: Vec<u64> = state.connections.keys().copied().collect();
@@ -139,29 +139,29 @@ impl Wire {
         }
         let connection = numbers[random.random_range(0..numbers.len())];
         if let Some(pipes) = state.connections.get_mut(&connection) {
-            pipes.iter_mut().for_each(pipe::Pipe::break_off);
+            pipes.iter_mut().for_each(pipe::Pipe::abort);
         }
         true
     }
 
-    /// How packets get from one machine to another.
+    /// The conditions of the link from one machine to another.
     pub fn link(&self, from: u64, to: u64) -> Link {
         self.lock().links.get(from, to)
     }
 
-    /// Changes that.
+    /// Sets the conditions of the link from one machine to another.
     pub fn set_link(&self, from: u64, to: u64, link: Link) {
         self.lock().set_link(from, to, link);
     }
 
-    /// Makes every cable what `usual` says.
+    /// Resets every link to `usual`.
     pub fn heal(&self, usual: Link) {
         let mut state = self.lock();
         state.links.reset(usual);
         state.resume(|_| true);
     }
 
-    /// Connections that stand.
+    /// The number of open connections.
     pub fn connections(&self) -> usize {
         self.lock().connections.len()
     }
@@ -172,7 +172,7 @@ impl Wire {
 }
 
 impl State {
-    /// Ends of connections on one machine.
+    /// The connection endpoints on one machine.
     fn ends_of(&self, number: u64) -> impl Iterator<Item = (u64, state::Side)> + use<'_> {
         self.connections.iter().flat_map(move |(&connection, pipes)| {
             let on = |side: state::Side| (pipes[side].from == number).then_some((connection, side));

@@ -1,4 +1,4 @@
-//! The network as one node's transport takes it.
+//! Adapts the simulated network to a node's transport.
 
 use std::future::poll_fn;
 use std::io;
@@ -7,36 +7,36 @@ use std::net::SocketAddr;
 use futures_util::future::BoxFuture;
 use quorate_net::transport::{SimulatedListener, SimulatedNet, SimulatedStream};
 
-use super::Wire;
+use super::SimNetwork;
 
-/// One machine's way into the network.
+/// One machine's interface to the simulated network.
 #[derive(Debug)]
 pub struct NodeNet {
-    wire: Wire,
+    network: SimNetwork,
     number: u64,
 }
 
 impl NodeNet {
-    /// That of machine `number`.
-    pub fn new(wire: Wire, number: u64) -> Self {
-        Self { wire, number }
+    /// The interface of machine `number`.
+    pub fn new(network: SimNetwork, number: u64) -> Self {
+        Self { network, number }
     }
 }
 
 impl SimulatedNet for NodeNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
-        let connecting = self.wire.connect(self.number, addr);
+        let connecting = self.network.connect(self.number, addr);
         Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn SimulatedStream>) })
     }
 
     fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn SimulatedListener>> {
-        self.wire.listen(self.number)?;
-        Ok(Box::new(Listener { wire: self.wire.clone(), number: self.number, addr }))
+        self.network.listen(self.number)?;
+        Ok(Box::new(Listener { network: self.network.clone(), number: self.number, addr }))
     }
 }
 
 struct Listener {
-    wire: Wire,
+    network: SimNetwork,
     number: u64,
     addr: SocketAddr,
 }
@@ -48,7 +48,7 @@ impl SimulatedListener for Listener {
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Box<dyn SimulatedStream>>> {
         Box::pin(poll_fn(|context| {
-            let accepted = self.wire.poll_accept(self.number, context);
+            let accepted = self.network.poll_accept(self.number, context);
             accepted.map_ok(|(end, _)| Box::new(end) as Box<dyn SimulatedStream>)
         }))
     }
@@ -56,6 +56,6 @@ impl SimulatedListener for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.wire.stop_listening(self.number);
+        self.network.stop_listening(self.number);
     }
 }

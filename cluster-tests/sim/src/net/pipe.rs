@@ -1,4 +1,4 @@
-//! One direction of one TCP connection: bytes on their way, bytes that arrived, and who waits for them.
+//! One direction of a simulated TCP connection: data in flight, received data, and wakers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,20 +7,20 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, Bytes};
 use tokio::io::ReadBuf;
 
-/// Bytes that were written and not yet acknowledged, at most: a socket's buffers.
+/// The maximum number of unacknowledged bytes: the size of a socket's buffers.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// What travels.
+/// A unit of transmission.
 #[derive(Debug, Clone)]
-pub(super) enum Piece {
+pub(super) enum Segment {
     Bytes(Bytes),
     /// The sender has closed: FIN.
-    End,
+    Fin,
     /// The connection is gone: RST.
     Reset,
 }
 
-/// How the reading end finds the connection once it has read everything.
+/// How the connection ended, as the reader sees it after the last data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
     Closed,
@@ -32,15 +32,15 @@ enum Ended {
 pub(super) struct Pipe {
     pub(super) from: u64,
     pub(super) to: u64,
-    flying: VecDeque<(u64, Piece)>,
-    flying_bytes: usize,
-    /// Bytes that arrived and whose acknowledgement did not.
+    in_flight: VecDeque<(u64, Segment)>,
+    in_flight_bytes: usize,
+    /// Bytes that were delivered but not yet acknowledged.
     unacked_bytes: usize,
     inbox: VecDeque<Bytes>,
     ended: Option<Ended>,
-    /// Nothing is delivered before: TCP has not tried again yet.
+    /// The time of the next retransmission. Nothing is delivered before it.
     pub(super) resume_ns: u64,
-    /// When the line has sent what was written before.
+    /// When the link finishes transmitting the earlier segments.
     line_free_ns: u64,
     pub(super) reader_gone: bool,
     pub(super) writer_gone: bool,
@@ -54,8 +54,8 @@ impl Pipe {
         Self {
             from,
             to,
-            flying: VecDeque::new(),
-            flying_bytes: 0,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
             unacked_bytes: 0,
             inbox: VecDeque::new(),
             ended: None,
@@ -69,56 +69,57 @@ impl Pipe {
         }
     }
 
-    /// How many bytes may be written now; `Pending`: none, and the writer is woken when some may be.
-    pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<io::Result<usize>> {
+    /// How many bytes may be written now. If none, returns `Pending` and wakes the writer when the window
+    /// opens.
+    pub(super) fn poll_capacity(&mut self, context: &Context<'_>) -> Poll<io::Result<usize>> {
         if self.reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        let room = WINDOW_BYTES.saturating_sub(self.flying_bytes + self.unacked_bytes);
-        if room == 0 {
+        let capacity = WINDOW_BYTES.saturating_sub(self.in_flight_bytes + self.unacked_bytes);
+        if capacity == 0 {
             self.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        Poll::Ready(Ok(room))
+        Poll::Ready(Ok(capacity))
     }
 
-    /// Sends a piece off: it leaves when the line is free and `busy_ns` later, arrives `delay_ns` after that, and
-    /// never before what was sent earlier.
-    pub(super) fn send(&mut self, piece: Piece, now_ns: u64, busy_ns: u64, delay_ns: u64) {
-        if let Piece::Bytes(bytes) = &piece {
-            self.flying_bytes += bytes.len();
+    /// Sends a segment. It takes `busy_ns` to transmit once the link is free and arrives `delay_ns` later,
+    /// but never before earlier segments.
+    pub(super) fn send(&mut self, segment: Segment, now_ns: u64, busy_ns: u64, delay_ns: u64) {
+        if let Segment::Bytes(bytes) = &segment {
+            self.in_flight_bytes += bytes.len();
         }
         self.line_free_ns = self.line_free_ns.max(now_ns) + busy_ns;
         let arrives_ns = self.line_free_ns + delay_ns;
-        let before_ns = self.flying.back().map_or(0, |(at, _)| *at);
-        self.flying.push_back((arrives_ns.max(before_ns), piece));
+        let before_ns = self.in_flight.back().map_or(0, |(at, _)| *at);
+        self.in_flight.push_back((arrives_ns.max(before_ns), segment));
     }
 
-    /// The next piece that has arrived by `now_ns`.
-    pub(super) fn arrived(&mut self, now_ns: u64) -> Option<Piece> {
-        if now_ns < self.resume_ns || self.flying.front().is_none_or(|(at, _)| *at > now_ns) {
+    /// The next segment that has arrived by `now_ns`.
+    pub(super) fn arrived(&mut self, now_ns: u64) -> Option<Segment> {
+        if now_ns < self.resume_ns || self.in_flight.front().is_none_or(|(at, _)| *at > now_ns) {
             return None;
         }
-        let (_, piece) = self.flying.pop_front()?;
-        if let Piece::Bytes(bytes) = &piece {
-            self.flying_bytes -= bytes.len();
+        let (_, segment) = self.in_flight.pop_front()?;
+        if let Segment::Bytes(bytes) = &segment {
+            self.in_flight_bytes -= bytes.len();
             self.unacked_bytes += bytes.len();
         }
-        Some(piece)
+        Some(segment)
     }
 
-    /// Hands a piece to the reader.
-    pub(super) fn take_in(&mut self, piece: Piece) {
-        match piece {
-            Piece::Bytes(_) if self.reader_gone => {}
-            Piece::Bytes(bytes) => self.inbox.push_back(bytes),
-            Piece::End => self.ended = self.ended.or(Some(Ended::Closed)),
-            Piece::Reset => self.ended = Some(Ended::Reset),
+    /// Delivers a segment to the reader.
+    pub(super) fn receive(&mut self, segment: Segment) {
+        match segment {
+            Segment::Bytes(_) if self.reader_gone => {}
+            Segment::Bytes(bytes) => self.inbox.push_back(bytes),
+            Segment::Fin => self.ended = self.ended.or(Some(Ended::Closed)),
+            Segment::Reset => self.ended = Some(Ended::Reset),
         }
         wake(&mut self.reader);
     }
 
-    /// What arrived is acknowledged.
+    /// Acknowledges all delivered data.
     pub(super) fn acknowledge(&mut self) {
         if self.unacked_bytes > 0 {
             self.unacked_bytes = 0;
@@ -126,22 +127,22 @@ impl Pipe {
         }
     }
 
-    /// The writer learns that the connection is gone.
+    /// Makes further writes fail with a connection reset.
     pub(super) fn fail_writes(&mut self) {
         self.reset = true;
         wake(&mut self.writer);
     }
 
-    /// The connection is gone at once, and what was on its way with it.
-    pub(super) fn break_off(&mut self) {
-        self.flying.clear();
-        self.flying_bytes = 0;
+    /// Resets the connection immediately, discarding data in flight.
+    pub(super) fn abort(&mut self) {
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
         self.inbox.clear();
-        self.take_in(Piece::Reset);
+        self.receive(Segment::Reset);
         self.fail_writes();
     }
 
-    /// Reads what is there; an empty read is the end.
+    /// Reads the available data. An empty read means end of stream.
     pub(super) fn poll_read(&mut self, context: &Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ended == Some(Ended::Reset) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
@@ -163,7 +164,7 @@ impl Pipe {
         Poll::Ready(Ok(()))
     }
 
-    /// Nothing can come of it any more.
+    /// Whether the pipe is closed at both ends.
     pub(super) fn is_over(&self) -> bool {
         self.reader_gone && (self.writer_gone || self.reset)
     }

@@ -1,7 +1,7 @@
-//! Every connection, and what happens to it as time passes.
+//! The state of all simulated connections, and how it advances with time.
 //!
-//! Packets that are lost, doubled or out of order do not exist here: TCP hides them, and what is left of them is
-//! delay. So a partition holds bytes back until TCP tries again after it, and lost packets make what is behind them late.
+//! Lost, duplicated and reordered packets appear only as delay, as they do over TCP. A partition delays data
+//! until the first retransmission after it heals, and a lost packet delays everything behind it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Waker;
@@ -9,10 +9,11 @@ use std::task::Waker;
 use rand::rngs::StdRng;
 
 use super::link::{Link, Links, retransmit_ns};
-use super::pipe::{Piece, Pipe};
+use super::pipe::{Segment, Pipe};
 use crate::trace::Trace;
 
-/// Which end of a connection: 0 dialled, 1 accepted. An end writes to the pipe of its number and reads from the other.
+/// An end of a connection: 0 connected, 1 accepted. Each end writes to the pipe with its index and reads from
+/// the other.
 pub(super) type Side = usize;
 
 /// One attempt to connect.
@@ -20,14 +21,14 @@ pub(super) type Side = usize;
 pub(super) struct Attempt {
     pub(super) from: u64,
     pub(super) to: u64,
-    /// When the answer is there, if packets get through then.
+    /// When the handshake completes, if packets get through at that time.
     pub(super) at_ns: u64,
     pub(super) waker: Option<Waker>,
     /// `Some(None)`: refused.
     pub(super) result: Option<Option<u64>>,
 }
 
-/// Where a machine accepts.
+/// A machine's listening socket.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
     pub(super) accepted: VecDeque<u64>,
@@ -38,8 +39,8 @@ pub(super) struct State {
     pub(super) now_ns: u64,
     pub(super) random: StdRng,
     pub(super) links: Links,
-    /// Machines without power: they answer nothing.
-    pub(super) dark: BTreeSet<u64>,
+    /// Machines without power, which never respond.
+    pub(super) powered_off: BTreeSet<u64>,
     pub(super) listening: BTreeMap<u64, Listening>,
     pub(super) connections: BTreeMap<u64, [Pipe; 2]>,
     pub(super) attempts: BTreeMap<u64, Attempt>,
@@ -53,7 +54,7 @@ impl State {
             now_ns: 0,
             random,
             links: Links::default(),
-            dark: BTreeSet::new(),
+            powered_off: BTreeSet::new(),
             listening: BTreeMap::new(),
             connections: BTreeMap::new(),
             attempts: BTreeMap::new(),
@@ -67,19 +68,19 @@ impl State {
         self.last
     }
 
-    /// Sends a piece from one end of a connection.
-    pub(super) fn send(&mut self, connection: u64, side: Side, piece: Piece) {
+    /// Sends a segment from one end of a connection.
+    pub(super) fn send(&mut self, connection: u64, side: Side, segment: Segment) {
         let Some(pipes) = self.connections.get_mut(&connection) else { return };
         let pipe = &mut pipes[side];
         let link = self.links.get(pipe.from, pipe.to);
-        let bytes = if let Piece::Bytes(bytes) = &piece { bytes.len() } else { 0 };
-        pipe.send(piece, self.now_ns, link.busy_ns(bytes), link.delay_ns(&mut self.random));
+        let bytes = if let Segment::Bytes(bytes) = &segment { bytes.len() } else { 0 };
+        pipe.send(segment, self.now_ns, link.busy_ns(bytes), link.delay_ns(&mut self.random));
     }
 
-    /// Lets everything happen that happens until `now_ns`.
+    /// Processes all events up to `now_ns`.
     pub(super) fn advance(&mut self, now_ns: u64) {
         self.now_ns = now_ns;
-        self.answer_attempts();
+        self.complete_attempts();
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
         for connection in numbers {
             self.deliver(connection, 0);
@@ -88,10 +89,10 @@ impl State {
         self.connections.retain(|_, pipes| !pipes.iter().all(Pipe::is_over));
     }
 
-    fn answer_attempts(&mut self) {
+    fn complete_attempts(&mut self) {
         let due = |(number, attempt): (&u64, &Attempt)| {
             let due = attempt.result.is_none() && attempt.at_ns <= self.now_ns;
-            (due && self.links.both_ways(attempt.from, attempt.to) && !self.dark.contains(&attempt.to))
+            (due && self.links.both_ways(attempt.from, attempt.to) && !self.powered_off.contains(&attempt.to))
                 .then_some((*number, attempt.from, attempt.to))
         };
         let due: Vec<_> = self.attempts.iter().filter_map(due).collect();
@@ -120,51 +121,51 @@ impl State {
     fn deliver(&mut self, connection: u64, side: Side) {
         let Some(pipes) = self.connections.get_mut(&connection) else { return };
         let (from, to) = (pipes[side].from, pipes[side].to);
-        if self.links.get(from, to).cut || self.dark.contains(&to) {
+        if self.links.get(from, to).cut || self.powered_off.contains(&to) {
             return;
         }
         let mut unwanted = false;
-        while let Some(piece) = pipes[side].arrived(self.now_ns) {
+        while let Some(segment) = pipes[side].arrived(self.now_ns) {
             self.trace.add(connection * 2 + side as u64);
-            match &piece {
-                Piece::Bytes(bytes) => self.trace.bytes(bytes),
-                Piece::End => self.trace.add(1),
-                Piece::Reset => pipes[1 - side].fail_writes(),
+            match &segment {
+                Segment::Bytes(bytes) => self.trace.bytes(bytes),
+                Segment::Fin => self.trace.add(1),
+                Segment::Reset => pipes[1 - side].fail_writes(),
             }
-            unwanted |= pipes[side].reader_gone && matches!(piece, Piece::Bytes(_));
-            pipes[side].take_in(piece);
+            unwanted |= pipes[side].reader_gone && matches!(segment, Segment::Bytes(_));
+            pipes[side].receive(segment);
         }
         if !self.links.get(to, from).cut {
             pipes[side].acknowledge();
         }
         if unwanted {
-            // Nobody has this socket any more, and the machine says so.
-            self.send(connection, 1 - side, Piece::Reset);
+            // The socket is closed, so the machine replies with a reset.
+            self.send(connection, 1 - side, Segment::Reset);
         }
     }
 
-    /// A cable changes. What waited for it goes on when TCP tries again.
+    /// Changes a link's conditions. If it was cut, delivery resumes at the next retransmission.
     pub(super) fn set_link(&mut self, from: u64, to: u64, link: Link) {
         let again = self.links.get(from, to).cut && !link.cut;
         self.links.set(from, to, link);
         if link.refuses {
             let between =
                 |pipes: &&mut [Pipe; 2]| [(from, to), (to, from)].contains(&(pipes[0].from, pipes[0].to));
-            self.connections.values_mut().filter(between).flatten().for_each(Pipe::break_off);
+            self.connections.values_mut().filter(between).flatten().for_each(Pipe::abort);
         }
         if again {
             self.resume(|pipe| (pipe.from, pipe.to) == (from, to));
         }
     }
 
-    /// TCP finds out a while from now that these may go on.
+    /// Schedules the next retransmission for the selected pipes.
     pub(super) fn resume(&mut self, which: impl Fn(&Pipe) -> bool) {
         for pipe in self.connections.values_mut().flatten().filter(|pipe| which(pipe)) {
             pipe.resume_ns = self.now_ns + retransmit_ns(&mut self.random);
         }
     }
 
-    /// One end lets go of a connection: politely, at once and rudely, or without a word.
+    /// Closes one end of a connection: with a FIN, with a reset, or silently.
     pub(super) fn close(&mut self, connection: u64, side: Side, how: Close) {
         let Some(pipes) = self.connections.get_mut(&connection) else { return };
         if pipes[side].writer_gone {
@@ -173,17 +174,17 @@ impl State {
         pipes[side].writer_gone = true;
         pipes[1 - side].reader_gone = true;
         match how {
-            Close::End => self.send(connection, side, Piece::End),
-            Close::Reset => self.send(connection, side, Piece::Reset),
+            Close::Fin => self.send(connection, side, Segment::Fin),
+            Close::Reset => self.send(connection, side, Segment::Reset),
             Close::Silence => {}
         }
     }
 }
 
-/// How an end lets go.
+/// How one end closes a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Close {
-    End,
+    Fin,
     Reset,
     Silence,
 }

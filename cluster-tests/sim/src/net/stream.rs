@@ -1,4 +1,4 @@
-//! What a node gets to see of the network: it connects, listens, reads and writes.
+//! The sockets of the simulated network: connect, read and write.
 
 use std::io;
 use std::pin::Pin;
@@ -7,37 +7,37 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::Wire;
-use super::pipe::Piece;
+use super::SimNetwork;
+use super::pipe::Segment;
 use super::state::{Attempt, Close, Side, State};
 
-/// One end of a connection. To drop it closes it.
-pub struct End {
-    wire: Wire,
+/// One end of a connection. Dropping it closes the connection.
+pub struct Socket {
+    network: SimNetwork,
     connection: u64,
     side: Side,
 }
 
-impl End {
-    pub(super) fn new(wire: Wire, connection: u64, side: Side) -> Self {
-        Self { wire, connection, side }
+impl Socket {
+    pub(super) fn new(network: SimNetwork, connection: u64, side: Side) -> Self {
+        Self { network, connection, side }
     }
 
-    /// What a closed or forgotten connection answers.
+    /// The error for a closed or forgotten connection.
     fn gone<T>() -> Poll<io::Result<T>> {
         Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
     }
 }
 
-impl Drop for End {
+impl Drop for Socket {
     fn drop(&mut self) {
-        self.wire.lock().close(self.connection, self.side, Close::End);
+        self.network.lock().close(self.connection, self.side, Close::Fin);
     }
 }
 
-impl AsyncRead for End {
+impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.wire.lock();
+        let mut state = self.network.lock();
         match state.connections.get_mut(&self.connection) {
             Some(pipes) => pipes[1 - self.side].poll_read(cx, to),
             None => Self::gone(),
@@ -45,17 +45,17 @@ impl AsyncRead for End {
     }
 }
 
-impl AsyncWrite for End {
+impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut state = self.wire.lock();
+        let mut state = self.network.lock();
         let Some(pipes) = state.connections.get_mut(&self.connection) else { return Self::gone() };
-        let room = match pipes[self.side].poll_room(cx) {
-            Poll::Ready(Ok(room)) => room,
+        let capacity = match pipes[self.side].poll_capacity(cx) {
+            Poll::Ready(Ok(capacity)) => capacity,
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Pending => return Poll::Pending,
         };
-        let taken = &bytes[..room.min(bytes.len())];
-        state.send(self.connection, self.side, Piece::Bytes(Bytes::copy_from_slice(taken)));
+        let taken = &bytes[..capacity.min(bytes.len())];
+        state.send(self.connection, self.side, Segment::Bytes(Bytes::copy_from_slice(taken)));
         Poll::Ready(Ok(taken.len()))
     }
 
@@ -64,43 +64,43 @@ impl AsyncWrite for End {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.wire.lock().send(self.connection, self.side, Piece::End);
+        self.network.lock().send(self.connection, self.side, Segment::Fin);
         Poll::Ready(Ok(()))
     }
 }
 
-/// A connection being made; to drop it gives it up.
+/// A connection attempt. Dropping it aborts the attempt.
 pub(super) struct Connecting {
-    wire: Wire,
+    network: SimNetwork,
     number: u64,
 }
 
 impl Connecting {
-    pub(super) fn begin(wire: &Wire, from: u64, to: u64) -> Self {
-        let mut state = wire.lock();
+    pub(super) fn begin(network: &SimNetwork, from: u64, to: u64) -> Self {
+        let mut state = network.lock();
         let state: &mut State = &mut state;
         let (there, back) = (state.links.get(from, to), state.links.get(to, from));
         let delay_ns = there.delay_ns(&mut state.random) + back.delay_ns(&mut state.random);
         let number = state.number();
         let at_ns = state.now_ns + delay_ns;
         state.attempts.insert(number, Attempt { from, to, at_ns, waker: None, result: None });
-        Self { wire: wire.clone(), number }
+        Self { network: network.clone(), number }
     }
 }
 
 impl Future for Connecting {
-    type Output = io::Result<End>;
+    type Output = io::Result<Socket>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = self.wire.lock();
-        let Some(attempt) = state.attempts.get_mut(&self.number) else { return End::gone() };
+        let mut state = self.network.lock();
+        let Some(attempt) = state.attempts.get_mut(&self.number) else { return Socket::gone() };
         let Some(result) = attempt.result.take() else {
             attempt.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
         state.attempts.remove(&self.number);
         Poll::Ready(match result {
-            Some(connection) => Ok(End::new(self.wire.clone(), connection, 0)),
+            Some(connection) => Ok(Socket::new(self.network.clone(), connection, 0)),
             None => Err(io::ErrorKind::ConnectionRefused.into()),
         })
     }
@@ -108,7 +108,7 @@ impl Future for Connecting {
 
 impl Drop for Connecting {
     fn drop(&mut self) {
-        let mut state = self.wire.lock();
+        let mut state = self.network.lock();
         if let Some(Attempt { result: Some(Some(connection)), .. }) = state.attempts.remove(&self.number) {
             state.close(connection, 0, Close::Reset);
         }

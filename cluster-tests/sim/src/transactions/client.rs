@@ -1,7 +1,7 @@
-//! One client whose operations are transactions over lists.
+//! A simulated client that runs transactions over lists.
 //!
-//! It is a state, as the other clients are (`sim/client.rs`). When it has read lists, it often goes on with a
-//! transaction on the condition that nobody has changed them since, as `WATCH` does.
+//! Like the other clients, it is a state machine. After reading lists, it often follows up with a transaction
+//! conditional on their being unchanged, as with `WATCH`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::request::{ListOperation, Question, SeenList, TxnAnswer};
+use super::request::{ListOperation, TxnCall, SeenList, TxnResponse};
 use super::lists::ListNames;
 use quorate_checker::transactions::Transaction;
 use quorate_checker::history::{Consistency, Outcome};
@@ -19,33 +19,33 @@ use crate::clock::MS;
 use crate::plan::Plan;
 use crate::seed::Seed;
 
-/// Longest time on the way between client and node, ns.
-const WAY_NS: u64 = MS;
-/// Longest a client waits before it gives up, ms.
-const PATIENCE_MS: std::ops::RangeInclusive<u64> = 300..=4000;
+/// Maximum network delay between client and node, in ns.
+const NETWORK_DELAY_NS: u64 = MS;
+/// The range of client timeouts, in ms.
+const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 /// Longest pause after a transaction that failed, ns.
 const BACK_OFF_NS: u64 = 50 * MS;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
-/// The elements of two clients are so far apart, so no element is appended twice.
+/// The size of each client's range of elements, which keeps elements unique.
 const ELEMENTS_STEP: u64 = 1_000_000;
 
-/// A question on its way to a node.
+/// A transaction in flight to a node.
 pub(super) struct TxnRequest {
     pub(super) node: u64,
     /// When it arrives, ns.
     pub(super) at_ns: u64,
-    pub(super) question: Question,
+    pub(super) call: TxnCall,
     pub(super) timeout: Duration,
-    pub(super) answer: oneshot::Sender<TxnAnswer>,
+    pub(super) responder: oneshot::Sender<TxnResponse>,
 }
 
-/// A question that was not answered yet.
-struct Awaited {
-    question: Question,
+/// A transaction that is waiting for its response.
+struct Pending {
+    call: TxnCall,
     called_ns: u64,
-    gives_up_ns: u64,
-    answer: oneshot::Receiver<TxnAnswer>,
+    deadline_ns: u64,
+    response: oneshot::Receiver<TxnResponse>,
 }
 
 /// One client.
@@ -53,12 +53,12 @@ pub(super) struct TxnClient {
     id: u64,
     random: StdRng,
     lists: ListNames,
-    awaited: Option<Awaited>,
-    /// When it asks again, ns.
+    pending: Option<Pending>,
+    /// When the client issues its next request, in ns.
     idle_until_ns: u64,
     pause_ns: u64,
     appended: u64,
-    /// What the last answer showed, if it was a read.
+    /// The lists in the last response, if it was a read.
     seen: Vec<SeenList>,
 }
 
@@ -66,69 +66,70 @@ impl TxnClient {
     pub(super) fn new(id: u64, seed: Seed, plan: &Plan, lists: ListNames) -> Self {
         let random = seed.split("transactions", id).stream("choices");
         let (pause_ns, seen) = (plan.pause_ns, Vec::new());
-        Self { id, random, lists, awaited: None, idle_until_ns: 0, pause_ns, appended: 0, seen }
+        Self { id, random, lists, pending: None, idle_until_ns: 0, pause_ns, appended: 0, seen }
     }
 
-    /// Returns the transaction that ended, if one did. The caller sets the time of its return.
-    pub(super) fn hear(&mut self, now_ns: u64) -> Option<(Transaction, String)> {
-        let awaited = self.awaited.as_mut()?;
-        let answer = match awaited.answer.try_recv() {
-            Ok(answer) => answer,
-            Err(TryRecvError::Closed) => awaited.lost("the connection broke"),
-            Err(TryRecvError::Empty) if now_ns >= awaited.gives_up_ns => awaited.lost("no answer in time"),
+    /// Polls for a response or timeout and returns the completed transaction, if any. The caller sets its
+    /// return time.
+    pub(super) fn poll_response(&mut self, now_ns: u64) -> Option<(Transaction, String)> {
+        let pending = self.pending.as_mut()?;
+        let response = match pending.response.try_recv() {
+            Ok(response) => response,
+            Err(TryRecvError::Closed) => pending.lost("the connection broke"),
+            Err(TryRecvError::Empty) if now_ns >= pending.deadline_ns => pending.lost("timed out"),
             Err(TryRecvError::Empty) => return None,
         };
-        let call_ns = awaited.called_ns;
-        self.awaited = None;
-        let TxnAnswer { outcome, operations, seen, error } = answer;
+        let call_ns = pending.called_ns;
+        self.pending = None;
+        let TxnResponse { outcome, operations, seen, error } = response;
         let pause_ns = if outcome == Outcome::Ok { self.pause_ns } else { self.pause_ns.max(BACK_OFF_NS) };
         self.idle_until_ns = now_ns + self.random.random_range(0..=pause_ns);
         self.seen = seen;
         Some((Transaction { client: self.id, call_ns, return_ns: 0, outcome, operations }, error))
     }
 
-    /// Returns whether it has thought for long enough to ask again.
+    /// Returns whether the client is ready to issue its next request.
     pub(super) fn is_due(&self, now_ns: u64) -> bool {
-        self.awaited.is_none() && now_ns >= self.idle_until_ns
+        self.pending.is_none() && now_ns >= self.idle_until_ns
     }
 
-    /// Asks one of `nodes`.
+    /// Issues a request to one of `nodes`.
     pub(super) fn call(&mut self, now_ns: u64, nodes: &[u64]) -> TxnRequest {
         let node = nodes[self.random.random_range(0..nodes.len())];
-        let question = self.choose(now_ns);
-        let patience_ms = self.random.random_range(PATIENCE_MS);
-        let (tell, answer) = oneshot::channel();
-        let gives_up_ns = now_ns + patience_ms * MS;
-        self.awaited = Some(Awaited { question: question.clone(), called_ns: now_ns, gives_up_ns, answer });
-        let at_ns = now_ns + self.random.random_range(0..=WAY_NS);
-        TxnRequest { node, at_ns, question, timeout: Duration::from_millis(patience_ms), answer: tell }
+        let call = self.choose(now_ns);
+        let timeout_ms = self.random.random_range(TIMEOUT_MS);
+        let (sender, receiver) = oneshot::channel();
+        let deadline_ns = now_ns + timeout_ms * MS;
+        self.pending = Some(Pending { call: call.clone(), called_ns: now_ns, deadline_ns, response: receiver });
+        let at_ns = now_ns + self.random.random_range(0..=NETWORK_DELAY_NS);
+        TxnRequest { node, at_ns, call, timeout: Duration::from_millis(timeout_ms), responder: sender }
     }
 
-    /// Returns whether it waits for an answer.
-    pub(super) fn waits(&self) -> bool {
-        self.awaited.is_some()
+    /// Returns whether the client is waiting for a response.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.pending.is_some()
     }
 
-    fn choose(&mut self, now_ns: u64) -> Question {
+    fn choose(&mut self, now_ns: u64) -> TxnCall {
         let mut keys: Vec<String> = self.lists.at(now_ns).collect();
         keys.shuffle(&mut self.random);
         keys.truncate(self.random.random_range(1..=LISTS_MAX));
         let seen = std::mem::take(&mut self.seen);
         if !seen.is_empty() && self.random.random_bool(0.6) {
-            return Question::Commit(seen, self.operations(keys));
+            return TxnCall::Commit(seen, self.operations(keys));
         }
         match self.random.random_range(0..10) {
             0..3 => {
                 let is_lease = self.random.random();
                 let consistency = if is_lease { Consistency::Lease } else { Consistency::Linearizable };
-                Question::Together(keys, consistency)
+                TxnCall::ConsistentRead(keys, consistency)
             }
             3..5 => {
                 keys.truncate(1);
                 let operation = self.operations(keys).swap_remove(0);
-                Question::Alone(operation, self.random.random())
+                TxnCall::Single(operation, self.random.random())
             }
-            _ => Question::Commit(Vec::new(), self.operations(keys)),
+            _ => TxnCall::Commit(Vec::new(), self.operations(keys)),
         }
     }
 
@@ -143,8 +144,8 @@ impl TxnClient {
     }
 }
 
-impl Awaited {
-    fn lost(&self, why: &str) -> TxnAnswer {
-        self.question.unanswered(Outcome::Unknown, why.to_owned())
+impl Pending {
+    fn lost(&self, why: &str) -> TxnResponse {
+        self.call.without_response(Outcome::Unknown, why.to_owned())
     }
 }

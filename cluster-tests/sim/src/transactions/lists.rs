@@ -1,7 +1,7 @@
-//! The lists that transactions are about: a few at a time, in different groups.
+//! The key names for list transactions: a few lists at a time, in different groups.
 //!
-//! Reads show whole lists, so new lists take the place of the old ones before these get long. The slot of a
-//! list follows from its tag, and so a new one is in the same group.
+//! Reads return whole lists, so lists are replaced before they get long. A list's hash tag determines its
+//! slot, so its replacement is in the same group.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::clock::SECOND;
 use crate::plan::Plan;
 
 /// How long a list is in use, ns.
-const USED_FOR_NS: u64 = 3 * SECOND;
+const LIST_LIFETIME_NS: u64 = 3 * SECOND;
 
 /// The lists of one simulation.
 #[derive(Debug, Clone)]
@@ -21,10 +21,10 @@ pub(crate) struct ListNames {
 }
 
 impl ListNames {
-    /// Finds names in all groups of a new cluster, one group after the other.
+    /// Picks hash tags that map to the groups of a new cluster, round-robin.
     pub(crate) fn new(plan: &Plan) -> Self {
         let groups: BTreeSet<u32> = (1..=plan.groups).collect();
-        let table = SlotTable::default().shared_among(&groups);
+        let table = SlotTable::default().balanced_among(&groups);
         let tag = |number: u64| {
             let group = groups.iter().nth(number as usize % groups.len()).copied();
             let is_in_group = |tag: &String| table.group_of(key(tag).slot()) == group;
@@ -36,12 +36,12 @@ impl ListNames {
 
     /// Returns the lists that are in use at a time.
     pub(crate) fn at(&self, now_ns: u64) -> impl Iterator<Item = String> {
-        let generation = now_ns / USED_FOR_NS;
+        let generation = now_ns / LIST_LIFETIME_NS;
         self.tags.iter().map(move |tag| format!("{{{tag}}}-{generation}"))
     }
 
     /// Returns all lists that were in use until a time.
     pub(crate) fn until(&self, now_ns: u64) -> Vec<String> {
-        (0..=now_ns / USED_FOR_NS).flat_map(|generation| self.at(generation * USED_FOR_NS)).collect()
+        (0..=now_ns / LIST_LIFETIME_NS).flat_map(|generation| self.at(generation * LIST_LIFETIME_NS)).collect()
     }
 }

@@ -1,11 +1,11 @@
-//! After everything is mended, no transaction holds a list for good.
+//! Checks that after healing, no list stays locked by a transaction.
 
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::request::{Question, TxnAnswer};
+use super::request::{TxnCall, TxnResponse};
 use super::client::TxnRequest;
 use super::{FIRST_CLIENT, ListNames};
 use quorate_checker::transactions::Transaction;
@@ -14,28 +14,28 @@ use crate::clock::SECOND;
 use crate::outcome::Violation;
 use crate::run::Run;
 
-/// How long a list may be held when its group and the deciding one have leaders, ns of simulated time. The
-/// product promises about a second. A try that met such a list may take longer, up to [`TRY_MAX`].
-const HELD_WITHIN_NS: u64 = 10 * SECOND;
-/// Longest time for one try.
-const TRY_MAX: Duration = Duration::from_secs(5);
+/// How long a list may stay locked while its group and the deciding group have leaders, in simulated ns. The
+/// product promises about a second, but an attempt that finds the list locked may take up to [`ATTEMPT_TIMEOUT`].
+const UNLOCK_TIMEOUT_NS: u64 = 10 * SECOND;
+/// The timeout of one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The client of these transactions.
 const CLIENT: u64 = 10 * FIRST_CLIENT;
-/// Its elements are larger than those of all other clients. They go on with the time of the call.
+/// The base of this client's elements, above those of all other clients. The call time is added to it.
 const FIRST_ELEMENT: u64 = 1_000_000_000_000;
 
-/// Appends to every list that was ever in use and reads it, through one node after the other.
-pub(crate) fn check_free(run: &mut Run) -> Result<(), Violation> {
+/// Appends to and reads every list that was ever used, rotating through the nodes.
+pub(crate) fn check_unlocked(run: &mut Run) -> Result<(), Violation> {
     if run.cluster.plan.txn_clients == 0 {
         return Ok(());
     }
     let lists = ListNames::new(&run.cluster.plan).until(run.cluster.now_ns);
     let nodes = run.cluster.numbers(|machine| machine.node().is_some());
     for (list, node) in lists.into_iter().zip(nodes.into_iter().cycle()) {
-        let until_ns = run.cluster.now_ns + HELD_WITHIN_NS;
+        let until_ns = run.cluster.now_ns + UNLOCK_TIMEOUT_NS;
         while let Err(error) = attempt(run, node, &list)? {
             if run.cluster.now_ns >= until_ns {
-                let detail = format!("{list} is held: {error}; {}", run.cluster.describe());
+                let detail = format!("{list} is still locked: {error}; {}", run.cluster.describe());
                 return Err(Violation::new("liveness", detail));
             }
             run.tick()?;
@@ -48,24 +48,24 @@ pub(crate) fn check_free(run: &mut Run) -> Result<(), Violation> {
 fn attempt(run: &mut Run, node: u64, list: &str) -> Result<Result<(), String>, Violation> {
     let call_ns = run.cluster.stamp();
     let element = FIRST_ELEMENT + call_ns;
-    let question =
-        Question::Commit(Vec::new(), vec![(list.to_owned(), Some(element)), (list.to_owned(), None)]);
-    let (tell, mut receiver) = oneshot::channel();
-    let sent = question.clone();
-    let request = TxnRequest { node, at_ns: call_ns, question: sent, timeout: TRY_MAX, answer: tell };
+    let call =
+        TxnCall::Commit(Vec::new(), vec![(list.to_owned(), Some(element)), (list.to_owned(), None)]);
+    let (sender, mut receiver) = oneshot::channel();
+    let sent = call.clone();
+    let request = TxnRequest { node, at_ns: call_ns, call: sent, timeout: ATTEMPT_TIMEOUT, responder: sender };
     run.cluster.deliver_transaction(request);
-    let mut answer: Option<TxnAnswer> = None;
-    run.until("a transaction ends", 2 * HELD_WITHIN_NS, |_| {
+    let mut response: Option<TxnResponse> = None;
+    run.until("a transaction ends", 2 * UNLOCK_TIMEOUT_NS, |_| {
         match receiver.try_recv() {
-            Ok(told) => answer = Some(told),
+            Ok(received) => response = Some(received),
             Err(TryRecvError::Closed) => {
-                answer = Some(question.unanswered(Outcome::Unknown, "closed".into()))
+                response = Some(call.without_response(Outcome::Unknown, "closed".into()))
             }
             Err(TryRecvError::Empty) => {}
         }
-        answer.is_some()
+        response.is_some()
     })?;
-    let Some(TxnAnswer { outcome, operations, error, .. }) = answer else { return Ok(Err(String::new())) };
-    run.cluster.note(Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations }, &error);
+    let Some(TxnResponse { outcome, operations, error, .. }) = response else { return Ok(Err(String::new())) };
+    run.cluster.record_transaction(Transaction { client: CLIENT, call_ns, return_ns: 0, outcome, operations }, &error);
     Ok(if outcome == Outcome::Ok { Ok(()) } else { Err(error) })
 }

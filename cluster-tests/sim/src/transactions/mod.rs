@@ -1,7 +1,7 @@
-//! Clients whose operations are transactions over lists in several groups.
+//! Simulated clients that run transactions over lists in several groups.
 //!
-//! They share the nodes and the faults with the other clients, but have keys of their own and a history of their
-//! own, which [`quorate_checker::transactions`] judges.
+//! They share nodes and faults with the other clients, but have their own keys and their own history, which
+//! [`crate::checker::transactions`] checks.
 
 mod request;
 mod client;
@@ -9,7 +9,7 @@ mod lock_leaks;
 mod lists;
 
 use self::client::{TxnClient, TxnRequest};
-pub(crate) use self::lock_leaks::check_free;
+pub(crate) use self::lock_leaks::check_unlocked;
 pub(crate) use self::lists::ListNames;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
@@ -19,15 +19,15 @@ use quorate_checker::transactions;
 use quorate_checker::transactions::Transaction;
 use quorate_checker::history::Outcome;
 
-/// The number of the first client. Those before it are the other clients.
+/// The id of the first transaction client. Lower ids belong to the other clients.
 const FIRST_CLIENT: u64 = 100;
 
-/// All such clients.
+/// All transaction clients.
 #[derive(Default)]
 pub(crate) struct TxnClients {
     clients: Vec<TxnClient>,
     requests: Vec<TxnRequest>,
-    /// What they saw.
+    /// The clients' history.
     pub(crate) history: Vec<Transaction>,
 }
 
@@ -38,26 +38,26 @@ impl TxnClients {
         Self { clients: (0..plan.txn_clients).map(client).collect(), ..Self::default() }
     }
 
-    /// Returns whether no client waits for an answer.
+    /// Returns whether no client is waiting for a response.
     pub(crate) fn quiet(&self) -> bool {
-        !self.clients.iter().any(TxnClient::waits)
+        !self.clients.iter().any(TxnClient::is_waiting)
     }
 
-    /// Judges what they saw.
-    pub(crate) fn judge(&self) -> Result<(), Violation> {
+    /// Checks the history for strict serialisability.
+    pub(crate) fn check(&self) -> Result<(), Violation> {
         let verdict = transactions::check(&self.history);
         if verdict.is_ok() { Ok(()) } else { Err(Violation::new("transactions", verdict.to_string())) }
     }
 }
 
 impl Cluster {
-    /// Lets clients of transactions hear, ask, and reach their nodes.
+    /// Advances the transaction clients: collects responses, delivers due requests, and issues new ones.
     pub(crate) fn transact(&mut self) {
         let TxnClients { mut clients, requests, history } = std::mem::take(&mut self.transactions);
         self.transactions.history = history;
         for client in &mut clients {
-            if let Some((transaction, error)) = client.hear(self.now_ns) {
-                self.note(transaction, &error);
+            if let Some((transaction, error)) = client.poll_response(self.now_ns) {
+                self.record_transaction(transaction, &error);
             }
         }
         let nodes: Vec<u64> = self.machines.keys().copied().collect();
@@ -66,29 +66,29 @@ impl Cluster {
         let (due, mut later): (Vec<TxnRequest>, Vec<TxnRequest>) = requests.into_iter().partition(is_due);
         due.into_iter().for_each(|request| self.deliver_transaction(request));
         for client in &mut clients {
-            if self.clients_go_on && client.is_due(self.now_ns) {
+            if self.clients_active && client.is_due(self.now_ns) {
                 later.push(client.call(self.stamp(), &nodes));
             }
         }
         (self.transactions.clients, self.transactions.requests) = (clients, later);
     }
 
-    /// Gives a node a question. A machine that is off refuses it, and one that is stopped answers later.
+    /// Delivers a request to a node. A machine that is off rejects it, and a paused one handles it later.
     fn deliver_transaction(&self, request: TxnRequest) {
-        let TxnRequest { node, question, timeout, answer, .. } = request;
+        let TxnRequest { node, call, timeout, responder, .. } = request;
         let Some(machine) = self.machines.get(&node) else { return };
         if machine.node().is_none() {
-            // Whoever asked may have given up.
-            let _ = answer.send(question.unanswered(Outcome::Fail, "nobody listens".to_owned()));
+            // The client may have timed out.
+            let _ = responder.send(call.without_response(Outcome::Fail, "connection refused".to_owned()));
             return;
         }
         machine.spawn(|node| async move {
-            let _ = answer.send(question.ask(&node, timeout).await);
+            let _ = responder.send(call.execute(&node, timeout).await);
         });
     }
 
-    /// Adds a transaction to the history, as one that returns now.
-    fn note(&mut self, transaction: Transaction, error: &str) {
+    /// Adds a transaction to the history, with the current time as its return time.
+    fn record_transaction(&mut self, transaction: Transaction, error: &str) {
         let transaction = Transaction { return_ns: self.stamp(), ..transaction };
         self.trace.event(format!("{transaction} {error}"));
         self.transactions.history.push(transaction);

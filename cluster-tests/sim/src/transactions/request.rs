@@ -1,4 +1,4 @@
-//! One transaction as the node's API takes it, and what its answer says.
+//! Translates list transactions into calls of the node's API, and classifies the results.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use quorate_checker::transactions::MicroOp;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use crate::request::{key, outcome_of, read};
-use crate::client::AskedWay;
-use crate::near_cache::NearOfNode;
-use crate::fast_path::ask_either;
+use crate::client::ApiPath;
+use crate::near_cache::NodeNearCache;
+use crate::fast_path::execute_via;
 
-/// A list as a client saw it, and a condition that holds until somebody changes it.
+/// A list as a client read it, with a condition that holds until the list changes.
 #[derive(Debug, Clone)]
 pub(super) struct SeenList {
     key: String,
@@ -28,59 +28,61 @@ pub(super) struct SeenList {
 /// What to do with a list: append an element, or read it.
 pub(super) type ListOperation = (String, Option<u64>);
 
-/// What a client asks of a node.
+/// A transaction that a client sends to a node.
 #[derive(Debug, Clone)]
-pub(super) enum Question {
-    /// Reads lists as they are at one moment.
-    Together(Vec<String>, Consistency),
-    /// Carries out operations as one transaction, if these lists are still as they were seen.
+pub(super) enum TxnCall {
+    /// A consistent multi-key read.
+    ConsistentRead(Vec<String>, Consistency),
+    /// Executes operations as one transaction if the watched lists are unchanged.
     Commit(Vec<SeenList>, Vec<ListOperation>),
-    /// Carries out one operation by the calls for single keys. Maybe tersely, as the Redis protocol does.
-    Alone(ListOperation, bool),
+    /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
+    /// set.
+    Single(ListOperation, bool),
 }
 
-/// What is known of a transaction once its answer is here.
+/// The classified result of a transaction.
 #[derive(Debug)]
-pub(super) struct TxnAnswer {
+pub(super) struct TxnResponse {
     pub(super) outcome: Outcome,
     pub(super) operations: Vec<MicroOp>,
     /// The lists that it read, if it only read.
     pub(super) seen: Vec<SeenList>,
-    /// Why it did not succeed, for people.
+    /// A human-readable error, if the transaction did not succeed.
     pub(super) error: String,
 }
 
-impl Question {
-    /// Returns what is known of it without an answer. Then reads have no effect to place.
-    pub(super) fn unanswered(&self, outcome: Outcome, error: String) -> TxnAnswer {
+impl TxnCall {
+    /// The result for a transaction that did not succeed. It lists only the appends, since reads have no
+    /// effect.
+    pub(super) fn without_response(&self, outcome: Outcome, error: String) -> TxnResponse {
         let operations = match self {
-            Self::Together(..) => &[],
+            Self::ConsistentRead(..) => &[],
             Self::Commit(_, operations) => &operations[..],
-            Self::Alone(operation, _) => std::slice::from_ref(operation),
+            Self::Single(operation, _) => std::slice::from_ref(operation),
         };
         let append =
             |(key, element): &ListOperation| Some(MicroOp::Append { key: key.clone(), element: (*element)? });
         let operations = operations.iter().filter_map(append).collect();
-        TxnAnswer { outcome, operations, seen: Vec::new(), error }
+        TxnResponse { outcome, operations, seen: Vec::new(), error }
     }
 
-    /// Lets a node carry it out.
-    pub(super) async fn ask(self, node: &Node, timeout: Duration) -> TxnAnswer {
+    /// Executes the transaction at a node.
+    pub(super) async fn execute(self, node: &Node, timeout: Duration) -> TxnResponse {
         let deadline = Instant::now() + timeout;
-        let answer = match &self {
-            Self::Together(keys, consistency) => read_together(node, keys, *consistency, deadline).await,
+        let response = match &self {
+            Self::ConsistentRead(keys, consistency) => consistent_read(node, keys, *consistency, deadline).await,
             Self::Commit(watched, operations) => commit(node, watched, operations, deadline).await,
-            Self::Alone(operation, tersely) => alone(node, operation, *tersely, timeout).await,
+            Self::Single(operation, fast_path) => single(node, operation, *fast_path, timeout).await,
         };
-        answer.unwrap_or_else(|(outcome, error)| self.unanswered(outcome, error))
+        response.unwrap_or_else(|(outcome, error)| self.without_response(outcome, error))
     }
 }
 
-/// The answer, or how and why there is none.
-type TxnResult = std::result::Result<TxnAnswer, (Outcome, String)>;
+/// A successful response, or the outcome and error of a failure.
+type TxnResult = std::result::Result<TxnResponse, (Outcome, String)>;
 
-fn done(operations: Vec<MicroOp>) -> TxnAnswer {
-    TxnAnswer { outcome: Outcome::Ok, operations, seen: Vec::new(), error: String::new() }
+fn done(operations: Vec<MicroOp>) -> TxnResponse {
+    TxnResponse { outcome: Outcome::Ok, operations, seen: Vec::new(), error: String::new() }
 }
 
 fn failed(error: &Error) -> (Outcome, String) {
@@ -88,17 +90,17 @@ fn failed(error: &Error) -> (Outcome, String) {
 }
 
 fn unexpected() -> (Outcome, String) {
-    (Outcome::Fail, "an answer to another question".to_owned())
+    (Outcome::Fail, "unexpected reply type".to_owned())
 }
 
-async fn read_together(
+async fn consistent_read(
     node: &Node,
     keys: &[String],
     consistency: Consistency,
     deadline: Instant,
 ) -> TxnResult {
     let reads = keys.iter().map(|key| read(key, &Input::Get(consistency))).collect();
-    let found = node.read_together(reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
+    let found = node.read_consistent(reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
     let found = found.map_err(|error| (Outcome::Fail, error.to_string()))?;
     let seen = |(key, found): (&String, ReadOk)| SeenList {
         key: key.clone(),
@@ -106,7 +108,7 @@ async fn read_together(
         unchanged: found.unchanged(),
     };
     let seen: Vec<SeenList> = keys.iter().zip(found).map(seen).collect();
-    Ok(TxnAnswer { seen: seen.clone(), ..done(seen.into_iter().map(SeenList::read).collect()) })
+    Ok(TxnResponse { seen: seen.clone(), ..done(seen.into_iter().map(SeenList::read).collect()) })
 }
 
 impl SeenList {
@@ -133,16 +135,16 @@ async fn commit(
         }
         _ => return Err(unexpected()),
     };
-    // The lists were still as they had been seen, so the transaction read them as well.
+    // The watched lists were unchanged, so they count as reads of this transaction.
     let read = watched.iter().cloned().map(SeenList::read).map(Some);
-    let carried_out = operations.iter().zip(&replies).map(|(operation, reply)| carried_out(operation, reply));
-    let all = read.chain(carried_out).collect::<Option<Vec<MicroOp>>>();
+    let executed = operations.iter().zip(&replies).map(|(operation, reply)| to_micro_op(operation, reply));
+    let all = read.chain(executed).collect::<Option<Vec<MicroOp>>>();
     all.filter(|_| replies.len() == operations.len()).map(done).ok_or_else(unexpected)
 }
 
 fn command((name, element): &ListOperation) -> Command {
     let key = key(name);
-    let Some(element) = element else { return Command::Get(Get::whole(key)) };
+    let Some(element) = element else { return Command::Get(Get::full(key)) };
     Command::Append(Append {
         key,
         suffix: Bytes::from(text(*element)),
@@ -152,7 +154,7 @@ fn command((name, element): &ListOperation) -> Command {
     })
 }
 
-fn carried_out((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp> {
+fn to_micro_op((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp> {
     let key = key.clone();
     match (element, reply) {
         (Some(element), Reply::Written(_)) => Some(MicroOp::Append { key, element: *element }),
@@ -161,19 +163,19 @@ fn carried_out((key, element): &ListOperation, reply: &Reply) -> Option<MicroOp>
     }
 }
 
-async fn alone(node: &Node, (key, element): &ListOperation, tersely: bool, timeout: Duration) -> TxnResult {
+async fn single(node: &Node, (key, element): &ListOperation, fast_path: bool, timeout: Duration) -> TxnResult {
     let input = match element {
         Some(element) => Input::Append { value: text(*element) },
         None => Input::Get(Consistency::Lease),
     };
-    let way = (if tersely { AskedWay::Tersely } else { AskedWay::Fully }, NearOfNode::default());
-    let judged = ask_either(node, vec![(key.clone(), input)], timeout, way).await.pop();
-    let judged = judged.ok_or_else(unexpected)?;
-    if judged.outcome != Outcome::Ok {
-        return Err((judged.outcome, judged.error));
+    let api = (if fast_path { ApiPath::Resp } else { ApiPath::Full }, NodeNearCache::default());
+    let result = execute_via(node, vec![(key.clone(), input)], timeout, api).await.pop();
+    let result = result.ok_or_else(unexpected)?;
+    if result.outcome != Outcome::Ok {
+        return Err((result.outcome, result.error));
     }
     let key = key.clone();
-    Ok(done(vec![match (element, judged.output) {
+    Ok(done(vec![match (element, result.output) {
         (Some(element), Some(Output::Written { .. })) => MicroOp::Append { key, element: *element },
         (None, Some(Output::Read(seen))) => {
             MicroOp::Read { key, list: parsed(seen.as_ref().map_or("", |seen| &seen.value)) }
@@ -182,7 +184,7 @@ async fn alone(node: &Node, (key, element): &ListOperation, tersely: bool, timeo
     }]))
 }
 
-/// Returns an element as it is kept in a list.
+/// Encodes an element as it is stored in a list.
 fn text(element: u64) -> String {
     format!("{element},")
 }
@@ -191,7 +193,7 @@ fn elements(entry: Option<&Entry>) -> Vec<u64> {
     entry.map_or_else(Vec::new, |entry| parsed(&String::from_utf8_lossy(&entry.value)))
 }
 
-/// Returns the elements of a list. What is no element becomes one that nobody appended.
+/// Parses a list. A malformed element becomes `u64::MAX`, which the checker reports as a phantom.
 fn parsed(list: &str) -> Vec<u64> {
     list.split_terminator(',').map(|element| element.parse().unwrap_or(u64::MAX)).collect()
 }

@@ -1,4 +1,4 @@
-//! Which seeded bug is active.
+//! Selection of the active mutant, per thread or per process.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -6,52 +6,52 @@ use std::sync::OnceLock;
 use super::Mutant;
 
 /// The environment variable that names the bug of a whole process.
-pub const VARIABLE: &str = "QUORATE_MUTANT";
+pub const ENV_VAR: &str = "QUORATE_MUTANT";
 
 thread_local! {
-    /// `None`: the process's choice counts.
-    static OF_THREAD: Cell<Option<Option<Mutant>>> = const { Cell::new(None) };
+    /// This thread's override. `None` means that the process-wide selection applies.
+    static THREAD_MUTANT: Cell<Option<Option<Mutant>>> = const { Cell::new(None) };
 }
 
-static OF_PROCESS: OnceLock<Option<Mutant>> = OnceLock::new();
+static PROCESS_MUTANT: OnceLock<Option<Mutant>> = OnceLock::new();
 
-/// Whether `mutant` is the active bug.
+/// Returns whether `mutant` is active.
 ///
 /// # Panics
-/// When [`VARIABLE`] names no mutant: a run that was to have a bug must not pass for one without.
+/// If [`ENV_VAR`] names an unknown mutant, so that a typo cannot silently run without the bug.
 pub fn active(mutant: Mutant) -> bool {
-    let of_process = || *OF_PROCESS.get_or_init(named);
-    OF_THREAD.get().unwrap_or_else(of_process) == Some(mutant)
+    let of_process = || *PROCESS_MUTANT.get_or_init(from_env);
+    THREAD_MUTANT.get().unwrap_or_else(of_process) == Some(mutant)
 }
 
-fn named() -> Option<Mutant> {
-    let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty())?;
-    Some(name.parse().unwrap_or_else(|error| panic!("{VARIABLE}: {error}")))
+fn from_env() -> Option<Mutant> {
+    let name = std::env::var(ENV_VAR).ok().filter(|name| !name.is_empty())?;
+    Some(name.parse().unwrap_or_else(|error| panic!("{ENV_VAR}: {error}")))
 }
 
-/// The bug that is active on this thread.
+/// Returns the mutant that is active on this thread.
 pub fn current() -> Option<Mutant> {
     Mutant::ALL.iter().copied().find(|&mutant| active(mutant))
 }
 
-/// Gives this thread this bug, or none whatever the process has, until the guard is dropped.
-pub fn enter(mutant: Option<Mutant>) -> Entered {
-    Entered(OF_THREAD.replace(Some(mutant)))
+/// Overrides the active mutant on this thread until the guard is dropped. `None` disables all mutants.
+pub fn enter(mutant: Option<Mutant>) -> MutantGuard {
+    MutantGuard(THREAD_MUTANT.replace(Some(mutant)))
 }
 
-/// Runs `work` with this bug, or with none whatever the process has; on this thread only.
+/// Runs `work` with this mutant active on the current thread. `None` disables all mutants.
 pub fn with<T>(mutant: Option<Mutant>, work: impl FnOnce() -> T) -> T {
     let _entered = enter(mutant);
     work()
 }
 
-/// Sets the thread's choice back, after a panic too.
+/// A guard that restores the thread's previous mutant when dropped.
 #[derive(Debug)]
-pub struct Entered(Option<Option<Mutant>>);
+pub struct MutantGuard(Option<Option<Mutant>>);
 
-impl Drop for Entered {
+impl Drop for MutantGuard {
     fn drop(&mut self) {
-        OF_THREAD.set(self.0);
+        THREAD_MUTANT.set(self.0);
     }
 }
 

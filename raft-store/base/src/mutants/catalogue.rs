@@ -1,4 +1,4 @@
-//! The seeded bugs: number, name, and what each does wrong.
+//! The mutant catalogue: the number, name and description of each seeded bug.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,17 +13,17 @@ macro_rules! catalogue {
         }
 
         impl Mutant {
-            /// All of them, by number.
+            /// All mutants, ordered by number.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
-            /// What one is called on a command line.
+            /// Returns the name used on the command line.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)+
                 }
             }
 
-            /// What it does wrong, in one line.
+            /// Returns a one-line description of the bug.
             pub fn what(self) -> &'static str {
                 match self {
                     $(Self::$variant => $what,)+
@@ -35,89 +35,90 @@ macro_rules! catalogue {
 
 catalogue! {
     1 AckBeforeMajority "ack-before-majority"
-        "a leader answers a write when it proposes it, before a majority has it",
+        "the leader acknowledges a write when it proposes it, before a majority has it",
     2 FlushedBeforeFsync "flushed-before-fsync"
-        "the log reports a batch flushed that is synced with the next one only",
+        "the log reports a batch as durable, but syncs it only with the next one",
     3 ForgetVote "forget-vote"
-        "a log that is opened again has forgotten its votes",
+        "the log loses its votes on restart",
     4 SkipReadRound "skip-read-round"
-        "a leader answers linearizable reads without asking a quorum whether it still leads",
+        "the leader serves linearizable reads without confirming its leadership with a quorum",
     5 JoinRunningRound "join-running-round"
-        "a read joins a read-index round that is already under way",
-    6 AnswerBeforeApplied "answer-before-applied"
-        "a read is answered before its index is applied",
+        "a read joins a read-index round that is already in flight",
+    6 ReadBeforeApplied "read-before-applied"
+        "a read is served before its read index is applied",
     7 LongLease "long-lease"
-        "a leader answers lease reads for one and a half leases",
+        "the leader serves lease reads for 1.5 times the lease duration",
     8 VoteAtOnce "vote-at-once"
-        "a restarted voter votes and stands at once, though it may have granted a lease",
+        "a restarted voter votes and campaigns immediately, although it may have granted a lease",
     9 ApplyTwice "apply-twice"
-        "the first entry behind a restored snapshot is applied twice",
+        "the first entry after a restored snapshot is applied twice",
     10 SnapshotMissesLast "snapshot-misses-last"
-        "a snapshot lacks what the last write before it wrote",
+        "a snapshot omits the last write before it",
     11 SnapshotForgetsDeadlines "snapshot-forgets-deadlines"
         "a snapshot keeps no deadlines: restored keys never expire",
     12 ExpireByOwnClock "expire-by-own-clock"
-        "a replica hides keys that are due by its own wall clock",
+        "a replica expires keys by its own wall clock instead of group time",
     13 RetryProposed "retry-proposed"
-        "the server sends a write again that may have been proposed already",
+        "the server retries a write that may already have been proposed",
     14 RemoveWithoutJoint "remove-without-joint"
-        "the log goes from the old voters to fewer ones without the joint configuration between",
+        "voters are removed without a joint configuration",
     15 ServeUnownedSlot "serve-unowned-slot"
         "a group reads and writes slots that it does not own",
     16 BreakPromise "break-promise"
-        "a voter that sees its leader gone votes for another, though it promised a lease",
-    17 LeaseAfterHandOver "lease-after-hand-over"
-        "a leader that hands over reads by the lease it had",
+        "a voter that considers its leader dead votes for another node during the lease it granted",
+    17 LeaseDuringTransfer "lease-during-transfer"
+        "the leader keeps serving lease reads during a leadership transfer",
     18 SeePrepared "see-prepared"
-        "what a transaction over several groups will write is seen before it is decided",
+        "the write intents of a cross-group transaction are visible before it commits",
     19 ForgetDecision "forget-decision"
-        "a group forgets that it decided to carry out a transaction",
+        "a group loses its decision to commit a transaction",
     20 ReadBetweenCommits "read-between-commits"
-        "a read of several groups does not look whether a transaction took effect between their answers",
+        "a multi-group read does not check whether a transaction committed between the groups' responses",
     21 ReleaseEarly "release-early"
-        "the keys of a prepared transaction are free before it is decided",
+        "a prepared transaction's keys are unlocked before it is resolved",
     22 DecideTwice "decide-twice"
-        "a transaction that may have been carried out is tried again",
+        "a transaction that may have committed is retried",
     23 ForgetReads "forget-reads"
-        "a prepared transaction holds only the keys that it changes",
-    24 WaitInRing "wait-in-ring"
-        "transactions wait for each other's keys in any order, and nobody gives them up",
+        "a prepared transaction locks only the keys that it writes",
+    24 TxnDeadlock "txn-deadlock"
+        "transactions wait for each other's locks in any order and are never aborted, so they deadlock",
     25 EvictChanged "evict-changed"
-        "an eviction takes a key although it was written again since it was chosen",
-    26 ServeGivenSlots "serve-given-slots"
-        "a group takes writes to slots that it has already given away",
+        "a key is evicted although it was written after it was selected",
+    26 ServeMigratedSlots "serve-migrated-slots"
+        "a group accepts writes to slots that it has migrated away",
     27 ForgetChanged "forget-changed"
-        "what changes while slots are copied is not copied again",
-    28 BeginDeadlinesAnew "begin-deadlines-anew"
-        "keys that go to another group live as long again as when they were written",
+        "keys that change during a slot migration are not copied again",
+    28 MigrationResetsTtl "migration-resets-ttl"
+        "migrated keys restart their full TTL",
     29 VersionsGoBack "versions-go-back"
-        "keys that go to another group get versions from its own counter",
-    30 GiveBackUnasked "give-back-unasked"
-        "a group that gave slots away serves them again after a while, without asking whether they were taken",
-    31 LoseNews "lose-news"
-        "watchers are not told what changes in half of the keys",
-    32 KeepTurns "keep-turns"
-        "a write does not end the turn in which somebody fetches the key",
+        "migrated keys get lower versions from the destination group's counter",
+    30 ReclaimMigratedSlots "reclaim-migrated-slots"
+        "the source group reclaims migrated slots after a timeout, without checking whether the \
+         destination took them",
+    31 DropWatchEvents "drop-watch-events"
+        "watchers miss the changes of half of the keys",
+    32 KeepFillLease "keep-fill-lease"
+        "a write does not invalidate the key's fill lease",
     33 ForgetInvalidation "forget-invalidation"
-        "a group does not remember what it has invalidated",
+        "a group does not record its invalidations",
     34 TrustFences "trust-fences"
-        "a write under a lock is carried out though the lock has moved on",
-    35 ForgetAnswers "forget-answers"
-        "a request that comes again is carried out again",
+        "a write with a stale fencing token is applied",
+    35 SkipDeduplication "skip-deduplication"
+        "a retried request with the same idempotency key is executed again",
     36 VoteAfterPowerLoss "vote-after-power-loss"
-        "a voter that lost power votes by its log, though it may have acknowledged more",
-    37 DeferForEver "defer-for-ever"
-        "the log does not sync semi-sync entries when their time is over",
+        "after a power loss, a voter votes by its log although it may have acknowledged more entries",
+    37 SkipDeferredSync "skip-deferred-sync"
+        "the log does not sync semi-sync entries when their deadline passes",
     38 ReuseVersions "reuse-versions"
-        "versions that lost entries had given out are given out again",
-    39 AnswerEarlyForEver "answer-early-for-ever"
-        "a leader that commits nothing any more goes on answering async writes",
-    40 ReadBeforeEarlyWrites "read-before-early-writes"
-        "a read does not wait for the async writes that were answered before it",
+        "versions assigned by lost entries are reused",
+    39 UnboundedAsyncAck "unbounded-async-ack"
+        "a leader that can no longer commit keeps acknowledging async writes",
+    40 ReadBeforeAsyncWrites "read-before-async-writes"
+        "a read does not wait for async writes that were acknowledged before it",
 }
 
 impl Mutant {
-    /// Its number, from 1 on.
+    /// Returns the mutant's number, starting at 1.
     pub fn number(self) -> u8 {
         self as u8
     }
@@ -129,7 +130,7 @@ impl fmt::Display for Mutant {
     }
 }
 
-/// No mutant has that name.
+/// The error for an unknown mutant name or number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no mutant {0:?}")]
 pub struct UnknownMutant(String);
@@ -137,10 +138,10 @@ pub struct UnknownMutant(String);
 impl FromStr for Mutant {
     type Err = UnknownMutant;
 
-    /// By name or number.
+    /// Parses a name or a number.
     fn from_str(text: &str) -> Result<Self, UnknownMutant> {
-        let asked = |mutant: &&Self| mutant.name() == text || mutant.number().to_string() == text;
-        Self::ALL.iter().find(asked).copied().ok_or_else(|| UnknownMutant(text.to_owned()))
+        let is_match = |mutant: &&Self| mutant.name() == text || mutant.number().to_string() == text;
+        Self::ALL.iter().find(is_match).copied().ok_or_else(|| UnknownMutant(text.to_owned()))
     }
 }
 

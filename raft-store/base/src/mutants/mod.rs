@@ -1,11 +1,11 @@
-//! Seeded bugs, which test the tests: a suite that does not catch them proves nothing when it passes.
+//! Mutants: seeded bugs that verify that the test suites can detect real ones.
 //!
-//! `mutant!(Name)` returns whether that bug is active. `mutant!(Name => …)` runs the code of the bug if it is
-//! active. Without the feature `mutants`, the first is `false` and the second does nothing. Nothing that is
-//! shipped has this feature.
+//! `mutant!(Name)` returns whether that bug is active, and `mutant!(Name => …)` runs the given code if it is.
+//! Without the `mutants` feature, which no released binary enables, the first is `false` and the second does
+//! nothing.
 //!
-//! At most one bug is active at a time. `with` sets the bug of its thread, as a simulation does around a
-//! seed. Outside of `with`, the environment names the bug of the whole process (`VARIABLE`).
+//! At most one mutant is active at a time. `with` selects one for the current thread, as the simulator does
+//! for each seed. Otherwise the environment variable `QUORATE_MUTANT` selects one for the whole process.
 
 #[cfg(feature = "mutants")]
 mod catalogue;
@@ -15,7 +15,7 @@ mod active;
 #[cfg(feature = "mutants")]
 pub use catalogue::{Mutant, UnknownMutant};
 #[cfg(feature = "mutants")]
-pub use active::{Entered, VARIABLE, active, current, enter, with};
+pub use active::{MutantGuard, ENV_VAR, active, current, enter, with};
 
 /// A seeded bug: see the module [`mutants`](self).
 #[cfg(feature = "mutants")]
@@ -31,7 +31,7 @@ macro_rules! mutant {
     };
 }
 
-/// A seeded bug, which this build does not have.
+/// A seeded bug, which is compiled out in this build.
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {

@@ -1,8 +1,8 @@
-//! A world for tests in which nothing moves.
+//! A simulated world with constant clocks and random numbers, for tests.
 
 use super::World;
 
-/// Every clock and every random number says this.
+/// A world in which every clock and random number has this value.
 pub struct Fixed(pub u64);
 
 impl World for Fixed {

@@ -1,20 +1,20 @@
-//! Where a simulator takes hold of this code: time, randomness and disks that are its own.
+//! Simulation hooks: simulated time, randomness and disks.
 //!
-//! A [`World`] stands for the machine a node runs on. While one is entered on a thread ([`enter`]), code on that thread
-//! reads its clocks, draws its random numbers and does blocking work in place ([`crate::blocking`]); everything else
-//! stays tokio's: tasks, channels, and timers, whose clock the simulator pauses and moves. The disks are the faulty
-//! twins that the store's own tests use: [`FaultyDisk`] under the log, which is driven by hand
-//! ([`quorate_wal::SharedLog::open_stepped`]), and [`FaultySnapshots`] under the snapshot store
-//! ([`quorate_snapshots::SnapshotStore::open_simulated`]).
+//! A [`World`] is the simulated machine that a node runs on. While a thread has entered one ([`enter`]), code
+//! on that thread uses the world's clocks and random numbers, and runs blocking work inline
+//! ([`crate::blocking`]). Tasks, channels and timers remain tokio's, whose clock the simulator pauses and
+//! advances. The disks are the fault-injecting ones from the store's own tests: [`FaultyDisk`] for the
+//! manually driven log ([`crate::wal::SharedLog::open_stepped`]), and [`FaultySnapshots`] for the snapshot
+//! store ([`crate::snapshot_store::SnapshotStore::open_simulated`]).
 //!
-//! Compiled for tests and with the feature `simulation` only, which no shipped program has. Outside a world all code
-//! behaves as without the feature.
+//! Compiled only for tests and with the `simulation` feature, which no released binary enables. Outside a
+//! world, the feature changes nothing.
 
 #[cfg(any(test, feature = "simulation"))]
 mod fixed;
 pub mod world;
 
-pub use crate::power_loss::Chance;
+pub use crate::power_loss::TestRng;
 #[cfg(any(test, feature = "simulation"))]
 pub use fixed::Fixed;
-pub use world::{Entered, World, enter, world};
+pub use world::{WorldGuard, World, enter, world};

@@ -1,46 +1,46 @@
-//! The world a thread is in.
+//! The simulated machine (world) that the current thread runs in.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
-/// A simulated machine: what real code asks the system for, but for disks and network.
+/// A simulated machine's clocks and randomness. Disks and network are simulated separately.
 pub trait World {
-    /// Nanoseconds since it started, suspended time included; never goes back.
+    /// Returns monotonic nanoseconds since boot, including time spent suspended.
     fn boot_ns(&self) -> u64;
-    /// How long it has been suspended since it started, ms.
+    /// Returns the total time spent suspended since boot, in ms.
     fn suspended_ms(&self) -> u64;
-    /// Its wall clock, ms since 1970; may step.
+    /// Returns the wall clock in ms since the Unix epoch. It may jump.
     fn wall_ms(&self) -> u64;
-    /// Random bits.
+    /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 }
 
 thread_local! {
-    /// The worlds entered on this thread, the present one last.
+    /// The stack of worlds entered on this thread, innermost last.
     static WORLDS: RefCell<Vec<Rc<dyn World>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Leaves the world again when dropped.
+/// A guard that leaves the world when dropped.
 #[must_use = "the world is left when this is dropped"]
-pub struct Entered {
+pub struct WorldGuard {
     /// How many worlds were entered before.
     depth: usize,
-    /// What is entered on one thread is left on the same.
-    _here: PhantomData<*const ()>,
+    /// Makes the guard `!Send`: a world must be left on the thread that entered it.
+    _not_send: PhantomData<*const ()>,
 }
 
-impl fmt::Debug for Entered {
+impl fmt::Debug for WorldGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Entered({})", self.depth)
+        write!(f, "WorldGuard({})", self.depth)
     }
 }
 
-impl Drop for Entered {
+impl Drop for WorldGuard {
     fn drop(&mut self) {
-        // Whatever was entered since is left too, should it be dropped out of order. The worlds themselves are
-        // dropped once nothing is borrowed: they may ask for the world they are in.
+        // If guards are dropped out of order, also leave the worlds entered since. Drop the worlds only after
+        // the borrow ends, because their destructors may call `world()`.
         let left = WORLDS.with_borrow_mut(|worlds| {
             let depth = self.depth.min(worlds.len());
             worlds.split_off(depth)
@@ -49,16 +49,16 @@ impl Drop for Entered {
     }
 }
 
-/// Makes `world` the one this thread is in until the guard is dropped; worlds nest.
-pub fn enter(world: Rc<dyn World>) -> Entered {
+/// Enters `world` on this thread until the guard is dropped. Worlds can be nested.
+pub fn enter(world: Rc<dyn World>) -> WorldGuard {
     let depth = WORLDS.with_borrow_mut(|worlds| {
         worlds.push(world);
         worlds.len() - 1
     });
-    Entered { depth, _here: PhantomData }
+    WorldGuard { depth, _not_send: PhantomData }
 }
 
-/// The world this thread is in; `None`: the real one.
+/// Returns this thread's current world, or `None` outside a simulation.
 pub fn world() -> Option<Rc<dyn World>> {
     WORLDS.with_borrow(|worlds| worlds.last().cloned())
 }
@@ -68,21 +68,21 @@ mod tests {
     use super::super::fixed::Fixed;
     use super::*;
 
-    fn here() -> Option<u64> {
+    fn current_boot_ns() -> Option<u64> {
         world().map(|world| world.boot_ns())
     }
 
     #[test]
-    fn worlds_nest_and_end_with_their_guards_on_their_thread() {
-        assert_eq!(here(), None);
+    fn worlds_nest_and_are_thread_local() {
+        assert_eq!(current_boot_ns(), None);
         let outer = enter(Rc::new(Fixed(1)));
         let inner = enter(Rc::new(Fixed(2)));
-        assert_eq!(here(), Some(2));
-        assert_eq!(std::thread::spawn(here).join().unwrap(), None, "other threads are in the real one");
+        assert_eq!(current_boot_ns(), Some(2));
+        assert_eq!(std::thread::spawn(current_boot_ns).join().unwrap(), None, "other threads are not simulated");
         drop(inner);
-        assert_eq!(here(), Some(1));
+        assert_eq!(current_boot_ns(), Some(1));
         drop(outer);
-        assert_eq!(here(), None);
+        assert_eq!(current_boot_ns(), None);
     }
 
     #[test]
@@ -90,8 +90,8 @@ mod tests {
         let outer = enter(Rc::new(Fixed(1)));
         let inner = enter(Rc::new(Fixed(2)));
         drop(outer);
-        assert_eq!(here(), None);
+        assert_eq!(current_boot_ns(), None);
         drop(inner);
-        assert_eq!(here(), None);
+        assert_eq!(current_boot_ns(), None);
     }
 }

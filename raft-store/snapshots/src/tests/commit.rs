@@ -1,21 +1,21 @@
-//! One snapshot after another: what is current, what stays, what a crash leaves.
+//! Tests of committing snapshots: which one is current, which are retained, and what survives a crash.
 
 use super::*;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 
 #[test]
 fn a_committed_snapshot_outlives_a_crash() {
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let (empty, noise) = (Vec::new(), noise(SNAPSHOT_CHUNK_BYTES));
         let contents: [&[u8]; 4] = [b"header", &empty, &noise, &[7; 100_000]];
         write_current(&store, 3, 10, &contents);
         let of_its_own = write_current(&store, 5, 10, &[&large(), b"last"]);
-        let crashed = home.crashed();
+        let crashed = backend.crashed();
         let store = crashed.open();
         let snapshot = current(&store, 3);
         assert_eq!(chunks(&snapshot), contents);
-        assert_eq!(*snapshot.covers(), covers(10));
+        assert_eq!(*snapshot.metadata(), meta_at(10));
         assert!(snapshot.bytes() < (SNAPSHOT_CHUNK_BYTES + 10_000) as u64);
         assert_eq!(chunks(&current(&store, 5)), [&large()[..], b"last"]);
         assert_eq!((current(&store, 5).id(), store.groups()), (of_its_own.id(), vec![3, 5]));
@@ -25,39 +25,39 @@ fn a_committed_snapshot_outlives_a_crash() {
 
 #[test]
 fn a_crash_before_the_commit_leaves_the_old_one_current() {
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let old = write_current(&store, 1, 10, &[b"old"]);
         let _new = [write(&store, 1, 20, &[b"new"]), write(&store, 1, 20, &[&large()])];
-        let crashed = home.crashed();
+        let crashed = backend.crashed();
         let store = crashed.open();
         assert_eq!(current(&store, 1).id(), old.id());
         assert_eq!(chunks(&current(&store, 1)), [b"old"]);
-        assert_eq!(volumes(&store), 1, "what is of no use goes");
+        assert_eq!(volumes(&store), 1, "obsolete volumes are removed");
     }
 }
 
 #[test]
 fn a_crash_after_the_commit_leaves_the_new_one() {
-    for home in Home::both() {
-        let store = home.open();
-        let held = write_current(&store, 1, 10, &[&large()]);
+    for backend in TestBackend::both() {
+        let store = backend.open();
+        let handle = write_current(&store, 1, 10, &[&large()]);
         let new = write_current(&store, 1, 20, &[b"new"]);
-        let crashed = home.crashed();
+        let crashed = backend.crashed();
         let after = crashed.open();
         assert_eq!((current(&after, 1).id(), volumes(&after)), (new.id(), 1));
-        assert_eq!(chunks(&held), [large()]);
+        assert_eq!(chunks(&handle), [large()]);
     }
 }
 
 #[test]
 fn a_crash_while_writing_leaves_nothing() {
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let mut writer = store.begin(1).unwrap();
         writer.put(&large()).unwrap();
         writer.put(&large()).unwrap();
-        let crashed = home.crashed();
+        let crashed = backend.crashed();
         let store = crashed.open();
         assert!(store.current(1).is_none());
         assert_eq!(volumes(&store), 0);
@@ -66,8 +66,8 @@ fn a_crash_while_writing_leaves_nothing() {
 
 #[test]
 fn an_older_snapshot_never_replaces_a_newer_one() {
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let older = write(&store, 1, 10, &[b"older"]);
         write_current(&store, 1, 20, &[b"newer"]);
         assert!(!store.commit(&older).unwrap());
@@ -76,27 +76,27 @@ fn an_older_snapshot_never_replaces_a_newer_one() {
     }
 }
 
-/// The one begun first was the last to become current, and stands in another volume.
+/// The snapshot that was begun first is committed last, and is in a different volume.
 #[test]
-fn of_two_snapshots_the_one_committed_last_is_found_again() {
-    for home in Home::both() {
-        let store = home.open();
+fn last_committed_snapshot_is_current_after_a_crash() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let mut slow = store.begin(1).unwrap();
         slow.put(&large()).unwrap();
         slow.put(b"newest").unwrap();
         write_current(&store, 1, 20, &[b"newer"]);
-        let slow = slow.finish(covers(30)).unwrap();
+        let slow = slow.finish(meta_at(30)).unwrap();
         assert!(store.commit(&slow).unwrap());
-        assert_eq!(current(&home.crashed().open(), 1).id(), slow.id());
+        assert_eq!(current(&backend.crashed().open(), 1).id(), slow.id());
         store.remove(1).unwrap();
-        assert!(home.crashed().open().current(1).is_none());
+        assert!(backend.crashed().open().current(1).is_none());
     }
 }
 
 #[test]
 fn a_superseded_snapshot_stays_until_its_last_handle_drops() {
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let old = write_current(&store, 1, 10, &[b"a", &large()]);
         let second = old.clone();
         write_current(&store, 1, 20, &[b"new"]);
@@ -109,9 +109,9 @@ fn a_superseded_snapshot_stays_until_its_last_handle_drops() {
 }
 
 #[test]
-fn a_writer_dropped_half_way_and_a_snapshot_never_committed_are_removed() {
-    for home in Home::both() {
-        let store = home.open();
+fn unfinished_and_uncommitted_snapshots_are_removed() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
         store.begin(1).unwrap().put(&large()).unwrap();
         drop(write(&store, 2, 1, &[&large(), b"whole"]));
         assert_eq!(volumes(&store), 0);
@@ -120,14 +120,14 @@ fn a_writer_dropped_half_way_and_a_snapshot_never_committed_are_removed() {
 }
 
 #[test]
-fn a_removed_group_is_gone_for_good() {
-    for home in Home::both() {
-        let store = home.open();
+fn snapshot_removal_is_durable() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
         write_current(&store, 1, 10, &[b"one"]);
         write_current(&store, 2, 10, &[b"two"]);
         assert!(store.remove(1).unwrap());
         assert!(!store.remove(7).unwrap());
-        let crashed = home.crashed();
+        let crashed = backend.crashed();
         let after = crashed.open();
         assert_eq!((store.groups(), after.groups()), (vec![2], vec![2]));
         after.rewrite().unwrap();
@@ -135,15 +135,16 @@ fn a_removed_group_is_gone_for_good() {
     }
 }
 
-/// The name of the log that an opening makes is synced by the first write: power loss before takes it.
+/// The name of the metadata log that sled creates on open is synced only by the first write, so an earlier
+/// power loss removes it.
 #[test]
-fn a_log_that_an_opening_made_and_power_loss_took_costs_nothing() {
-    let home = Home::folder();
-    write_current(&home.open(), 4, 10, &[b"kept"]);
-    drop(home.open());
-    let Home::Folder(dir) = &home else { unreachable!() };
+fn losing_the_empty_metadata_log_loses_no_data() {
+    let backend = TestBackend::dir();
+    write_current(&backend.open(), 4, 10, &[b"kept"]);
+    drop(backend.open());
+    let TestBackend::Dir(dir) = &backend else { unreachable!() };
     let metadata = dir.path().join("volume-1.1/metadata");
-    let take_the_log = || {
+    let remove_log = || {
         for file in fs::read_dir(&metadata).unwrap().map(io::Result::unwrap) {
             if file.file_name().to_string_lossy().starts_with("log_") {
                 assert_eq!(file.metadata().unwrap().len(), 0, "something was written to it");
@@ -152,8 +153,8 @@ fn a_log_that_an_opening_made_and_power_loss_took_costs_nothing() {
         }
     };
     for _ in 0..2 {
-        take_the_log();
-        let store = home.open();
+        remove_log();
+        let store = backend.open();
         assert_eq!(current(&store, 4).read_chunk(0).unwrap(), b"kept");
     }
 }

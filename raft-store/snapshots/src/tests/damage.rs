@@ -1,12 +1,12 @@
-//! Damage is named, never served, and costs nobody else anything.
+//! Tests that snapshot corruption is reported, never served, and does not affect other snapshots.
 
 use super::*;
 
-fn memory() -> (Home, FaultySnapshots, SnapshotStore) {
+fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
     let faulty = FaultySnapshots::default();
-    let home = Home::Memory(faulty.clone());
-    let store = home.open();
-    (home, faulty, store)
+    let backend = TestBackend::Memory(faulty.clone());
+    let store = backend.open();
+    (backend, faulty, store)
 }
 
 fn key(snapshot: &StoredSnapshot, chunk: u32) -> (u64, Vec<u8>) {
@@ -15,7 +15,7 @@ fn key(snapshot: &StoredSnapshot, chunk: u32) -> (u64, Vec<u8>) {
 
 #[test]
 fn a_damaged_chunk_is_named_and_never_served() {
-    let (_home, faulty, store) = memory();
+    let (_backend, faulty, store) = memory();
     let snapshot = write_current(&store, 4, 10, &[b"zero", b"one", b"two", b"three"]);
     let id = snapshot.id();
     let mut sealed = snapshot.read_raw(1).unwrap().to_vec();
@@ -31,29 +31,29 @@ fn a_damaged_chunk_is_named_and_never_served() {
     let error = |index| snapshot.read_chunk(index).unwrap_err().to_string();
     let of = format!("snapshot {} of group 4 is corrupt", id.sequence);
     assert_eq!(error(1), format!("chunk 1 of {of}: wrong checksum"));
-    assert_eq!(error(2), format!("chunk 2 of {of}: it belongs elsewhere"));
+    assert_eq!(error(2), format!("chunk 2 of {of}: it belongs to a different snapshot or position"));
     assert_eq!(error(3), format!("chunk 3 of {of}: it is missing"));
     assert!(snapshot.read_raw(1).is_err());
     assert_eq!(snapshot.read_chunk(0).unwrap(), b"zero");
 }
 
 #[test]
-fn damage_costs_nobody_else_anything() {
-    let (home, faulty, store) = memory();
-    let rotten = write_current(&store, 1, 10, &[b"one", b"more"]);
+fn corruption_does_not_affect_other_groups() {
+    let (backend, faulty, store) = memory();
+    let corrupt = write_current(&store, 1, 10, &[b"one", b"more"]);
     let two = write_current(&store, 2, 10, &[b"two"]);
-    faulty.0.lock().damaged.insert(key(&rotten, 0));
-    assert!(!store.is_damaged(1), "nobody knows yet");
-    let error = rotten.read_chunk(0).unwrap_err();
+    faulty.0.lock().damaged.insert(key(&corrupt, 0));
+    assert!(!store.is_damaged(1), "the corruption is not detected yet");
+    let error = corrupt.read_chunk(0).unwrap_err();
     assert!(error.is_damage() && error.to_string().starts_with("chunk 0 of snapshot"), "{error}");
     assert!(store.is_damaged(1) && !store.is_damaged(2));
     assert_eq!(chunks(&two), [b"two"]);
     assert!(store.check(1).is_err() && store.check(2).is_ok() && store.check(3).is_ok());
     assert!(store.remove(1).unwrap());
-    assert!(store.is_damaged(1), "it needs another all the same");
+    assert!(store.is_damaged(1), "the group still needs a new snapshot");
     write_current(&store, 1, 10, &[b"from a peer"]);
     assert!(!store.is_damaged(1));
-    for store in [&store, &home.crashed().open()] {
+    for store in [&store, &backend.crashed().open()] {
         assert_eq!(chunks(&current(store, 1)), [b"from a peer"]);
         assert_eq!(chunks(&current(store, 2)), [b"two"]);
     }
@@ -61,7 +61,7 @@ fn damage_costs_nobody_else_anything() {
 
 #[test]
 fn a_snapshot_found_damaged_never_becomes_current() {
-    let (_home, faulty, store) = memory();
+    let (_backend, faulty, store) = memory();
     let old = write_current(&store, 1, 10, &[b"old"]);
     let finished = write(&store, 1, 20, &[b"0", b"1"]);
     faulty.0.lock().damaged.insert(key(&finished, 0));
@@ -71,8 +71,8 @@ fn a_snapshot_found_damaged_never_becomes_current() {
 }
 
 #[test]
-fn a_damaged_record_costs_its_group_alone() {
-    let (home, faulty, store) = memory();
+fn corrupt_record_affects_only_its_group() {
+    let (backend, faulty, store) = memory();
     write_current(&store, 9, 10, &[b"x"]);
     write_current(&store, 8, 10, &[b"y"]);
     let mut disk = faulty.0.lock();
@@ -81,21 +81,21 @@ fn a_damaged_record_costs_its_group_alone() {
     sealed[12] ^= 0x10;
     *record = sealed.into();
     drop(disk);
-    assert_eq!(home.crashed().open().groups(), [8]);
+    assert_eq!(backend.crashed().open().groups(), [8]);
 }
 
-/// Whatever byte of the files is not what was written: opening or reading says so, or the data is right. Bytes are sampled,
-/// as many from small files as from large ones.
+/// Whichever byte is flipped, either opening or reading fails, or the data is correct. The same number of
+/// bytes is sampled from each file.
 #[test]
 fn a_flipped_byte_anywhere_is_reported_or_harmless() {
-    let home = Home::folder();
-    let store = home.open();
+    let backend = TestBackend::dir();
+    let store = backend.open();
     let contents = [noise(3000), vec![7; 50_000], b"{}".to_vec()];
     let contents: Vec<&[u8]> = contents.iter().map(Vec::as_slice).collect();
     write_current(&store, 1, 10, &contents);
     write_current(&store, 2, 20, &[b"two"]);
-    let crashed = home.crashed();
-    let Home::Folder(dir) = &crashed else { unreachable!() };
+    let crashed = backend.crashed();
+    let TestBackend::Dir(dir) = &crashed else { unreachable!() };
     let mut files = Vec::new();
     list_files(&dir.path().join("volume-1.1"), &mut files);
     let mut reported = 0;
@@ -107,14 +107,14 @@ fn a_flipped_byte_anywhere_is_reported_or_harmless() {
             fs::write(&file, &bad).unwrap();
             let copy = crashed.crashed();
             fs::write(&file, &good).unwrap();
-            reported += usize::from(!is_right(&copy, &contents));
+            reported += usize::from(!is_intact(&copy, &contents));
         }
     }
     assert!(reported > 10, "only {reported} flips were seen at all");
 }
 
-fn list_files(folder: &Path, files: &mut Vec<std::path::PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap().map(io::Result::unwrap) {
+fn list_files(dir: &Path, files: &mut Vec<std::path::PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap().map(io::Result::unwrap) {
         match entry.file_type().unwrap().is_dir() {
             true => list_files(&entry.path(), files),
             false => files.push(entry.path()),
@@ -122,18 +122,18 @@ fn list_files(folder: &Path, files: &mut Vec<std::path::PathBuf>) {
     }
 }
 
-/// Whether all is there as it was written. The alternative is an error, or that the last flush is undone as by
-/// a crash; anything else fails the test.
-fn is_right(home: &Home, contents: &[&[u8]]) -> bool {
-    let Ok(store) = home.try_open() else { return false };
+/// Returns whether all data is intact. The only allowed alternatives are an error, or the loss of the last
+/// flush as in a crash.
+fn is_intact(backend: &TestBackend, contents: &[&[u8]]) -> bool {
+    let Ok(store) = backend.try_open() else { return false };
     let mut right = true;
     for (group, contents) in [(1, contents), (2, &[b"two".as_slice()][..])] {
         let Some(snapshot) = store.current(group) else {
             right = false;
             continue;
         };
-        let found = (snapshot.covers(), snapshot.chunks() as usize);
-        assert_eq!(found, (&covers(u64::from(group) * 10), contents.len()));
+        let found = (snapshot.metadata(), snapshot.chunks() as usize);
+        assert_eq!(found, (&meta_at(u64::from(group) * 10), contents.len()));
         for (index, content) in (0..).zip(contents) {
             match snapshot.read_chunk(index) {
                 Ok(read) => assert_eq!(read, *content),
@@ -147,21 +147,21 @@ fn is_right(home: &Home, contents: &[&[u8]]) -> bool {
     right
 }
 
-/// Each round damages two of three: both are kept for inspection, and what the round before kept goes.
+/// Each round corrupts two of three volumes. Both are quarantined, replacing those of the previous round.
 #[test]
-fn volumes_that_cannot_be_opened_are_set_aside_and_the_others_are_not() {
-    let home = Home::folder();
-    let Home::Folder(dir) = &home else { unreachable!() };
+fn only_corrupt_volumes_are_quarantined() {
+    let backend = TestBackend::dir();
+    let TestBackend::Dir(dir) = &backend else { unreachable!() };
     for round in 1..=2 {
-        let store = home.open();
+        let store = backend.open();
         (1..=3).for_each(|group| drop(write_current(&store, group, round, &[&large(), b"x"])));
         let damaged = [1, 2].map(|group| current(&store, group).volume.as_ref().unwrap().number());
-        assert!(matches!(home.try_open(), Err(SnapshotError::InUse(_))));
+        assert!(matches!(backend.try_open(), Err(SnapshotError::InUse(_))));
         drop(store);
         for volume in damaged {
             fs::write(dir.path().join(format!("volume-{volume}.1/durability_cookie")), b"garbage").unwrap();
         }
-        let store = home.open();
+        let store = backend.open();
         assert_eq!(store.groups(), [3]);
         assert!(damaged.iter().all(|volume| dir.path().join(format!("volume-{volume}.damaged")).exists()));
         let kept = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
@@ -170,10 +170,10 @@ fn volumes_that_cannot_be_opened_are_set_aside_and_the_others_are_not() {
 }
 
 #[test]
-fn an_unknown_version_is_refused_and_not_set_aside() {
-    let home = Home::folder();
-    write_current(&home.open(), 1, 10, &[b"of a later program"]);
-    let Home::Folder(dir) = &home else { unreachable!() };
+fn unknown_version_is_rejected_but_not_quarantined() {
+    let backend = TestBackend::dir();
+    write_current(&backend.open(), 1, 10, &[b"of a later program"]);
+    let TestBackend::Dir(dir) = &backend else { unreachable!() };
     let cookie = dir.path().join("volume-1.1/durability_cookie");
     let good = fs::read(&cookie).unwrap();
     let mut bytes = good.clone();
@@ -181,15 +181,15 @@ fn an_unknown_version_is_refused_and_not_set_aside() {
     let crc = (crc32fast::hash(&bytes[..60]) ^ 0xAF).to_le_bytes();
     bytes[60..].copy_from_slice(&crc);
     fs::write(&cookie, bytes).unwrap();
-    let error = home.try_open().unwrap_err();
+    let error = backend.try_open().unwrap_err();
     assert!(!error.is_damage() && error.to_string().ends_with("has the unknown format version 2"), "{error}");
     fs::write(&cookie, good).unwrap();
-    assert_eq!(home.open().groups(), [1]);
+    assert_eq!(backend.open().groups(), [1]);
 }
 
 #[test]
-fn damage_under_superseded_snapshots_is_nobody_s_business() {
-    let (home, faulty, store) = memory();
+fn corruption_in_superseded_snapshots_is_harmless() {
+    let (backend, faulty, store) = memory();
     write_current(&store, 2, 10, &[b"other"]);
     for index in 1..=2 * u64::from(quorate_base::limits::SNAPSHOT_ABANDONED_MAX) {
         let old = write_current(&store, 1, index, &[b"a", b"b", b"c"]);
@@ -197,27 +197,27 @@ fn damage_under_superseded_snapshots_is_nobody_s_business() {
     }
     write_current(&store, 1, 100, &[b"last"]);
     assert_eq!(store.full(), None);
-    for store in [&store, &home.crashed().open()] {
+    for store in [&store, &backend.crashed().open()] {
         assert_eq!((chunks(&current(store, 1)), store.groups()), (vec![b"last".to_vec()], vec![1, 2]));
     }
 }
 
-/// One rotten leaf of a real database, met by a read while others are written.
+/// A read hits one corrupt leaf of a real database that also contains other snapshots.
 #[test]
-fn a_real_database_survives_a_rotten_leaf() {
-    let home = Home::folder();
-    let store = home.open();
+fn real_database_survives_a_corrupt_leaf() {
+    let backend = TestBackend::dir();
+    let store = backend.open();
     (2..5).for_each(|group| drop(write_current(&store, group, 10, &[b"a", b"b", b"c"])));
     write_current(&store, 1, 10, &[b"0", b"1", b"2", b"3", b"4", b"5", &noise(300_000)]);
     drop(store);
-    let Home::Folder(dir) = &home else { unreachable!() };
+    let TestBackend::Dir(dir) = &backend else { unreachable!() };
     damage_a_chunk(dir);
-    let store = home.open();
-    let rotten = current(&store, 1);
-    assert!((0..rotten.chunks()).any(|index| rotten.read_chunk(index).is_err_and(|error| error.is_damage())));
+    let store = backend.open();
+    let corrupt = current(&store, 1);
+    assert!((0..corrupt.chunks()).any(|index| corrupt.read_chunk(index).is_err_and(|error| error.is_damage())));
     assert!(store.is_damaged(1));
     write_current(&store, 1, 20, &[b"new"]);
-    for store in [&store, &home.crashed().open()] {
+    for store in [&store, &backend.crashed().open()] {
         assert_eq!(chunks(&current(store, 1)), [b"new"]);
         assert_eq!(chunks(&current(store, 4)), [b"a", b"b", b"c"]);
     }
@@ -230,7 +230,7 @@ fn damage_a_chunk(dir: &TempDir) {
     let large = files.iter().filter(|file| file.parent().unwrap().ends_with("slabs"));
     let large = large.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
     let mut bytes = fs::read(large).unwrap();
-    // In whichever slot it stands.
+    // Flip a bit in every page, since the chunk may be in any slot.
     bytes.iter_mut().step_by(4096).for_each(|byte| *byte ^= 1);
     fs::write(large, bytes).unwrap();
 }

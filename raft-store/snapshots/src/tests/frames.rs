@@ -1,4 +1,4 @@
-//! Frames from other nodes.
+//! Tests of snapshot frames received from other nodes.
 
 use super::*;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -13,7 +13,7 @@ fn frames_move_a_snapshot_to_another_store() {
     for index in 0..sent.chunks() {
         writer.put_raw(&sent.read_raw(index).unwrap()).unwrap();
     }
-    let received = writer.finish(sent.covers().clone()).unwrap();
+    let received = writer.finish(sent.metadata().clone()).unwrap();
     assert!(other.commit(&received).unwrap());
     assert_eq!(chunks(&current(&other, 5)), chunks(&sent));
     assert!(matches!(store.commit(&received), Err(SnapshotError::Foreign(_))));
@@ -50,7 +50,7 @@ fn frames_out_of_order_or_of_another_snapshot_are_refused() {
 }
 
 #[test]
-fn a_chunk_past_the_bound_is_refused() {
+fn oversized_chunk_is_rejected() {
     let (_dir, store) = open();
     let mut writer = store.begin(1).unwrap();
     let too_large = vec![0; SNAPSHOT_CHUNK_BYTES_MAX + 1];

@@ -1,12 +1,13 @@
-//! A long chunk is stored in pieces, and is whole for everybody else.
+//! Tests that a long chunk is stored in pieces, transparently to readers.
 
 use super::*;
 use quorate_base::limits::SNAPSHOT_PIECE_BYTES;
 
-/// Returns a current snapshot of one chunk, whose frame is stored in pieces of this size. `kept` says which of them are there.
+/// Returns a current snapshot of one chunk whose frame is stored in pieces of `piece_bytes`. `kept` selects
+/// which pieces exist.
 fn stored_as(chunk: &[u8], piece_bytes: usize, kept: impl Fn(u32) -> bool) -> StoredSnapshot {
     let faulty = FaultySnapshots::default();
-    let snapshot = write_current(&Home::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
+    let snapshot = write_current(&TestBackend::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
     let (volume, sealed) = (snapshot.volume.as_ref().unwrap().number(), snapshot.read_raw(0).unwrap());
     let durable = &mut faulty.0.lock().durable;
     durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
@@ -25,7 +26,7 @@ fn chunk_of_frame(frame_bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_chunk_is_read_from_its_pieces_and_from_one_value_as_it_was_stored_before() {
+fn chunk_is_readable_from_pieces_and_from_a_legacy_single_value() {
     for frame_bytes in [SNAPSHOT_PIECE_BYTES, SNAPSHOT_PIECE_BYTES + 1, 3 * SNAPSHOT_PIECE_BYTES] {
         let chunk = chunk_of_frame(frame_bytes);
         for piece_bytes in [SNAPSHOT_PIECE_BYTES, usize::MAX] {
@@ -45,13 +46,13 @@ fn a_missing_piece_is_damage() {
 }
 
 #[test]
-fn the_database_gets_no_more_than_a_piece_at_once() {
+fn database_values_never_exceed_the_piece_size() {
     let long = noise(2 * SNAPSHOT_UNFLUSHED_BYTES_MAX);
-    for home in Home::both() {
-        let store = home.open();
+    for backend in TestBackend::both() {
+        let store = backend.open();
         write_current(&store, 1, 10, &[b"before", &long, b"after"]);
-        assert_eq!(chunks(&current(&home.crashed().open(), 1)), [&b"before"[..], &long, b"after"]);
-        if let Home::Memory(faulty) = &home {
+        assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [&b"before"[..], &long, b"after"]);
+        if let TestBackend::Memory(faulty) = &backend {
             assert_eq!(faulty.0.lock().durable.values().map(Bytes::len).max(), Some(SNAPSHOT_PIECE_BYTES));
         }
     }

@@ -1,5 +1,5 @@
-//! A crash is played by opening a copy of what is durable, with the store still open: what was not flushed
-//! is not in it. Most lives are led twice, on a real folder and on the faulty twin in memory.
+//! Snapshot store tests. A crash is simulated by opening a copy of the durable data while the store is still
+//! open. Most tests run twice: on a real directory and on the in-memory faulty disk.
 
 mod commit;
 mod damage;
@@ -19,15 +19,15 @@ use crate::faulty::FaultySnapshots;
 use crate::*;
 use quorate_base::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
 
-/// Where a store under test lives.
-enum Home {
-    Folder(TempDir),
+/// The storage of a store under test.
+enum TestBackend {
+    Dir(TempDir),
     Memory(FaultySnapshots),
 }
 
-impl Home {
-    fn folder() -> Self {
-        Self::Folder(tempfile::tempdir().unwrap())
+impl TestBackend {
+    fn dir() -> Self {
+        Self::Dir(tempfile::tempdir().unwrap())
     }
 
     fn memory() -> Self {
@@ -35,7 +35,7 @@ impl Home {
     }
 
     fn both() -> [Self; 2] {
-        [Self::folder(), Self::memory()]
+        [Self::dir(), Self::memory()]
     }
 
     fn open(&self) -> SnapshotStore {
@@ -44,45 +44,45 @@ impl Home {
 
     fn try_open(&self) -> Result<SnapshotStore> {
         match self {
-            Self::Folder(dir) => SnapshotStore::open(dir.path()),
+            Self::Dir(dir) => SnapshotStore::open(dir.path()),
             Self::Memory(faulty) => SnapshotStore::open_at(Box::new(faulty.clone())),
         }
     }
 
-    /// What a power loss at this moment leaves.
+    /// Returns the storage as a power loss would leave it now.
     fn crashed(&self) -> Self {
         match self {
-            Self::Folder(dir) => {
+            Self::Dir(dir) => {
                 let after = tempfile::tempdir().unwrap();
-                copy_folder(dir.path(), after.path());
-                Self::Folder(after)
+                copy_dir(dir.path(), after.path());
+                Self::Dir(after)
             }
             Self::Memory(faulty) => Self::Memory(faulty.crashed()),
         }
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     for file in fs::read_dir(from).unwrap().map(|file: io::Result<_>| file.unwrap()) {
         let to = to.join(file.file_name());
         if file.file_type().unwrap().is_dir() {
             fs::create_dir(&to).unwrap();
-            copy_folder(&file.path(), &to);
+            copy_dir(&file.path(), &to);
         } else {
             fs::copy(file.path(), to).unwrap();
         }
     }
 }
 
-fn open() -> (Home, SnapshotStore) {
-    let home = Home::folder();
-    let store = home.open();
-    (home, store)
+fn open() -> (TestBackend, SnapshotStore) {
+    let backend = TestBackend::dir();
+    let store = backend.open();
+    (backend, store)
 }
 
-fn covers(index: u64) -> Covers {
-    let last = Some(CoveredEntry { term: 1, node: 1, index });
-    Covers { last, rest: Bytes::from_static(b"members") }
+fn meta_at(index: u64) -> SnapshotMetadata {
+    let last = Some(LastIncluded { term: 1, node: 1, index });
+    SnapshotMetadata { last, extra: Bytes::from_static(b"members") }
 }
 
 fn write(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) -> StoredSnapshot {
@@ -92,7 +92,7 @@ fn write(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) ->
 fn try_write(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) -> Result<StoredSnapshot> {
     let mut writer = store.begin(group)?;
     chunks.iter().try_for_each(|chunk| writer.put(chunk))?;
-    writer.finish(covers(index))
+    writer.finish(meta_at(index))
 }
 
 fn write_current(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) -> StoredSnapshot {
@@ -109,18 +109,18 @@ fn current(store: &SnapshotStore, group: GroupId) -> StoredSnapshot {
     store.current(group).unwrap()
 }
 
-/// Volumes left once the store is swept.
+/// Returns the number of volumes left after a sweep.
 fn volumes(store: &SnapshotStore) -> usize {
     store.sweep().unwrap();
     store.0.state.lock().volumes.len()
 }
 
-/// Bytes enough for a volume of its own.
+/// Returns a chunk large enough to get its own volume.
 fn large() -> Vec<u8> {
     noise(SNAPSHOT_UNFLUSHED_BYTES_MAX)
 }
 
-/// Bytes that no compression makes smaller.
+/// Returns incompressible bytes.
 fn noise(len: usize) -> Vec<u8> {
     let mut x = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {

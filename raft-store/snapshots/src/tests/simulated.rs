@@ -1,10 +1,10 @@
-//! The disk in memory as a simulator handles it.
+//! Tests of the in-memory snapshot disk that the simulator uses.
 
 use super::*;
 use crate::faulty::FlushFault;
 
 /// A store with one snapshot, and its disk.
-fn one() -> (FaultySnapshots, SnapshotStore) {
+fn store_with_snapshot() -> (FaultySnapshots, SnapshotStore) {
     let disk = FaultySnapshots::default();
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
@@ -12,7 +12,7 @@ fn one() -> (FaultySnapshots, SnapshotStore) {
 }
 
 #[test]
-fn a_simulated_disk_fails_as_told_and_keeps_what_was_flushed() {
+fn simulated_disk_injects_faults_and_keeps_flushed_data() {
     type Fault = fn(&FaultySnapshots);
     let faults: [Fault; 3] = [
         |disk| disk.fail_write(1, io::ErrorKind::StorageFull),
@@ -20,30 +20,30 @@ fn a_simulated_disk_fails_as_told_and_keeps_what_was_flushed() {
         |disk| disk.set_capacity(Some(disk.used()), false),
     ];
     for fault in faults {
-        let (disk, store) = one();
+        let (disk, store) = store_with_snapshot();
         fault(&disk);
         let written = try_write(&store, 1, 20, &[b"twenty"]);
         assert!(written.and_then(|written| store.commit(&written)).is_err());
         let again = SnapshotStore::open_simulated(&disk.crashed()).unwrap();
         assert_eq!(chunks(&current(&again, 1)), [b"ten"]);
         write_current(&again, 1, 20, &[b"twenty"]);
-        assert_eq!(chunks(&current(&store, 1)), [b"ten"], "the crashed disk is another one");
+        assert_eq!(chunks(&current(&store, 1)), [b"ten"], "the crashed disk is a separate copy");
     }
-    let (disk, store) = one();
+    let (disk, store) = store_with_snapshot();
     disk.set_capacity(Some(disk.used()), true);
-    assert!(!store.admits(1), "foreseen");
+    assert!(!store.admits(1), "the store detects the full disk before writing");
     disk.set_capacity(None, true);
     assert!(store.admits(1));
 }
 
 #[test]
-fn damage_is_met_by_whoever_reads_it() {
+fn corruption_is_detected_on_read() {
     let disk = FaultySnapshots::default();
     assert!(!disk.damage(0), "nothing is stored");
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
     let damaged = (0..100).filter(|&nth| disk.damage(nth)).count();
-    assert!(damaged > 1, "the chunk and the record of it");
+    assert!(damaged > 1, "both the chunk and its record are corrupted");
     assert!(current(&store, 1).read_chunk(0).unwrap_err().is_damage());
     assert_eq!(SnapshotStore::open_simulated(&disk.crashed()).unwrap().groups(), []);
 }

@@ -1,16 +1,16 @@
-//! Memory and disk stay bounded.
+//! Tests that the snapshot store's memory and disk usage stay bounded.
 
 use super::*;
 use quorate_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_DISK_FACTOR_MAX, SNAPSHOT_DISK_SLACK_BYTES, SNAPSHOT_RESIDENT_BYTES_MAX, SNAPSHOT_VOLUME_BYTES};
 
 #[test]
-fn more_than_the_resident_bound_is_written_and_read_back() {
+fn snapshot_larger_than_resident_limit_round_trips() {
     let (_dir, store) = open();
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
     let count = SNAPSHOT_RESIDENT_BYTES_MAX / SNAPSHOT_CHUNK_BYTES + 8;
     let mut writer = store.begin(1).unwrap();
     (0..count).for_each(|_| writer.put(&chunk).unwrap());
-    let snapshot = writer.finish(covers(1)).unwrap();
+    let snapshot = writer.finish(meta_at(1)).unwrap();
     assert!(store.commit(&snapshot).unwrap());
     assert!(chunks(&snapshot).iter().all(|read| *read == chunk));
     assert_eq!(snapshot.chunks() as usize, count);
@@ -26,23 +26,24 @@ fn many_small_snapshots_share_few_volumes() {
     assert!((0..count).all(|group| chunks(&current(&store, group)) == [chunk.as_slice()]));
 }
 
-/// The database's slots have few sizes: a chunk a little larger would take half as much again.
+/// sled has few slot sizes, so a slightly larger chunk would use 50% more space.
 #[test]
-fn chunks_that_do_not_compress_take_little_more_than_their_bytes() {
-    let (_home, store) = open();
+fn incompressible_chunks_have_little_overhead() {
+    let (_backend, store) = open();
     let chunk = noise(SNAPSHOT_CHUNK_BYTES + 200);
     let before = store.disk_bytes().unwrap();
     let snapshot = write_current(&store, 1, 1, &[chunk.as_slice(); 40]);
-    let taken = store.disk_bytes().unwrap() - before;
-    assert!(taken < snapshot.bytes() / 8 * 9, "{taken} bytes for {}", snapshot.bytes());
+    let used = store.disk_bytes().unwrap() - before;
+    assert!(used < snapshot.bytes() / 8 * 9, "{used} bytes for {}", snapshot.bytes());
 }
 
-/// One snapshot replaces the next. The long form: `QUORATE_SOAK_ROUNDS=50 QUORATE_SOAK_MIB=200`.
+/// Each snapshot replaces the previous one. For a soak test, set `QUORATE_SOAK_ROUNDS=50
+/// QUORATE_SOAK_MIB=200`.
 #[test]
-fn disk_use_stays_bounded_however_many_snapshots_follow() {
+fn disk_usage_stays_bounded_across_many_snapshots() {
     let setting = |name, default| std::env::var(name).ok().map_or(default, |text| text.parse().unwrap());
     let (rounds, mib) = (setting("QUORATE_SOAK_ROUNDS", 6), setting("QUORATE_SOAK_MIB", 12));
-    let (_home, store) = open();
+    let (_backend, store) = open();
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
     let mut largest = 0;
     for round in 1..=rounds {
@@ -51,43 +52,44 @@ fn disk_use_stays_bounded_however_many_snapshots_follow() {
         largest = largest.max(snapshot.bytes());
         drop(snapshot);
         store.sweep().unwrap();
-        let (disk, most) =
+        let (disk, limit) =
             (store.disk_bytes().unwrap(), SNAPSHOT_DISK_FACTOR_MAX * largest + SNAPSHOT_DISK_SLACK_BYTES);
-        assert!(disk <= most, "round {round}: {disk} bytes on disk, where {largest} are stored");
+        assert!(disk <= limit, "round {round}: {disk} bytes on disk, where {largest} are stored");
     }
 }
 
-/// Each group's snapshot is replaced now and then, and one never: it moves on with the others.
+/// Four groups replace their snapshots regularly. A fifth never does, so its snapshot must be copied to newer
+/// volumes.
 #[test]
-fn disk_use_stays_bounded_when_small_snapshots_share_it() {
-    for home in Home::both() {
-        let store = home.open();
+fn disk_usage_stays_bounded_with_shared_volumes() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let chunk = noise(4 * SNAPSHOT_CHUNK_BYTES);
         write_current(&store, 99, 1, &[b"never replaced"]);
         for index in 1..150 {
             write_current(&store, index as GroupId % 4, index, &[&chunk]);
         }
         let (disk, live) = (store.disk_bytes().unwrap(), 4 * chunk.len() as u64);
-        let most = SNAPSHOT_DISK_FACTOR_MAX * live + SNAPSHOT_DISK_SLACK_BYTES + SNAPSHOT_VOLUME_BYTES;
-        assert!(disk <= most, "{disk} bytes on disk, where {live} are stored");
-        assert_eq!(chunks(&current(&home.crashed().open(), 99)), [b"never replaced"]);
+        let limit = SNAPSHOT_DISK_FACTOR_MAX * live + SNAPSHOT_DISK_SLACK_BYTES + SNAPSHOT_VOLUME_BYTES;
+        assert!(disk <= limit, "{disk} bytes on disk, where {live} are stored");
+        assert_eq!(chunks(&current(&backend.crashed().open(), 99)), [b"never replaced"]);
     }
 }
 
 #[test]
-fn a_rewrite_gives_space_back_and_loses_nothing() {
-    for home in Home::both() {
-        let store = home.open();
+fn rewrite_frees_space_without_data_loss() {
+    for backend in TestBackend::both() {
+        let store = backend.open();
         let chunk = noise(SNAPSHOT_CHUNK_BYTES);
         write_current(&store, 1, 10, &[chunk.as_slice(); 7]);
         write_current(&store, 2, 10, &[chunk.as_slice(), b"small"]);
         drop(store);
-        let store = home.open();
+        let store = backend.open();
         store.remove(1).unwrap();
         let before = store.disk_bytes().unwrap();
         store.rewrite().unwrap();
         assert!(store.disk_bytes().unwrap() + (1 << 20) < before);
-        for store in [&store, &home.crashed().open()] {
+        for store in [&store, &backend.crashed().open()] {
             assert_eq!(store.groups(), [2]);
             assert_eq!(chunks(&current(store, 2)), [chunk.as_slice(), b"small"]);
         }

@@ -1,18 +1,18 @@
-//! Damaged snapshots are in nobody's way while the map in memory is whole.
+//! Tests that snapshot corruption is harmless while the in-memory map is intact.
 
 use super::*;
 
 #[tokio::test]
-async fn damage_in_the_way_of_a_snapshot_costs_one_attempt_at_most() {
+async fn corruption_fails_at_most_one_snapshot_attempt() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     let mut before = None;
     for index in 1..20 {
         apply(&mut machine, [set(index)]).await.unwrap();
         store.fail_next_flush(io::ErrorKind::InvalidData);
-        let put_off = machine.builder(false).build_snapshot().await.unwrap();
-        // What is tidied up first may have met it already.
-        assert!([before, Some(log_id(index))].contains(&put_off.meta.last_log_id));
+        let postponed = machine.builder(false).build_snapshot().await.unwrap();
+        // The sweep before the snapshot may already have consumed the injected fault.
+        assert!([before, Some(log_id(index))].contains(&postponed.meta.last_log_id));
         let built = build(&mut machine).await;
         assert_eq!(built.meta.last_log_id, Some(log_id(index)));
         before = built.meta.last_log_id;
@@ -22,7 +22,7 @@ async fn damage_in_the_way_of_a_snapshot_costs_one_attempt_at_most() {
 }
 
 #[tokio::test]
-async fn damage_that_does_not_end_puts_a_snapshot_off() {
+async fn persistent_corruption_postpones_the_snapshot() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
@@ -35,11 +35,11 @@ async fn damage_that_does_not_end_puts_a_snapshot_off() {
 }
 
 #[tokio::test]
-async fn the_room_a_snapshot_may_take_is_guessed_by_the_last_one() {
+async fn snapshot_size_is_estimated_from_the_last_one() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, (1..50).map(set)).await.unwrap();
-    assert_eq!(machine.snapshot_bytes(), machine.map.read().stats().bytes / SNAPSHOT_MEMORY_FOR_ONE_BYTE);
+    assert_eq!(machine.snapshot_bytes(), machine.map.read().stats().bytes / SNAPSHOT_MEMORY_RATIO);
     let built = build(&mut machine).await;
     assert_eq!(machine.snapshot_bytes(), built.snapshot.bytes());
 }
@@ -52,7 +52,7 @@ async fn a_snapshot_that_would_not_load_never_becomes_current() {
     let valid = build(&mut machine).await;
     let content = Content::Collection(quorate_state::collection::CollectionKind::Set.empty());
     let (expiry, condition) = (Expiry::Never, Condition::None);
-    let mut packer = Packer::new();
+    let mut packer = BatchBuilder::new();
     packer.push(&Command::Set(Set { key: key(3), value: Bytes::new(), content, expiry, condition }));
     let invalid = RaftEntry { log_id: log_id(2), payload: Payload::Normal(packer.finish(2000, 2)) };
     apply(&mut machine, [invalid]).await.unwrap();

@@ -1,30 +1,30 @@
-//! A full disk puts snapshots off, and ends nobody.
+//! Tests that a full disk postpones snapshots without stopping the group.
 
 use super::*;
 use quorate_base::limits::SNAPSHOT_ABANDONED_MAX;
 
 #[tokio::test]
-async fn a_full_disk_puts_a_snapshot_off_and_fails_nobody() {
+async fn full_disk_postpones_snapshot_without_error() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, (1..10).map(set)).await.unwrap();
-    let mut put_off = machine.try_create_snapshot_builder(false).await.unwrap();
+    let mut postponed = machine.try_create_snapshot_builder(false).await.unwrap();
     store.fail_next_flush(io::ErrorKind::StorageFull);
-    let nothing = put_off.build_snapshot().await.unwrap();
+    let nothing = postponed.build_snapshot().await.unwrap();
     assert_eq!((nothing.meta.last_log_id, nothing.snapshot.chunks()), (None, 0));
     assert!(store.full().is_some());
     assert!(machine.get_current_snapshot().await.unwrap().is_none());
     let built = build(&mut machine).await;
     assert_eq!((built.meta.last_log_id, store.full()), (Some(log_id(9)), None));
     apply(&mut machine, (10..20).map(set)).await.unwrap();
-    let mut put_off = machine.try_create_snapshot_builder(false).await.unwrap();
+    let mut postponed = machine.try_create_snapshot_builder(false).await.unwrap();
     store.fail_next_flush(io::ErrorKind::QuotaExceeded);
-    let older = put_off.build_snapshot().await.unwrap();
+    let older = postponed.build_snapshot().await.unwrap();
     assert_eq!((older.meta.last_log_id, older.snapshot.id()), (Some(log_id(9)), built.snapshot.id()));
 }
 
 #[tokio::test]
-async fn a_disk_that_stays_full_never_ends_the_group() {
+async fn persistently_full_disk_never_stops_the_group() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
@@ -33,8 +33,8 @@ async fn a_disk_that_stays_full_never_ends_the_group() {
         apply(&mut machine, [set(index)]).await.unwrap();
         for _ in 0..2 {
             store.fail_next_flush(io::ErrorKind::StorageFull);
-            let put_off = machine.builder(false).build_snapshot().await.unwrap();
-            assert_eq!(put_off.meta, built.meta);
+            let postponed = machine.builder(false).build_snapshot().await.unwrap();
+            assert_eq!(postponed.meta, built.meta);
         }
     }
     assert!(store.full().unwrap().ends_with("until a restart"));
@@ -43,7 +43,7 @@ async fn a_disk_that_stays_full_never_ends_the_group() {
 }
 
 #[tokio::test]
-async fn a_snapshot_openraft_cannot_do_without_and_a_failing_disk_are_errors() {
+async fn forced_snapshot_on_full_disk_and_io_failure_are_errors() {
     for (forced, kind) in [(true, io::ErrorKind::StorageFull), (false, io::ErrorKind::Other)] {
         let (_dir, store) = store();
         let mut machine = machine(&store);
@@ -56,7 +56,7 @@ async fn a_snapshot_openraft_cannot_do_without_and_a_failing_disk_are_errors() {
 }
 
 #[tokio::test]
-async fn an_install_waits_for_room() {
+async fn install_waits_for_disk_space() {
     let (_source_dir, source) = store();
     let mut original = machine(&source);
     apply(&mut original, (1..10).map(set)).await.unwrap();

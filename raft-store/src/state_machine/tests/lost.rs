@@ -1,6 +1,6 @@
-//! What becomes of a group's snapshot when another group meets trouble in the same database.
+//! Tests a group's snapshot when another group's write fails in the same database.
 
-use super::live_install::{replica, sent};
+use super::live_install::{replica, receive_snapshot};
 use super::*;
 
 #[tokio::test]
@@ -11,8 +11,8 @@ async fn a_received_snapshot_lost_before_its_install_is_written_again() {
     let (dir, own) = store();
     let (mut follower, mut other) = (replica(&own, 1).await, machine(&own));
     apply(&mut other, [blank(1)]).await.unwrap();
-    let received = whole(sent(&mut leader, &own).await).unwrap();
-    follower.take_over(&received.snapshot).unwrap().unwrap().finish().unwrap();
+    let received = to_group_snapshot(receive_snapshot(&mut leader, &own).await).unwrap();
+    follower.begin_live_install(&received.snapshot).unwrap().unwrap().finish().unwrap();
     own.fail_next_flush(io::ErrorKind::StorageFull);
     other.builder(false).build_snapshot().await.unwrap();
     follower.install_snapshot(&received.meta, received.snapshot).await.unwrap();

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::*;
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Packer, Reply, Set};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Reply, Set};
 use quorate_base::key::Key;
 use quorate_state::map::Lookup;
 use quorate_state::map::TtlMap;
@@ -40,7 +40,7 @@ fn key(name: u64) -> Key {
 
 /// The entry at `index`, which sets two keys at leader time 1000 × `index`.
 fn set(index: u64) -> RaftEntry {
-    let mut packer = Packer::new();
+    let mut packer = BatchBuilder::new();
     for key in [key(index), key(index % 3)] {
         let value = Bytes::from(format!("value {index}"));
         let (content, expiry) = (Content::Octets, Expiry::AfterMs(50_000));
@@ -89,7 +89,7 @@ fn value(machine: &GroupStateMachine, name: u64) -> Option<Bytes> {
 }
 
 #[tokio::test]
-async fn a_snapshot_and_the_entries_behind_it_restore_the_state() {
+async fn snapshot_and_following_entries_restore_the_state() {
     let (_dir, source) = store();
     let mut original = machine(&source);
     let join = RaftEntry { log_id: log_id(1), payload: Payload::Membership(membership()) };
@@ -117,7 +117,7 @@ async fn a_snapshot_and_the_entries_behind_it_restore_the_state() {
 }
 
 #[tokio::test]
-async fn a_snapshot_shows_the_moment_its_builder_was_made() {
+async fn snapshot_reflects_the_state_when_its_builder_was_created() {
     let (_dir, store) = store();
     let mut written = machine(&store);
     apply(&mut written, (1..10).map(set)).await.unwrap();
@@ -159,7 +159,7 @@ async fn a_snapshot_that_does_not_decode_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_snapshot_under_a_false_name_is_refused() {
+async fn snapshot_with_mismatched_metadata_is_rejected() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
@@ -170,7 +170,7 @@ async fn a_snapshot_under_a_false_name_is_refused() {
 }
 
 #[tokio::test]
-async fn a_pinned_snapshot_is_shown_in_the_place_of_the_current_one() {
+async fn pinned_snapshot_overrides_the_current_one() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
@@ -184,7 +184,7 @@ async fn a_pinned_snapshot_is_shown_in_the_place_of_the_current_one() {
 }
 
 #[tokio::test]
-async fn the_state_never_goes_back() {
+async fn older_snapshots_and_entries_are_rejected() {
     let (_dir, store) = store();
     let mut machine = machine(&store);
     apply(&mut machine, (1..5).map(set)).await.unwrap();
@@ -192,9 +192,9 @@ async fn the_state_never_goes_back() {
     apply(&mut machine, (5..8).map(set)).await.unwrap();
     let before = state(&machine);
     let refused = machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap_err();
-    assert!(refused.to_string().contains("would go back"), "{refused}");
+    assert!(refused.to_string().contains("older than the applied state"), "{refused}");
     let twice = apply(&mut machine, [set(7)]).await.unwrap_err();
-    assert!(twice.to_string().contains("not behind the last applied one"), "{twice}");
+    assert!(twice.to_string().contains("not after the last applied one"), "{twice}");
     assert_eq!(state(&machine), before);
 }
 
@@ -206,16 +206,16 @@ async fn a_committed_entry_that_does_not_decode_stops_the_group() {
     let mut bytes = packed.as_bytes().to_vec();
     let end = bytes.len();
     bytes[end - 30..].fill(0xff);
-    let payload = Payload::Normal(PackedEntry::from_bytes(bytes.into()).unwrap());
+    let payload = Payload::Normal(CommandBatch::from_bytes(bytes.into()).unwrap());
     let error = apply(&mut machine, [RaftEntry { log_id: log_id(1), payload }, set(2)]).await.unwrap_err();
     assert!(error.to_string().starts_with("group 0: entry"), "{error}");
     assert_eq!((machine.last_applied(), value(&machine, 2)), (None, None));
 }
 
 #[derive(Default)]
-struct Heard(Mutex<Vec<(&'static str, u64, u64)>>);
+struct RecordingObserver(Mutex<Vec<(&'static str, u64, u64)>>);
 
-impl ApplyObserver for Heard {
+impl ApplyObserver for RecordingObserver {
     fn applied(&self, log_id: &LogId, map: &TtlMap) {
         self.0.lock().push(("applied", log_id.index, map.time_ms()));
     }
@@ -226,21 +226,21 @@ impl ApplyObserver for Heard {
 }
 
 #[tokio::test]
-async fn what_is_applied_is_announced_with_its_group_time() {
+async fn observer_sees_applied_entries_with_group_time() {
     let (_dir, store) = store();
-    let heard = Arc::new(Heard::default());
-    let mut machine = GroupStateMachine::new(META_GROUP, store.clone(), heard.clone());
+    let observer = Arc::new(RecordingObserver::default());
+    let mut machine = GroupStateMachine::new(META_GROUP, store.clone(), observer.clone());
     let mut applied = machine.applied();
     apply(&mut machine, [set(1), blank(2), set(3)]).await.unwrap();
     assert_eq!(*applied.borrow_and_update(), Some(log_id(3)));
-    assert_eq!(*heard.0.lock(), [("applied", 1, 1000), ("applied", 2, 1000), ("applied", 3, 3000)]);
+    assert_eq!(*observer.0.lock(), [("applied", 1, 1000), ("applied", 2, 1000), ("applied", 3, 3000)]);
 
     let snapshot = build(&mut machine).await;
-    let heard = Arc::new(Heard::default());
-    let mut other = GroupStateMachine::new(META_GROUP, store.clone(), heard.clone());
+    let observer = Arc::new(RecordingObserver::default());
+    let mut other = GroupStateMachine::new(META_GROUP, store.clone(), observer.clone());
     other.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     assert_eq!(*other.applied().borrow(), Some(log_id(3)));
-    assert_eq!(*heard.0.lock(), [("restored", 4, 3000), ("applied", 3, 3000)]);
+    assert_eq!(*observer.0.lock(), [("restored", 4, 3000), ("applied", 3, 3000)]);
 }
 
 #[tokio::test]
@@ -254,22 +254,22 @@ async fn only_the_meta_group_owns_every_slot_from_the_start() {
     assert_eq!(replies.time_ms, 1000);
 }
 
-/// A follower that catches up has many of them at once; its node may lead other groups.
+/// A follower that is catching up applies many slow entries in a row, while its node may lead other groups.
 #[tokio::test]
-async fn others_have_their_turn_behind_each_entry_that_takes_long() {
+async fn apply_yields_after_each_slow_entry() {
     const ENTRIES: u64 = 5;
     let (_dir, store) = store();
     let mut machine = machine(&store);
     let long = |index| {
-        let (mut packer, delete) = (Packer::new(), Delete { key: key(1), condition: Condition::None });
+        let (mut packer, delete) = (BatchBuilder::new(), Delete { key: key(1), condition: Condition::None });
         (0..LONG_ENTRY_COMMANDS).for_each(|_| packer.push(&Command::Delete(delete.clone())));
         RaftEntry { log_id: log_id(index), payload: Payload::Normal(packer.finish(index, index)) }
     };
-    let mut turns = 0;
+    let mut yields = 0;
     let others = async {
         loop {
             tokio::task::yield_now().await;
-            turns += 1;
+            yields += 1;
         }
     };
     tokio::select! {
@@ -277,5 +277,5 @@ async fn others_have_their_turn_behind_each_entry_that_takes_long() {
         () = others => {}
         applied = apply(&mut machine, (1..=ENTRIES).map(long)) => applied.unwrap(),
     }
-    assert!(turns >= ENTRIES - 1, "{turns} turns");
+    assert!(yields >= ENTRIES - 1, "{yields} yields");
 }

@@ -1,8 +1,9 @@
-//! Frames, each with a number and a checksum. So a reader finds every byte that has changed, is missing, or comes twice.
+//! Backup framing. Each frame has a sequence number and a checksum, so a reader detects changed, missing and
+//! duplicated bytes.
 //!
 //! ```text
 //! backup   "QBAK"  version u8  frame…
-//! frame    kind u8  number u32  length u32  crc32 u32 (of all the others)  body
+//! frame    kind u8  number u32  length u32  crc32 u32 (of all other fields)  body
 //! ```
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,29 +14,29 @@ use quorate_base::limits::BACKUP_PAGE_BYTES_MAX;
 const MAGIC: &[u8] = b"QBAK\x01";
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
-/// A part of a backup.
+/// One frame of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupFrame {
-    /// The first one.
+    /// The first frame.
     Head(Bytes),
     /// Compressed records, for [`super::records`].
     Page(Bytes),
-    /// The last one.
+    /// The last frame of a complete backup.
     End(Bytes),
-    /// The last one of a backup that was not finished.
+    /// The last frame of a backup that failed.
     Failure(Bytes),
 }
 
-/// What is wrong with a backup.
+/// The reason why a backup cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// It is something else, or from a newer version.
-    #[error("this is no backup, or one of a newer version")]
+    /// The data is not a backup, or has a newer format version.
+    #[error("not a Quorate backup, or written by a newer version")]
     Magic,
-    /// Some bytes are not as they were written. Contains the position of their frame.
-    #[error("the backup is damaged behind byte {0}")]
+    /// The data is corrupt. Contains the offset of the affected frame.
+    #[error("the backup is damaged after byte {0}")]
     Damaged(u64),
-    /// The end is missing.
+    /// The backup is truncated.
     #[error("the backup ends too early, after {0} bytes")]
     Short(u64),
 }
@@ -94,10 +95,7 @@ impl BackupReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next frame. Returns `None` if more bytes are needed.
-    ///
-    /// # Errors
-    /// If a byte is not as it was written.
+    /// If the data is corrupt.
     pub fn next_frame(&mut self) -> Result<Option<BackupFrame>, BackupError> {
         if self.number == 0 && self.offset == 0 {
             let len = self.buffer.len().min(MAGIC.len());
@@ -146,8 +144,8 @@ impl BackupReader {
     /// # Errors
     /// If the last frame is missing.
     pub fn finish(&self) -> Result<(), BackupError> {
-        let is_whole = self.has_ended && self.buffer.is_empty();
-        if is_whole { Ok(()) } else { Err(BackupError::Short(self.offset + self.buffer.len() as u64)) }
+        let is_complete = self.has_ended && self.buffer.is_empty();
+        if is_complete { Ok(()) } else { Err(BackupError::Short(self.offset + self.buffer.len() as u64)) }
     }
 
     fn skip(&mut self, len: usize) {

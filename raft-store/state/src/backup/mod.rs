@@ -1,14 +1,15 @@
-//! Backups: the keys of a cluster as they were at one moment, as a stream of frames. Pure: bytes in, bytes out.
+//! The backup format: a point-in-time copy of a cluster's keys as a stream of frames. This module performs no
+//! I/O.
 //!
-//! | Frame | Holds |
+//! | Frame | Contents |
 //! |---|---|
-//! | head | JSON: which cluster, when, its namespaces |
-//! | page | [`BackupRecord`]s in order of slot, compressed |
-//! | end | JSON: how many keys |
-//! | failure | JSON: why there is no end |
+//! | head | JSON: the cluster, the time, and the namespaces |
+//! | page | [`BackupRecord`]s in slot order, compressed |
+//! | end | JSON: the number of keys |
+//! | failure | JSON: why the backup is incomplete |
 //!
-//! A backup may hold only what differs from an earlier, whole one. Of the other keys it has the versions of their entries. That is
-//! enough to find them, since no two entries of a slot ever had the same version.
+//! An incremental backup contains only the keys that changed since a full backup. For the other keys it
+//! stores just the version, which identifies the entry because versions are never reused within a slot.
 
 mod frame;
 mod page;

@@ -1,4 +1,4 @@
-//! The records in the pages of a backup.
+//! Backup pages: compressed sequences of key records.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ const HOT_KEY: u8 = 2;
 /// A key in a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupKey {
-    /// The key with its entry. All times are in ms since 1970.
+    /// The key with its entry. All times are in ms since the Unix epoch.
     pub copied: CopiedKey,
-    /// Whether somebody had read it lately, as far as that was known.
+    /// Whether the key was read recently, as far as is known.
     pub is_hot: bool,
 }
 
@@ -27,24 +27,24 @@ pub struct BackupKey {
 pub enum BackupRecord {
     /// A key.
     Key(BackupKey),
-    /// The whole backup before this one has the entries of this slot with these versions, and they are still there.
+    /// The entries of this slot with these versions are unchanged since the full backup.
     Unchanged(Slot, Vec<u64>),
 }
 
-/// Some records of a map.
+/// A page of records from one map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupPage {
     /// The records, compressed.
     pub records: Bytes,
-    /// The number of keys among them, with the unchanged ones.
+    /// The number of keys in the page, including unchanged ones.
     pub keys: u64,
     /// The position from which to continue, or `None` at the end of the slots.
     pub next: Option<Position>,
 }
 
 impl BackupPage {
-    /// Returns the records of a map from a position on, up to the end of the slot `last`. For entries whose version is at most that of
-    /// `known` for their slot, it holds only the version.
+    /// Returns a page of the map's records from position `from`, at most up to the end of slot `last`. For an
+    /// entry whose version is at most `known` for its slot, only the version is stored.
     pub fn of(
         map: &TtlMap,
         from: Position,
@@ -53,11 +53,11 @@ impl BackupPage {
         is_hot: impl Fn(Position) -> bool,
     ) -> Self {
         let mut records = Vec::with_capacity(BACKUP_PAGE_BYTES + BACKUP_PAGE_BYTES / 8);
-        let (mut unchanged, mut keys, mut room) = (Vec::new(), 0, BytesMut::new());
+        let (mut unchanged, mut keys, mut scratch) = (Vec::new(), 0, BytesMut::new());
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let (mut before, mut next) = (from, None);
-        for (position, found) in map.client_entries(from, last) {
-            // Keys with the same position come together.
+        for (position, entry) in map.client_entries(from, last) {
+            // Never split keys with the same position across pages.
             if records.len() >= BACKUP_PAGE_BYTES && position != before {
                 next = Some(position);
                 break;
@@ -66,16 +66,16 @@ impl BackupPage {
                 put_unchanged(&mut records, before.slot(), &mut unchanged);
             }
             (before, keys) = (position, keys + 1);
-            let version = found.record.stamp.version;
+            let version = entry.record.stamp.version;
             if version <= known(position.slot()) {
                 unchanged.push(version);
             } else {
                 records.push(if is_hot(position) { HOT_KEY } else { KEY });
-                put_copied(&mut records, &CopiedKey::of(&found, &mut room).shifted(ahead_ms));
+                put_copied(&mut records, &CopiedKey::of(&entry, &mut scratch).shifted(ahead_ms));
             }
         }
         put_unchanged(&mut records, before.slot(), &mut unchanged);
-        Self { records: pack(&records), keys, next }
+        Self { records: compress(&records), keys, next }
     }
 }
 
@@ -88,30 +88,28 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
     }
 }
 
-/// Compresses records, with their length in front. The buffer keeps its size, so that the next page can use it again.
-fn pack(records: &[u8]) -> Bytes {
+/// Compresses records and prepends their length. The buffer is not shrunk, so that its allocation can be
+/// reused for the next page.
+fn compress(records: &[u8]) -> Bytes {
     let mut packed = vec![0; size_of::<u32>() + lz4_flex::block::get_maximum_output_size(records.len())];
     let (head, rest) = packed.split_at_mut(size_of::<u32>());
     head.copy_from_slice(&(records.len() as u32).to_le_bytes());
-    let len = lz4_flex::block::compress_into(records, rest).expect("there is room for the worst case");
+    let len = lz4_flex::block::compress_into(records, rest).expect("the buffer fits the worst case");
     Bytes::from(packed).split_to(size_of::<u32>() + len)
 }
 
-/// Returns the plain records of a page, unless it is damaged.
-fn unpack(packed: &[u8]) -> Option<Bytes> {
+/// Decompresses a page, or returns `None` if it is corrupt.
+fn decompress(packed: &[u8]) -> Option<Bytes> {
     let len = u32::from_le_bytes(*packed.first_chunk()?) as usize;
-    let plain =
+    let uncompressed =
         (len <= BACKUP_PAGE_BYTES_MAX).then(|| lz4_flex::block::decompress_size_prepended(packed).ok());
-    plain.flatten().filter(|plain| plain.len() == len).map(Bytes::from)
+    uncompressed.flatten().filter(|uncompressed| uncompressed.len() == len).map(Bytes::from)
 }
 
-/// Reads the records of a page.
-///
-/// # Errors
-/// If they are something else.
+/// If the page is corrupt.
 pub fn records(page: &[u8]) -> Result<Vec<BackupRecord>, DecodeError> {
-    let plain = unpack(page).ok_or(DecodeError::Invalid("compressed page"))?;
-    let (mut input, mut records) = (Decoder::new(plain), Vec::new());
+    let uncompressed = decompress(page).ok_or(DecodeError::Invalid("compressed page"))?;
+    let (mut input, mut records) = (Decoder::new(uncompressed), Vec::new());
     while input.remaining() > 0 {
         records.push(match input.u8()? {
             tag @ (KEY | HOT_KEY) => {
@@ -139,7 +137,8 @@ impl BackupRecord {
     }
 }
 
-/// The entries of a whole backup that a later one still has, while both are read side by side.
+/// The entries of a full backup that an incremental backup lists as unchanged, tracked while the two are
+/// merged.
 #[derive(Debug, Default)]
 pub struct Unchanged {
     slots: BTreeMap<Slot, Vec<u64>>,

@@ -1,9 +1,9 @@
-//! A command with its arguments, ready to be carried out on the collection of a key.
+//! Collection command dispatch: the command table, and a command bound to its arguments.
 
 use bytes::Bytes;
 
 use super::{
-    Collection, CollectionKind, CollectionReply, Dict, EntryStream, Items, PART_EXTRA_BYTES_MAX, SortedSet,
+    Collection, CollectionKind, CollectionReply, Dict, EntryStream, PagedList, ELEMENT_OVERHEAD_BYTES_MAX, SortedSet,
 };
 use super::{geo, hash, list, set};
 use super::stream::{entries, groups, info};
@@ -13,37 +13,39 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use crate::command::{Growth, Rejection};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-/// The most that a command adds beside its arguments, such as the digits of a sum or the first dictionary of a sorted set.
+/// The most bytes that a command adds beyond its arguments, such as the digits of a sum or the initial score
+/// dictionary of a sorted set.
 const GROWTH_EXTRA_BYTES_MAX: usize = 64 << 10;
 
-/// What a command comes to. A command is rejected before it changes anything; only those of streams may find out later.
-pub(super) type CommandAnswer = Result<CollectionReply, Rejection>;
+/// The result of a collection command. A rejected command has modified nothing, except that stream commands
+/// may fail midway.
+pub(super) type CommandResult = Result<CollectionReply, Rejection>;
 
-/// A command on one collection: a row in the table of its type's file.
+/// A command on one collection: an entry in the command table of its type.
 #[derive(Debug)]
 pub struct CollectionCommand {
-    /// The name in lower case. Logs hold it.
+    /// The lower-case name. It is persisted in the Raft log.
     pub name: &'static str,
-    run: Run,
+    handler: Handler,
 }
 
-/// What a command does with a collection of its type: it looks, or it also changes something. The arguments are those
-/// behind the key. Stored data that the command returns or duplicates is charged to the budget.
+/// The read-only or mutating function that implements a command. It receives the arguments after the key.
+/// Stored data that the command returns or duplicates is charged to the budget.
 #[derive(Debug)]
-pub(super) enum Run {
-    LookAtHash(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    EditHash(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    LookAtList(fn(&Items, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    EditList(fn(&mut Items, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    LookAtSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    EditSet(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    LookAtSorted(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    EditSorted(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    LookAtStream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
-    EditStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandAnswer),
+pub(super) enum Handler {
+    ReadHash(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteHash(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadList(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteList(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadSet(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteSet(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadZset(fn(&SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteZset(fn(&mut SortedSet, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    ReadStream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
+    WriteStream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
 }
 
-/// The commands of each file.
+/// The command tables of all command families.
 const FAMILIES: [&[CollectionCommand]; 8] = [
     geo::COMMANDS,
     hash::COMMANDS,
@@ -55,8 +57,9 @@ const FAMILIES: [&[CollectionCommand]; 8] = [
     info::COMMANDS,
 ];
 
-/// The commands that change something and need no more memory for it. A queue that fills the memory can so be emptied.
-const SPARING: [&str; 16] = [
+/// Write commands that never need more memory. They are allowed when memory is full, so that a queue that
+/// fills it can be drained.
+const NON_GROWING: [&str; 16] = [
     "hdel",
     "lpop",
     "lrem",
@@ -79,29 +82,29 @@ const SPARING: [&str; 16] = [
 const CONSUMING: [&str; 3] = ["xautoclaim", "xclaim", "xreadgroup"];
 
 impl CollectionCommand {
-    pub(super) const fn new(name: &'static str, run: Run) -> Self {
-        Self { name, run }
+    pub(super) const fn new(name: &'static str, handler: Handler) -> Self {
+        Self { name, handler }
     }
 
-    /// Returns the command with this name, in lower case.
+    /// Looks up a command by its lower-case name.
     pub fn find(name: &[u8]) -> Option<&'static Self> {
         FAMILIES.into_iter().flatten().find(|command| command.name.as_bytes() == name)
     }
 
-    /// Returns the type of the collections that the command is for.
+    /// Returns the collection type that the command operates on.
     pub fn kind(&self) -> CollectionKind {
-        match self.run {
-            Run::LookAtHash(_) | Run::EditHash(_) => CollectionKind::Hash,
-            Run::LookAtList(_) | Run::EditList(_) => CollectionKind::List,
-            Run::LookAtSet(_) | Run::EditSet(_) => CollectionKind::Set,
-            Run::LookAtSorted(_) | Run::EditSorted(_) => CollectionKind::SortedSet,
-            Run::LookAtStream(_) | Run::EditStream(_) => CollectionKind::Stream,
+        match self.handler {
+            Handler::ReadHash(_) | Handler::WriteHash(_) => CollectionKind::Hash,
+            Handler::ReadList(_) | Handler::WriteList(_) => CollectionKind::List,
+            Handler::ReadSet(_) | Handler::WriteSet(_) => CollectionKind::Set,
+            Handler::ReadZset(_) | Handler::WriteZset(_) => CollectionKind::SortedSet,
+            Handler::ReadStream(_) | Handler::WriteStream(_) => CollectionKind::Stream,
         }
     }
 
     /// Returns how the command may increase memory use.
     pub fn growth(&self) -> Growth {
-        if !self.edits() || SPARING.contains(&self.name) {
+        if !self.is_write() || NON_GROWING.contains(&self.name) {
             Growth::None
         } else if CONSUMING.contains(&self.name) {
             Growth::Metadata
@@ -110,19 +113,19 @@ impl CollectionCommand {
         }
     }
 
-    /// Returns whether the command may change something.
-    pub fn edits(&self) -> bool {
-        match self.run {
-            Run::EditHash(_)
-            | Run::EditList(_)
-            | Run::EditSet(_)
-            | Run::EditSorted(_)
-            | Run::EditStream(_) => true,
-            Run::LookAtHash(_)
-            | Run::LookAtList(_)
-            | Run::LookAtSet(_)
-            | Run::LookAtSorted(_)
-            | Run::LookAtStream(_) => false,
+    /// Returns whether the command may modify the collection.
+    pub fn is_write(&self) -> bool {
+        match self.handler {
+            Handler::WriteHash(_)
+            | Handler::WriteList(_)
+            | Handler::WriteSet(_)
+            | Handler::WriteZset(_)
+            | Handler::WriteStream(_) => true,
+            Handler::ReadHash(_)
+            | Handler::ReadList(_)
+            | Handler::ReadSet(_)
+            | Handler::ReadZset(_)
+            | Handler::ReadStream(_) => false,
         }
     }
 }
@@ -132,23 +135,23 @@ impl CollectionCommand {
 pub struct CollectionCall {
     /// The command.
     pub command: &'static CollectionCommand,
-    /// Its arguments behind the key.
+    /// The arguments after the key.
     pub arguments: Vec<Bytes>,
 }
 
 impl CollectionCall {
-    /// Creates a call, unless no collection could make anything of its arguments: that shows on an empty one.
+    /// Creates a call, validating the arguments by a dry run on an empty collection.
     ///
     /// # Errors
-    /// If the arguments are wrong.
+    /// If the arguments are invalid for every collection.
     pub fn new(command: &'static CollectionCommand, arguments: Vec<Bytes>) -> Result<Self, Rejection> {
         let call = Self { command, arguments };
         if call.checks_type_first() {
             return Ok(call);
         }
-        match call.edit(&mut command.kind().empty(), &mut ReplyBudget::default()) {
-            Ok(_) | Err(Rejection::Missing | Rejection::Unfit(_)) => Ok(call),
-            Err(wrong) => Err(wrong),
+        match call.execute(&mut command.kind().empty(), &mut ReplyBudget::default()) {
+            Ok(_) | Err(Rejection::Missing | Rejection::InvalidState(_)) => Ok(call),
+            Err(error) => Err(error),
         }
     }
 
@@ -161,86 +164,87 @@ impl CollectionCall {
         }
     }
 
-    /// Answers a command that only looks. `None` stands for a key that is absent.
+    /// Executes a read-only command. `None` means that the key does not exist.
     ///
     /// # Errors
     /// If the collection has another type, if the command fails on it, or if the reply exceeds the budget.
-    pub fn look(&self, collection: Option<&Collection>, budget: &mut ReplyBudget) -> CommandAnswer {
+    pub fn execute_read(&self, collection: Option<&Collection>, budget: &mut ReplyBudget) -> CommandResult {
         let Some(collection) = collection else {
-            return self.look(Some(&self.command.kind().empty()), budget);
+            return self.execute_read(Some(&self.command.kind().empty()), budget);
         };
         let arguments = &self.arguments[..];
-        match (&self.command.run, collection) {
-            (Run::LookAtHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Run::LookAtList(run), Collection::List(list)) => run(list, arguments, budget),
-            (Run::LookAtSet(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Run::LookAtSorted(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Run::LookAtStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+        match (&self.command.handler, collection) {
+            (Handler::ReadHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Handler::ReadList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Handler::ReadSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Handler::ReadZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Handler::ReadStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
             _ => Err(Rejection::WrongType),
         }
     }
 
-    /// Carries the command out.
+    /// Executes the command.
     ///
     /// # Errors
-    /// The same as [`Self::look`]. The collection may be changed in part then, so the caller drops it.
-    pub fn edit(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandAnswer {
+    /// The same as [`Self::execute_read`]. The collection may then be partially modified, and the caller must discard
+    /// it.
+    pub fn execute(&self, collection: &mut Collection, budget: &mut ReplyBudget) -> CommandResult {
         let arguments = &self.arguments[..];
-        match (&self.command.run, &mut *collection) {
-            (Run::EditHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Run::EditList(run), Collection::List(list)) => run(list, arguments, budget),
-            (Run::EditSet(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Run::EditSorted(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Run::EditStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
-            _ => self.look(Some(collection), budget),
+        match (&self.command.handler, &mut *collection) {
+            (Handler::WriteHash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (Handler::WriteList(run), Collection::List(list)) => run(list, arguments, budget),
+            (Handler::WriteSet(run), Collection::Set(set)) => run(set, arguments, budget),
+            (Handler::WriteZset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (Handler::WriteStream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            _ => self.execute_read(Some(collection), budget),
         }
     }
 
-    /// Carries the command out wholly or not at all. Returns the answer, and whether the collection has changed.
+    /// Executes the command atomically. Returns the reply and whether the collection changed.
     ///
     /// # Errors
-    /// The same as [`Self::look`], and if the collection would become too large.
+    /// The same as [`Self::execute_read`], and if the collection would become too large.
     pub(crate) fn apply(
         &self,
         collection: &mut Collection,
         budget: &mut ReplyBudget,
     ) -> Result<(CollectionReply, bool), Rejection> {
-        let (mark, before) = (collection.mark(), self.may_fail_late(collection).then(|| collection.clone()));
-        let rejection = match self.edit(collection, budget) {
-            Ok(_) if collection.put_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
-            Ok(answer) => return Ok((answer, !collection.is_as(&mark))),
+        let (fingerprint, before) = (collection.fingerprint(), self.may_fail_late(collection).then(|| collection.clone()));
+        let rejection = match self.execute(collection, budget) {
+            Ok(_) if collection.encoded_len() > VALUE_BYTES_CEILING => Rejection::TooLarge,
+            Ok(reply) => return Ok((reply, !collection.is_unchanged_since(&fingerprint))),
             Err(rejection) => rejection,
         };
         if let Some(before) = before {
             *collection = before;
         }
-        debug_assert!(collection.is_as(&mark), "a rejected {} has changed something", self.command.name);
+        debug_assert!(collection.is_unchanged_since(&fingerprint), "rejected {} modified the collection", self.command.name);
         Err(rejection)
     }
 
-    /// Returns whether the command may be rejected after it has changed something.
+    /// Returns whether the command may be rejected after it has modified the collection.
     fn may_fail_late(&self, collection: &Collection) -> bool {
-        // A sorted set holds each member twice.
+        // A sorted set stores each member twice.
         let growth_max =
-            2 * (self.bytes() + self.arguments.len() * PART_EXTRA_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
+            2 * (self.bytes() + self.arguments.len() * ELEMENT_OVERHEAD_BYTES_MAX) + GROWTH_EXTRA_BYTES_MAX;
         collection.kind() == CollectionKind::Stream && self.command.name != "xadd"
-            || collection.put_len() + growth_max > VALUE_BYTES_CEILING
+            || collection.encoded_len() + growth_max > VALUE_BYTES_CEILING
     }
 
-    /// Returns the bytes of the arguments.
+    /// Returns the total size of the arguments in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.arguments.iter().map(Bytes::len).sum()
     }
 
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.command.name.as_bytes());
         put_varint(out, self.arguments.len() as u64);
         self.arguments.iter().for_each(|argument| put_bytes(out, argument));
     }
 
-    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let command = CollectionCommand::find(&input.bytes()?);
-        let command = command.ok_or(DecodeError::Invalid("command of a collection"))?;
+        let command = command.ok_or(DecodeError::Invalid("collection command"))?;
         let arguments = (0..input.count()?).map(|_| input.bytes()).collect::<Result<_, _>>()?;
         Ok(Self { command, arguments })
     }

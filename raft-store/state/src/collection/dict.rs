@@ -1,23 +1,24 @@
-//! Names with values, each name once: what hashes are, and sets, whose values are empty.
+//! The dictionary behind hashes and sets: unique names with values. The values of a set are empty.
 //!
-//! Few and short names stay in the order in which they came, and are looked through one by one. More are in order of their
-//! hashes, so that one is found quickly, and a client can walk through them while they change.
+//! A small dictionary keeps insertion order and is searched linearly. A large one is ordered by name hash,
+//! which gives fast lookups and scan cursors that stay valid while it changes.
 
 use quorate_base::codec::put_varint;
 use crate::map::{KeyRef, hash_of};
 
-use super::paged_list::{Items, split_item};
+use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
 
-/// With more names, or a longer name or value, a dictionary is in order of hashes. Redis has the same bounds.
+/// A dictionary with more names, or with a longer name or value, is converted to hash order. Redis uses the
+/// same limits.
 const SMALL_COUNT_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 64;
 
-/// Names with values. Cloning shares them.
+/// A map from names to values. Clones share their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Dict {
-    /// Each item is a name, its length in front, and its value.
-    pub(super) items: Items,
+    /// Each item is a length-prefixed name followed by its value.
+    pub(super) items: PagedList,
     pub(super) is_hashed: bool,
 }
 
@@ -35,23 +36,23 @@ impl Dict {
         self.items.is_empty()
     }
 
-    /// Returns whether the names are in order of their hashes.
+    /// Returns whether the names are ordered by hash rather than by insertion.
     pub fn is_hashed(&self) -> bool {
         self.is_hashed
     }
 
     /// Returns the value of a name.
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        self.find(name).ok().map(|(_, item)| taken_apart(item).1)
+        self.find(name).ok().map(|(_, item)| decode_item(item).1)
     }
 
-    /// Returns whether a name is there.
-    pub fn has(&self, name: &[u8]) -> bool {
+    /// Returns whether the name exists.
+    pub fn contains(&self, name: &[u8]) -> bool {
         self.find(name).is_ok()
     }
 
-    /// Gives a name a value. Returns whether the name is new.
-    pub fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
+    /// Inserts or overwrites a name. Returns whether the name is new.
+    pub fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let mut is_new = false;
         self.update(name, |current| {
             is_new = current.is_none();
@@ -60,32 +61,33 @@ impl Dict {
         is_new
     }
 
-    /// Gives a name the value that `new` makes of its current one, if it makes one. Returns whether it did.
+    /// Calls `new` with the current value of a name and stores the result, unless it is `None`. Returns
+    /// whether a value was stored.
     pub(super) fn update<V: AsRef<[u8]>>(
         &mut self,
         name: &[u8],
         new: impl FnOnce(Option<&[u8]>) -> Option<V>,
     ) -> bool {
         let found = self.find(name);
-        let Some(value) = new(found.ok().map(|(_, item)| taken_apart(item).1)) else { return false };
+        let Some(value) = new(found.ok().map(|(_, item)| decode_item(item).1)) else { return false };
         let is_large =
             self.len() >= SMALL_COUNT_MAX || name.len().max(value.as_ref().len()) > SMALL_BYTES_MAX;
         match found {
-            Ok((at, _)) => self.items.replace(at, &joined(name, value.as_ref())),
-            Err(at) => self.items.insert(at, &joined(name, value.as_ref())),
+            Ok((at, _)) => self.items.replace(at, &encode_item(name, value.as_ref())),
+            Err(at) => self.items.insert(at, &encode_item(name, value.as_ref())),
         }
         if is_large && !self.is_hashed {
-            self.hash_all();
+            self.convert_to_hash_order();
         }
         true
     }
 
-    /// Adds a name unless it is there. Returns whether it did.
-    pub(super) fn add(&mut self, name: &[u8], value: &[u8]) -> bool {
+    /// Inserts a name unless it exists. Returns whether it was inserted.
+    pub(super) fn insert_if_absent(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.update(name, |current| current.is_none().then_some(value))
     }
 
-    /// Removes a name. Returns whether it was there.
+    /// Removes a name. Returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let found = self.find(name).map(|(at, _)| at);
         found.into_iter().for_each(|at| self.items.remove(at..at + 1));
@@ -94,24 +96,24 @@ impl Dict {
 
     /// Returns the name at an index, and its value.
     pub fn at(&self, index: usize) -> Option<NameAndValue<'_>> {
-        self.items.get(index).map(taken_apart)
+        self.items.get(index).map(decode_item)
     }
 
     /// Returns the names and values.
     pub fn iter(&self) -> impl Iterator<Item = NameAndValue<'_>> {
-        self.items.iter().map(taken_apart)
+        self.items.iter().map(decode_item)
     }
 
-    /// Returns the names and values from a cursor on, about `count` of them, and the next cursor, which is 0 at the end.
-    /// A name that is there all the time is in exactly one page.
+    /// Returns about `count` names and values starting at `cursor`, and the next cursor (0 at the end). A
+    /// name that exists throughout the scan appears in exactly one page.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<NameAndValue<'_>>) {
         if !self.is_hashed {
             return (0, self.iter().collect());
         }
-        let is_before = |item: &[u8]| u64::from(hash(taken_apart(item).0)) < cursor;
+        let is_before = |item: &[u8]| u64::from(hash(decode_item(item).0)) < cursor;
         let start = self.items.partition_point(is_before);
         let (mut page, mut last) = (Vec::new(), None);
-        for (name, value) in self.items.from(start).map(taken_apart) {
+        for (name, value) in self.items.iter_from(start).map(decode_item) {
             let hash = hash(name);
             if page.len() >= count && last != Some(hash) {
                 return (hash.into(), page);
@@ -122,27 +124,27 @@ impl Dict {
         (0, page)
     }
 
-    /// Returns the index and the item of a name, or the index where it would be.
+    /// Returns the index and item of a name, or else its insertion index.
     fn find(&self, name: &[u8]) -> Result<(usize, &[u8]), usize> {
         if !self.is_hashed {
             return self
                 .items
                 .iter()
                 .enumerate()
-                .find(|(_, item)| taken_apart(item).0 == name)
+                .find(|(_, item)| decode_item(item).0 == name)
                 .ok_or(self.len());
         }
-        let wanted = (hash(name), name);
-        self.items.search((wanted.0, |item| hash(taken_apart(item).0)), |item| {
-            let (other, _) = taken_apart(item);
-            (hash(other), other).cmp(&wanted)
+        let target = (hash(name), name);
+        self.items.search((target.0, |item| hash(decode_item(item).0)), |item| {
+            let (other, _) = decode_item(item);
+            (hash(other), other).cmp(&target)
         })
     }
 
-    fn hash_all(&mut self) {
+    fn convert_to_hash_order(&mut self) {
         let mut items: Vec<&[u8]> = self.items.iter().collect();
         items.sort_by_cached_key(|item| {
-            let (name, _) = taken_apart(item);
+            let (name, _) = decode_item(item);
             (hash(name), name)
         });
         (self.items, self.is_hashed) = (items.into_iter().collect(), true);
@@ -166,7 +168,7 @@ fn hash(name: &[u8]) -> u32 {
     hash_of(KeyRef::of_name(name))
 }
 
-fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
+fn encode_item(name: &[u8], value: &[u8]) -> Vec<u8> {
     let mut item = Vec::with_capacity(name.len() + value.len() + 2);
     put_varint(&mut item, name.len() as u64);
     item.extend_from_slice(name);
@@ -174,7 +176,7 @@ fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
     item
 }
 
-fn taken_apart(item: &[u8]) -> NameAndValue<'_> {
+fn decode_item(item: &[u8]) -> NameAndValue<'_> {
     split_item(item).unwrap_or_default()
 }
 
@@ -188,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_dictionary_holds_what_a_plain_map_does(
+        fn dict_matches_btree_map_model(
             changes in proptest::collection::vec((any::<u8>(), proptest::option::of(0..70_usize)), 1..400)
         ) {
             let (mut dict, mut model) = (Dict::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
@@ -197,7 +199,7 @@ mod tests {
                 match len {
                     Some(len) => {
                         let value = vec![7; len];
-                        prop_assert_eq!(dict.put(&name, &value), model.insert(name, value).is_none());
+                        prop_assert_eq!(dict.insert(&name, &value), model.insert(name, value).is_none());
                     }
                     None => prop_assert_eq!(dict.remove(&name), model.remove(&name).is_some()),
                 }
@@ -219,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn a_few_short_names_stay_in_the_order_in_which_they_came() {
+    fn small_dict_keeps_insertion_order() {
         let mut dict = Dict::default();
         for name in ["zero", "one", "two", "one"] {
-            dict.put(name.as_bytes(), b"");
+            dict.insert(name.as_bytes(), b"");
         }
         assert!(dict.iter().map(|(name, _)| name).eq([&b"zero"[..], b"one", b"two"]));
-        dict.put(&[b'x'; SMALL_BYTES_MAX + 1], b"");
+        dict.insert(&[b'x'; SMALL_BYTES_MAX + 1], b"");
         assert!(dict.is_hashed() && dict.is_valid() && dict.len() == 4);
     }
 }

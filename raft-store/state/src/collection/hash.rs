@@ -1,38 +1,38 @@
-//! The commands of hashes.
+//! Hash commands.
 
 use bytes::Bytes;
 
-use super::arguments::{Drawer, count_and_option, exactly, integer, refused, syntax, wrong_number};
-use super::call::{CollectionCommand, CommandAnswer, Run};
+use super::arguments::{Sampler, count_and_option, exactly, integer, redis_error, syntax_error, arity_error};
+use super::call::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, Dict, NameAndValue};
 use crate::budget::ReplyBudget;
 use crate::command::{Rejection, decimal_sum, parse_integer};
 
-/// The commands of this file.
+/// The hash command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("hset", Run::EditHash(hset)),
-    CollectionCommand::new("hmset", Run::EditHash(hmset)),
-    CollectionCommand::new("hsetnx", Run::EditHash(hsetnx)),
-    CollectionCommand::new("hdel", Run::EditHash(hdel)),
-    CollectionCommand::new("hincrby", Run::EditHash(hincrby)),
-    CollectionCommand::new("hincrbyfloat", Run::EditHash(hincrbyfloat)),
-    CollectionCommand::new("hget", Run::LookAtHash(hget)),
-    CollectionCommand::new("hmget", Run::LookAtHash(hmget)),
-    CollectionCommand::new("hgetall", Run::LookAtHash(hgetall)),
-    CollectionCommand::new("hkeys", Run::LookAtHash(hkeys)),
-    CollectionCommand::new("hvals", Run::LookAtHash(hvals)),
-    CollectionCommand::new("hlen", Run::LookAtHash(hlen)),
-    CollectionCommand::new("hstrlen", Run::LookAtHash(hstrlen)),
-    CollectionCommand::new("hexists", Run::LookAtHash(hexists)),
-    CollectionCommand::new("hrandfield", Run::LookAtHash(hrandfield)),
-    CollectionCommand::new("hscan", Run::LookAtHash(hscan)),
+    CollectionCommand::new("hset", Handler::WriteHash(hset)),
+    CollectionCommand::new("hmset", Handler::WriteHash(hmset)),
+    CollectionCommand::new("hsetnx", Handler::WriteHash(hsetnx)),
+    CollectionCommand::new("hdel", Handler::WriteHash(hdel)),
+    CollectionCommand::new("hincrby", Handler::WriteHash(hincrby)),
+    CollectionCommand::new("hincrbyfloat", Handler::WriteHash(hincrbyfloat)),
+    CollectionCommand::new("hget", Handler::ReadHash(hget)),
+    CollectionCommand::new("hmget", Handler::ReadHash(hmget)),
+    CollectionCommand::new("hgetall", Handler::ReadHash(hgetall)),
+    CollectionCommand::new("hkeys", Handler::ReadHash(hkeys)),
+    CollectionCommand::new("hvals", Handler::ReadHash(hvals)),
+    CollectionCommand::new("hlen", Handler::ReadHash(hlen)),
+    CollectionCommand::new("hstrlen", Handler::ReadHash(hstrlen)),
+    CollectionCommand::new("hexists", Handler::ReadHash(hexists)),
+    CollectionCommand::new("hrandfield", Handler::ReadHash(hrandfield)),
+    CollectionCommand::new("hscan", Handler::ReadHash(hscan)),
 ];
 
-fn hset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     put_all(hash, arguments, "hset").map(CollectionReply::count)
 }
 
-fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     put_all(hash, arguments, "hmset").map(|_| CollectionReply::Done)
 }
 
@@ -40,132 +40,132 @@ fn hmset(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAn
 fn put_all(hash: &mut Dict, arguments: &[Bytes], command: &str) -> Result<usize, Rejection> {
     let (pairs, rest) = arguments.as_chunks::<2>();
     if !rest.is_empty() || pairs.is_empty() {
-        return Err(wrong_number(command));
+        return Err(arity_error(command));
     }
-    Ok(pairs.iter().filter(|[field, value]| hash.put(field, value)).count())
+    Ok(pairs.iter().filter(|[field, value]| hash.insert(field, value)).count())
 }
 
-fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hsetnx(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, value] = exactly(arguments)?;
-    Ok(CollectionReply::flag(hash.add(field, value)))
+    Ok(CollectionReply::flag(hash.insert_if_absent(field, value)))
 }
 
-fn hdel(hash: &mut Dict, fields: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hdel(hash: &mut Dict, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(fields.iter().filter(|field| hash.remove(field)).count()))
 }
 
-fn hincrby(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hincrby(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
     let (by, value) = (integer(by)?, hash.get(field).map_or(Some(0), parse_integer));
-    let value = value.ok_or_else(|| refused("hash value is not an integer"))?;
+    let value = value.ok_or_else(|| redis_error("hash value is not an integer"))?;
     let sum = value.checked_add(by).ok_or(Rejection::Overflow)?;
-    hash.put(field, sum.to_string().as_bytes());
+    hash.insert(field, sum.to_string().as_bytes());
     Ok(CollectionReply::Int(sum))
 }
 
-fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hincrbyfloat(hash: &mut Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field, by] = exactly(arguments)?;
-    // A wrong argument is told apart from a wrong value.
-    decimal_sum(b"0", by).map_err(|wrong| match wrong {
-        Rejection::Overflow => refused("value is NaN or Infinity"),
-        wrong => wrong,
+    // Validate the increment first, to distinguish an invalid argument from an invalid stored value.
+    decimal_sum(b"0", by).map_err(|error| match error {
+        Rejection::Overflow => redis_error("value is NaN or Infinity"),
+        error => error,
     })?;
-    let sum = decimal_sum(hash.get(field).unwrap_or(b"0"), by).map_err(|wrong| match wrong {
-        Rejection::NotAFloat => refused("hash value is not a float"),
-        wrong => infinite(wrong),
+    let sum = decimal_sum(hash.get(field).unwrap_or(b"0"), by).map_err(|error| match error {
+        Rejection::NotAFloat => redis_error("hash value is not a float"),
+        error => map_overflow(error),
     })?;
-    hash.put(field, sum.as_bytes());
+    hash.insert(field, sum.as_bytes());
     Ok(CollectionReply::Bytes(sum.into()))
 }
 
-fn infinite(wrong: Rejection) -> Rejection {
-    if wrong == Rejection::Overflow { refused("increment would produce NaN or Infinity") } else { wrong }
+fn map_overflow(error: Rejection) -> Rejection {
+    if error == Rejection::Overflow { redis_error("increment would produce NaN or Infinity") } else { error }
 }
 
-fn hget(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn hget(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
     value_of(hash, field, budget)
 }
 
-fn hmget(hash: &Dict, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn hmget(hash: &Dict, fields: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let values = fields.iter().map(|field| value_of(hash, field, budget));
     Ok(CollectionReply::List(values.collect::<Result<_, _>>()?))
 }
 
-fn value_of(hash: &Dict, field: &[u8], budget: &mut ReplyBudget) -> CommandAnswer {
+fn value_of(hash: &Dict, field: &[u8], budget: &mut ReplyBudget) -> CommandResult {
     hash.get(field).map_or(Ok(CollectionReply::Null), |value| CollectionReply::copy(value, budget))
 }
 
-fn hgetall(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    Ok(CollectionReply::Map(hash.iter().map(|pair| both(pair, budget)).collect::<Result<_, _>>()?))
+fn hgetall(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    Ok(CollectionReply::Map(hash.iter().map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?))
 }
 
-fn both(
+fn pair_reply(
     (field, value): NameAndValue<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<(CollectionReply, CollectionReply), Rejection> {
     Ok((CollectionReply::copy(field, budget)?, CollectionReply::copy(value, budget)?))
 }
 
-fn hkeys(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn hkeys(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     CollectionReply::copy_all(hash.iter().map(|(field, _)| field), budget).map(CollectionReply::List)
 }
 
-fn hvals(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn hvals(hash: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     CollectionReply::copy_all(hash.iter().map(|(_, value)| value), budget).map(CollectionReply::List)
 }
 
-fn hlen(hash: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hlen(hash: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(hash.len()))
 }
 
-fn hstrlen(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hstrlen(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
     Ok(CollectionReply::count(hash.get(field).map_or(0, <[u8]>::len)))
 }
 
-fn hexists(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn hexists(hash: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [field] = exactly(arguments)?;
-    Ok(CollectionReply::flag(hash.has(field)))
+    Ok(CollectionReply::flag(hash.contains(field)))
 }
 
-fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let (mut drawer, arguments) = Drawer::take(arguments)?;
+fn hrandfield(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let (mut sampler, arguments) = Sampler::from_last_argument(arguments)?;
     let (count, with_values) = count_and_option(arguments, "withvalues")?;
     let Some(count) = count else {
-        let field = hash.at(drawer.below(hash.len()));
+        let field = hash.at(sampler.below(hash.len()));
         return field.map_or(Ok(CollectionReply::Null), |(field, _)| CollectionReply::copy(field, budget));
     };
-    let sample = drawer.sample(hash.len(), count, budget)?.into_iter().filter_map(|at| hash.at(at));
+    let sample = sampler.sample(hash.len(), count, budget)?.into_iter().filter_map(|at| hash.at(at));
     if with_values {
-        return Ok(CollectionReply::Pairs(sample.map(|pair| both(pair, budget)).collect::<Result<_, _>>()?));
+        return Ok(CollectionReply::Pairs(sample.map(|pair| pair_reply(pair, budget)).collect::<Result<_, _>>()?));
     }
     CollectionReply::copy_all(sample.map(|(field, _)| field), budget).map(CollectionReply::List)
 }
 
-/// `HSCAN` with a cursor and a count. The answer is the next cursor and a list of fields and values.
-fn hscan(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+/// `HSCAN` with a cursor and a count. Replies with the next cursor and a list of fields and values.
+fn hscan(hash: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     scan(hash, arguments, |(field, value)| CollectionReply::copy_all([field, value], budget))
 }
 
-/// Answers with a page of a dictionary, each name by what `show` makes of it.
+/// Replies with one scan page of a dictionary. `render` builds the reply elements for each item.
 pub(super) fn scan(
     dict: &Dict,
     arguments: &[Bytes],
-    mut show: impl FnMut(NameAndValue<'_>) -> Result<Vec<CollectionReply>, Rejection>,
-) -> CommandAnswer {
+    mut render: impl FnMut(NameAndValue<'_>) -> Result<Vec<CollectionReply>, Rejection>,
+) -> CommandResult {
     let [cursor, count] = exactly(arguments)?;
     let cursor = std::str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
-    let cursor = cursor.ok_or_else(|| refused("invalid cursor"))?;
+    let cursor = cursor.ok_or_else(|| redis_error("invalid cursor"))?;
     let count = integer(count)?;
     if count < 1 {
-        return Err(syntax());
+        return Err(syntax_error());
     }
     let (next, page) = dict.scan(cursor, usize::try_from(count).unwrap_or(usize::MAX));
     let next = CollectionReply::Bytes(next.to_string().into());
     let mut elements = Vec::new();
     for item in page {
-        elements.extend(show(item)?);
+        elements.extend(render(item)?);
     }
     Ok(CollectionReply::List(vec![next, CollectionReply::List(elements)]))
 }

@@ -1,10 +1,12 @@
-//! Values with parts: hashes, lists, sets, sorted sets and streams, and what Redis's commands do with them.
+//! Collection types (hashes, lists, sets, sorted sets and streams) and their Redis commands.
 //!
-//! Everything stands on [`Items`], byte strings in order. A type adds what it means: [`Dict`] for hashes and sets,
-//! [`SortedSet`], [`EntryStream`]. A command is a function on one of these, and a row in the table of its file. Answers and error texts are those
-//! of Redis 7.0. Whatever a command does depends on the collection and on its arguments only.
+//! All types are built on [`PagedList`], a sequence of byte strings: [`Dict`] for hashes and sets, [`SortedSet`]
+//! and [`EntryStream`]. Each command is a function on one of these, registered in the command table of its
+//! type. Replies and error texts match Redis 7.0. Commands are deterministic: they depend only on the
+//! collection and their arguments.
 //!
-//! A small collection stands in its record, packed; a large one beside it, in pages that are shared with snapshots.
+//! A small collection is serialised inline in its record. A large one is stored out of line, in pages that
+//! are shared with snapshots.
 
 pub(crate) mod arguments;
 mod call;
@@ -23,7 +25,7 @@ pub use arguments::double as parse_double;
 pub use call::{CollectionCall, CollectionCommand};
 pub use dict::{Dict, NameAndValue};
 pub use geo::GeoPosition;
-pub use paged_list::Items;
+pub use paged_list::PagedList;
 pub use reply::CollectionReply;
 pub use zset::{Scored, SortedSet};
 pub use stream::{EntryStream, StreamId};
@@ -34,29 +36,30 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-/// A value with parts. Cloning shares them.
+/// A hash, list, set, sorted set or stream. Clones share their pages (copy-on-write).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Collection {
-    /// Fields with values.
+    /// A hash: fields with values.
     Hash(Dict),
-    /// Elements in order.
-    List(Items),
-    /// Members.
+    /// A list: a sequence of elements.
+    List(PagedList),
+    /// A set of unique members.
     Set(Dict),
-    /// Members with scores.
+    /// A sorted set: members ordered by score.
     SortedSet(SortedSet),
-    /// Entries in the order in which they were added.
+    /// A stream: entries in insertion order.
     Stream(Box<EntryStream>),
 }
 
-/// Tells later whether a collection was changed. A clone would tell too, but would make the change copy what both share.
+/// A fingerprint for detecting whether a collection was modified. Comparing with a clone would work too, but
+/// would force the modification to copy the shared pages.
 #[derive(Debug)]
-pub(crate) struct CollectionMark {
-    head: Vec<u8>,
-    parts: Vec<paged_list::ItemsMark>,
+pub(crate) struct CollectionFingerprint {
+    header: Vec<u8>,
+    lists: Vec<paged_list::ListFingerprint>,
 }
 
-/// The types of collections.
+/// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CollectionKind {
     /// See [`Collection::Hash`].
@@ -71,19 +74,19 @@ pub enum CollectionKind {
     Stream,
 }
 
-/// The first byte of a packed collection.
+/// Type tags: the first byte of a serialised collection.
 const HASH: u8 = 0;
 const LIST: u8 = 1;
 const SET: u8 = 2;
 const SORTED_SET: u8 = 3;
 const STREAM: u8 = 4;
-/// The most bytes that a part takes besides its own, such as its length and its score.
-const PART_EXTRA_BYTES_MAX: usize = 32;
-/// Added to that byte if names are in order of their hashes, or if a sorted set has a dictionary.
+/// The maximum overhead of one element in bytes, such as its length prefix and score.
+const ELEMENT_OVERHEAD_BYTES_MAX: usize = 32;
+/// Set in the type tag if a dictionary is ordered by hash, or if a sorted set has a score dictionary.
 const IS_HASHED: u8 = 0x80;
 
 impl CollectionKind {
-    /// Returns the name that Redis has for the type.
+    /// Returns the type name, as reported by Redis's `TYPE`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Hash => "hash",
@@ -94,18 +97,18 @@ impl CollectionKind {
         }
     }
 
-    /// Returns the type that `kind as u8` stands for.
-    pub(crate) fn of_number(number: u8) -> Result<Self, DecodeError> {
+    /// Decodes a type from its discriminant (`kind as u8`).
+    pub(crate) fn from_discriminant(number: u8) -> Result<Self, DecodeError> {
         let all = [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
-        let unknown = || DecodeError::Unknown { what: "type of a collection", value: number.into() };
+        let unknown = || DecodeError::Unknown { what: "collection type", value: number.into() };
         all.get(usize::from(number)).copied().ok_or_else(unknown)
     }
 
-    /// Returns a collection of this type without parts.
+    /// Returns an empty collection of this type.
     pub fn empty(self) -> Collection {
         match self {
             Self::Hash => Collection::Hash(Dict::default()),
-            Self::List => Collection::List(Items::default()),
+            Self::List => Collection::List(PagedList::default()),
             Self::Set => Collection::Set(Dict::default()),
             Self::SortedSet => Collection::SortedSet(SortedSet::default()),
             Self::Stream => Collection::Stream(Box::new(EntryStream::absent())),
@@ -135,7 +138,8 @@ impl Collection {
         }
     }
 
-    /// Returns whether the collection has nothing to remember. No key holds such a collection.
+    /// Returns whether the collection is empty, in which case its key is deleted. A stream without entries
+    /// still exists and is not empty in this sense.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Stream(stream) => stream.is_absent,
@@ -143,42 +147,42 @@ impl Collection {
         }
     }
 
-    /// Returns the name that Redis 7.0 has for the way in which such a collection is stored.
+    /// Returns the encoding name that `OBJECT ENCODING` reports in Redis 7.0.
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Hash(dict) if dict.is_hashed() => "hashtable",
             Self::SortedSet(set) if set.scores.is_some() => "skiplist",
             Self::Hash(_) | Self::SortedSet(_) => "listpack",
             Self::List(_) => "quicklist",
-            Self::Set(dict) if set::is_of_integers(dict) => "intset",
+            Self::Set(dict) if set::is_intset(dict) => "intset",
             Self::Set(_) => "hashtable",
             Self::Stream(_) => "stream",
         }
     }
 
-    /// Returns whether a part of so many bytes can be added.
-    pub(crate) fn has_room_for(&self, bytes: u32) -> bool {
-        self.put_len() + bytes as usize + PART_EXTRA_BYTES_MAX <= VALUE_BYTES_CEILING
+    /// Returns whether an element of `bytes` bytes can be added within the value size limit.
+    pub(crate) fn has_capacity_for(&self, bytes: u32) -> bool {
+        self.encoded_len() + bytes as usize + ELEMENT_OVERHEAD_BYTES_MAX <= VALUE_BYTES_CEILING
     }
 
-    pub(crate) fn mark(&self) -> CollectionMark {
-        CollectionMark { head: self.head(), parts: self.parts().map(Items::mark).collect() }
+    pub(crate) fn fingerprint(&self) -> CollectionFingerprint {
+        CollectionFingerprint { header: self.header(), lists: self.lists().map(PagedList::fingerprint).collect() }
     }
 
-    /// Returns whether nothing was changed since the mark was made.
-    pub(crate) fn is_as(&self, mark: &CollectionMark) -> bool {
-        let mut marks = mark.parts.iter();
-        let are_same = self.parts().all(|items| marks.next().is_some_and(|mark| items.is_as(mark)));
-        are_same && marks.next().is_none() && self.head() == mark.head
+    /// Returns whether the collection is unchanged since the fingerprint was taken.
+    pub(crate) fn is_unchanged_since(&self, fingerprint: &CollectionFingerprint) -> bool {
+        let mut fingerprints = fingerprint.lists.iter();
+        let are_same = self.lists().all(|items| fingerprints.next().is_some_and(|fingerprint| items.is_unchanged_since(fingerprint)));
+        are_same && fingerprints.next().is_none() && self.header() == fingerprint.header
     }
 
-    /// Returns the length of [`Self::put`]'s bytes.
-    pub(crate) fn put_len(&self) -> usize {
-        1 + self.head().len() + self.parts().map(Items::put_len).sum::<usize>()
+    /// Returns the number of bytes that [`Self::encode`] appends.
+    pub(crate) fn encoded_len(&self) -> usize {
+        1 + self.header().len() + self.lists().map(PagedList::encoded_len).sum::<usize>()
     }
 
-    /// Appends the packed collection.
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+    /// Appends the serialised collection.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (tag, is_hashed) = match self {
             Self::Hash(dict) => (HASH, dict.is_hashed()),
             Self::List(_) => (LIST, false),
@@ -187,62 +191,62 @@ impl Collection {
             Self::Stream(_) => (STREAM, false),
         };
         out.push(tag | if is_hashed { IS_HASHED } else { 0 });
-        out.extend_from_slice(&self.head());
-        self.parts().for_each(|items| items.put(out));
+        out.extend_from_slice(&self.header());
+        self.lists().for_each(|items| items.encode(out));
     }
 
-    /// Reads and checks what [`Self::put`] wrote.
-    pub(crate) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+    /// Decodes the output of [`Self::encode`], checking its framing.
+    pub(crate) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let tag = input.u8()?;
         let is_hashed = tag & IS_HASHED != 0;
         let dict = |items| Dict { items, is_hashed };
         let collection = match tag & !IS_HASHED {
-            HASH => Self::Hash(dict(Items::read(input)?)),
-            LIST if !is_hashed => Self::List(Items::read(input)?),
-            SET => Self::Set(dict(Items::read(input)?)),
+            HASH => Self::Hash(dict(PagedList::decode(input)?)),
+            LIST if !is_hashed => Self::List(PagedList::decode(input)?),
+            SET => Self::Set(dict(PagedList::decode(input)?)),
             SORTED_SET => {
-                let order = Items::read(input)?;
-                let scores = if is_hashed { Some(dict(Items::read(input)?)) } else { None };
+                let order = PagedList::decode(input)?;
+                let scores = if is_hashed { Some(dict(PagedList::decode(input)?)) } else { None };
                 Self::SortedSet(SortedSet { order, scores })
             }
-            STREAM if !is_hashed => Self::Stream(Box::new(EntryStream::read(input)?)),
+            STREAM if !is_hashed => Self::Stream(Box::new(EntryStream::decode(input)?)),
             _ => return Err(DecodeError::Unknown { what: "collection", value: tag.into() }),
         };
         Ok(collection)
     }
 
     /// Decodes exactly one collection. This checks only the framing; [`Self::check`] checks the invariants.
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(Bytes::copy_from_slice(bytes));
-        let collection = Self::read(&mut input)?;
+        let collection = Self::decode(&mut input)?;
         input.finish().map(|()| collection)
     }
 
-    /// Reads a collection of a record, which was checked before.
-    pub(crate) fn checked(bytes: &[u8]) -> Self {
-        let read = Self::read(&mut Decoder::new(Bytes::copy_from_slice(bytes)));
-        read.expect("a collection is checked before it comes into a page")
+    /// Decodes the inline collection of a record that has already been validated.
+    pub(crate) fn from_validated_bytes(bytes: &[u8]) -> Self {
+        let read = Self::decode(&mut Decoder::new(Bytes::copy_from_slice(bytes)));
+        read.expect("collections are validated before they are stored in a page")
     }
 
-    /// Returns what the collection is made of.
-    fn parts(&self) -> impl Iterator<Item = &Items> {
-        let (parts, of_stream) = match self {
+    /// Returns the paged lists that store the collection's data.
+    fn lists(&self) -> impl Iterator<Item = &PagedList> {
+        let (lists, stream_lists) = match self {
             Self::Hash(dict) | Self::Set(dict) => ([Some(&dict.items), None], None),
             Self::List(items) => ([Some(items), None], None),
             Self::SortedSet(set) => {
                 ([Some(&set.order), set.scores.as_ref().map(|scores| &scores.items)], None)
             }
-            Self::Stream(stream) => ([None, None], Some(stream.parts())),
+            Self::Stream(stream) => ([None, None], Some(stream.lists())),
         };
-        parts.into_iter().flatten().chain(of_stream.into_iter().flatten())
+        lists.into_iter().flatten().chain(stream_lists.into_iter().flatten())
     }
 
-    /// Returns what is packed before the parts. Only streams have that.
-    fn head(&self) -> Vec<u8> {
-        let mut head = Vec::new();
+    /// Returns the header that is serialised before the lists. It is empty except for streams.
+    fn header(&self) -> Vec<u8> {
+        let mut header = Vec::new();
         if let Self::Stream(stream) = self {
-            stream.put_head(&mut head);
+            stream.encode_header(&mut header);
         }
-        head
+        header
     }
 }

@@ -1,11 +1,12 @@
-//! Byte strings in order: what lists, hashes, sets and sorted sets are made of.
+//! A paged, copy-on-write list of byte strings: the storage behind all collection types.
 //!
-//! The items are packed into pages of about a kilobyte, and the pages belong to runs. Clones share both. So a change of a
-//! shared sequence copies one page and the addresses in one run, however long the sequence is. Two levels are enough: a
-//! whole collection is at most [`VALUE_BYTES_CEILING`](quorate_base::limits::VALUE_BYTES_CEILING) long.
+//! Items are packed into pages of about 1 KiB, and pages are grouped into runs. Clones share both, so
+//! modifying a shared list copies only one page and the page pointers of one run, however long the list is.
+//! Two levels suffice because a collection is at most
+//! [`VALUE_BYTES_CEILING`](crate::limits::VALUE_BYTES_CEILING) bytes.
 //!
 //! ```text
-//! Items ── run ── page    (length varint, item), …     no page and no run is empty
+//! List  ── run ── page    (length varint, item), …     no page and no run is empty
 //!       │      └─ page
 //!       └─ run
 //! ```
@@ -17,28 +18,29 @@ use std::sync::{Arc, Weak};
 
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 
-/// A page is split when it is longer than this, unless it holds a single item.
+/// A page is split when it exceeds this size, unless it contains a single item.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };
-/// A run is split when it has more pages.
+/// A run is split when it has more pages than this.
 const RUN_PAGES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
-/// A sequence of byte strings. Cloning shares them.
+/// A list of byte strings, stored in pages. Clones share the pages (copy-on-write).
 #[derive(Debug, Clone, Default)]
-pub struct Items {
+pub struct PagedList {
     runs: Arc<Vec<PageRun>>,
     count: usize,
-    /// The bytes of all pages.
+    /// The total size of all pages.
     bytes: usize,
 }
 
-/// Tells later whether items were changed, without sharing them. While this exists, a change moves their list of runs.
+/// Detects whether a list was modified, without sharing its pages. While this weak reference exists,
+/// `Arc::make_mut` moves the vector of runs on every modification, so comparing addresses is enough.
 #[derive(Debug)]
-pub(super) struct ItemsMark(Option<Weak<Vec<PageRun>>>);
+pub(super) struct ListFingerprint(Option<Weak<Vec<PageRun>>>);
 
 #[derive(Debug, Clone)]
 struct PageRun {
     pages: Arc<Vec<ItemPage>>,
-    /// The items in all these pages.
+    /// The number of items in these pages.
     count: usize,
 }
 
@@ -46,25 +48,26 @@ struct PageRun {
 struct ItemPage {
     bytes: Arc<[u8]>,
     count: u32,
-    /// The prefix of the first item, or 0 until a search has needed it. It saves searches a cache miss for each page.
+    /// The search prefix of the first item, cached on first use (0 until then). It saves searches one cache
+    /// miss per page.
     prefix: AtomicU32,
 }
 
-/// The place of an item: its run, its page there, its index in that page.
+/// The position of an item: its run, its page in that run, and its index in that page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct ItemPlace {
+struct ItemPosition {
     run: usize,
     page: usize,
     item: usize,
 }
 
-impl Items {
+impl PagedList {
     /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Returns the number of pages that hold the items.
+    /// Returns the number of pages.
     pub(super) fn pages(&self) -> usize {
         self.runs.iter().map(|run| run.pages.len()).sum()
     }
@@ -76,26 +79,26 @@ impl Items {
 
     /// Returns the item at an index.
     pub fn get(&self, index: usize) -> Option<&[u8]> {
-        self.from(index).next()
+        self.iter_from(index).next()
     }
 
-    /// Returns the items from an index on.
-    pub fn from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
-        let place = if index < self.count { self.place(index) } else { ItemPlace::after(self.runs.len()) };
-        let runs = self.runs[place.run..].iter().flat_map(|run| run.pages.iter());
-        runs.skip(place.page).flat_map(|page| items_in(&page.bytes)).skip(place.item)
+    /// Iterates over the items starting at `index`.
+    pub fn iter_from(&self, index: usize) -> impl Iterator<Item = &[u8]> {
+        let position = if index < self.count { self.position(index) } else { ItemPosition::after(self.runs.len()) };
+        let runs = self.runs[position.run..].iter().flat_map(|run| run.pages.iter());
+        runs.skip(position.page).flat_map(|page| items_in(&page.bytes)).skip(position.item)
     }
 
     /// Returns the items.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.from(0)
+        self.iter_from(0)
     }
 
-    /// Finds an item in an ordered sequence: `order` compares an item with what is sought. Returns it with its index, or the
-    /// index where it would be.
+    /// Binary-searches a sorted list. `order` compares an item with the target. Returns the item with its
+    /// index, or else the insertion index.
     ///
-    /// `prefix_of` gives each item a number that never falls along the sequence, and must always be the same function for it.
-    /// `prefix` is that of the item to find.
+    /// `prefix_of` maps each item to a number that is non-decreasing along the list. Its results are cached,
+    /// so every search of a list must pass the same function. `prefix` is its value for the target.
     pub fn search(
         &self,
         (prefix, prefix_of): (u32, fn(&[u8]) -> u32),
@@ -123,14 +126,15 @@ impl Items {
         items.binary_search_by(|item| order(item)).map(|at| (start + at, items[at])).map_err(|at| start + at)
     }
 
-    /// Returns the number of items for which `is_before` holds. These must be the first ones.
+    /// Returns the number of items that satisfy `is_before`. The list must be partitioned so that they come
+    /// first.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let order = |item: &[u8]| if is_before(item) { Ordering::Less } else { Ordering::Greater };
         let (Ok((at, _)) | Err(at)) = self.search_pages(|page| order(page.first()), order);
         at
     }
 
-    /// Adds an item before the one at `index`, or at the end.
+    /// Inserts an item at `index`, which may equal the length.
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         self.splice(index..index, &[item]);
     }
@@ -145,103 +149,104 @@ impl Items {
         self.splice(range, &[]);
     }
 
-    /// Replaces the items in a range by others.
+    /// Replaces the items in `range` with `added`.
     pub fn splice(&mut self, range: Range<usize>, mut added: &[&[u8]]) {
-        let (mut start, mut left) = (range.start, range.len());
-        while left > 0 || !added.is_empty() {
-            left -= self.splice_page(self.place(start), left, added);
+        let (mut start, mut remaining) = (range.start, range.len());
+        while remaining > 0 || !added.is_empty() {
+            remaining -= self.splice_page(self.position(start), remaining, added);
             (start, added) = (start + added.len(), &[]);
         }
     }
 
-    /// Replaces at most `removed` items of one page, from `place` on. Returns how many there were.
-    fn splice_page(&mut self, place: ItemPlace, removed: usize, added: &[&[u8]]) -> usize {
-        let is_at_an_end = place == ItemPlace::after(0) || self.is_end(place);
+    /// Replaces up to `removed` items of one page, starting at `position`. Returns the number removed.
+    fn splice_page(&mut self, position: ItemPosition, removed: usize, added: &[&[u8]]) -> usize {
+        let is_at_an_end = position == ItemPosition::after(0) || self.is_end(position);
         let runs = Arc::make_mut(&mut self.runs);
         if runs.is_empty() {
             runs.push(PageRun { pages: Arc::default(), count: 0 });
         }
-        let run = &mut runs[place.run];
+        let run = &mut runs[position.run];
         let pages = Arc::make_mut(&mut run.pages);
         let (old, count) =
-            pages.get(place.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
-        let removed = removed.min(count - place.item);
-        let start = if place.item == count { old.len() } else { start_of(old, place.item) };
-        let after = &old[start + start_of(&old[start..], removed)..];
+            pages.get(position.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
+        let removed = removed.min(count - position.item);
+        let start = if position.item == count { old.len() } else { item_offset(old, position.item) };
+        let after = &old[start + item_offset(&old[start..], removed)..];
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
         added.iter().for_each(|item| put_item(&mut bytes, item));
-        // Whoever adds at one end goes on there, so the full page stays as it is.
-        let seams = is_at_an_end.then_some(start..bytes.len());
+        // Pushes at one end usually continue there, so split around the new items and leave the full page
+        // intact.
+        let split_points = is_at_an_end.then_some(start..bytes.len());
         bytes.extend_from_slice(after);
         self.bytes = self.bytes + bytes.len() - old.len();
-        let made = replace_page(pages, place.page, &bytes, count + added.len() - removed, seams);
-        join_near(pages, place.page..place.page + made);
+        let new_pages = replace_page(pages, position.page, &bytes, count + added.len() - removed, split_points);
+        merge_small_pages(pages, position.page..position.page + new_pages);
         run.count = run.count + added.len() - removed;
         self.count = self.count + added.len() - removed;
-        mend(runs, place.run);
+        rebalance_run(runs, position.run);
         removed
     }
 
-    /// Returns the place of an index. The index after the last item is at the end of the last page.
-    fn place(&self, index: usize) -> ItemPlace {
-        let (mut left, last) = (index, self.runs.len().saturating_sub(1));
+    /// Returns the position of an index. An index equal to the length maps to the end of the last page.
+    fn position(&self, index: usize) -> ItemPosition {
+        let (mut remaining, last) = (index, self.runs.len().saturating_sub(1));
         for (at, run) in self.runs.iter().enumerate() {
-            if left < run.count || at == last {
+            if remaining < run.count || at == last {
                 let last = run.pages.len() - 1;
                 for (page, of) in run.pages.iter().enumerate() {
-                    if left < of.count as usize || page == last {
-                        return ItemPlace { run: at, page, item: left };
+                    if remaining < of.count as usize || page == last {
+                        return ItemPosition { run: at, page, item: remaining };
                     }
-                    left -= of.count as usize;
+                    remaining -= of.count as usize;
                 }
             }
-            left -= run.count;
+            remaining -= run.count;
         }
-        ItemPlace::after(0)
+        ItemPosition::after(0)
     }
 
-    /// Returns whether a place is behind the last item.
-    fn is_end(&self, place: ItemPlace) -> bool {
-        let Some(run) = self.runs.last().filter(|_| place.run + 1 == self.runs.len()) else { return true };
-        place.page + 1 == run.pages.len() && place.item == run.pages[place.page].count as usize
+    /// Returns whether a position is past the last item.
+    fn is_end(&self, position: ItemPosition) -> bool {
+        let Some(run) = self.runs.last().filter(|_| position.run + 1 == self.runs.len()) else { return true };
+        position.page + 1 == run.pages.len() && position.item == run.pages[position.page].count as usize
     }
 
-    pub(super) fn mark(&self) -> ItemsMark {
-        ItemsMark((!self.is_empty()).then(|| Arc::downgrade(&self.runs)))
+    pub(super) fn fingerprint(&self) -> ListFingerprint {
+        ListFingerprint((!self.is_empty()).then(|| Arc::downgrade(&self.runs)))
     }
 
-    /// Returns whether nothing was changed since the mark was made.
-    pub(super) fn is_as(&self, mark: &ItemsMark) -> bool {
-        mark.0.as_ref().map_or(self.is_empty(), |runs| runs.as_ptr() == Arc::as_ptr(&self.runs))
+    /// Returns whether the list is unchanged since the fingerprint was taken.
+    pub(super) fn is_unchanged_since(&self, fingerprint: &ListFingerprint) -> bool {
+        fingerprint.0.as_ref().map_or(self.is_empty(), |runs| runs.as_ptr() == Arc::as_ptr(&self.runs))
     }
 
-    /// Returns the number of bytes that [`Self::put`] appends.
-    pub(super) fn put_len(&self) -> usize {
+    /// Returns the number of bytes that [`Self::encode`] appends.
+    pub(super) fn encoded_len(&self) -> usize {
         varint_len(self.count) + varint_len(self.bytes) + self.bytes
     }
 
-    /// Appends the number of items, their bytes, and the items.
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    /// Appends the item count, the total size in bytes, and the items.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.count as u64);
         put_varint(out, self.bytes as u64);
         self.runs.iter().flat_map(|run| run.pages.iter()).for_each(|page| out.extend_from_slice(&page.bytes));
     }
 
-    /// Reads what [`Self::put`] wrote.
-    pub(super) fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+    /// Decodes the output of [`Self::encode`].
+    pub(super) fn decode(input: &mut Decoder) -> Result<Self, DecodeError> {
         let (count, bytes) = (input.varint()?, input.bytes()?);
         let mut rest = &bytes[..];
         for _ in 0..count {
-            rest = split_item(rest).ok_or(DecodeError::Invalid("items of a collection"))?.1;
+            rest = split_item(rest).ok_or(DecodeError::Invalid("collection items"))?.1;
         }
         if !rest.is_empty() {
             return Err(DecodeError::Trailing(rest.len()));
         }
-        Ok(Self::of_packed(&bytes, count as usize))
+        Ok(Self::from_packed(&bytes, count as usize))
     }
 
-    /// Returns the number of items if `packed` is exactly what [`Self::put`] writes. Allocates nothing.
+    /// Returns the number of items if `packed` is exactly what [`Self::encode`] writes. Allocates nothing.
     pub(super) fn count_packed(packed: &[u8]) -> Option<usize> {
         let (count, rest) = split_length(packed)?;
         let (mut items, trailing) = split_item(rest)?;
@@ -251,23 +256,23 @@ impl Items {
         (items.is_empty() && trailing.is_empty()).then_some(count)
     }
 
-    fn of_packed(bytes: &[u8], count: usize) -> Self {
-        let runs = pages_of(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::of).collect();
+    fn from_packed(bytes: &[u8], count: usize) -> Self {
+        let runs = split_into_pages(bytes, PAGE_BYTES_MAX).chunks(RUN_PAGES_MAX).map(PageRun::from_pages).collect();
         Self { runs: Arc::new(runs), count, bytes: bytes.len() }
     }
 }
 
-impl PartialEq for Items {
+impl PartialEq for PagedList {
     fn eq(&self, other: &Self) -> bool {
         (self.count, self.bytes) == (other.count, other.bytes) && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Items {}
+impl Eq for PagedList {}
 
-impl<T: AsRef<[u8]>> FromIterator<T> for Items {
+impl<T: AsRef<[u8]>> FromIterator<T> for PagedList {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
-        let mut builder = ItemsBuilder::default();
+        let mut builder = PagedListBuilder::default();
         for item in items {
             builder.push(item.as_ref());
         }
@@ -275,26 +280,26 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Items {
     }
 }
 
-/// Builds [`Items`] from front to back.
+/// Builds [`PagedList`] from front to back.
 #[derive(Debug, Default)]
-pub(crate) struct ItemsBuilder {
+pub(crate) struct PagedListBuilder {
     bytes: Vec<u8>,
     count: usize,
 }
 
-impl ItemsBuilder {
+impl PagedListBuilder {
     pub(crate) fn push(&mut self, item: &[u8]) {
         put_item(&mut self.bytes, item);
         self.count += 1;
     }
 
-    pub(crate) fn finish(self) -> Items {
-        Items::of_packed(&self.bytes, self.count)
+    pub(crate) fn finish(self) -> PagedList {
+        PagedList::from_packed(&self.bytes, self.count)
     }
 }
 
 impl PageRun {
-    fn of(pages: &[ItemPage]) -> Self {
+    fn from_pages(pages: &[ItemPage]) -> Self {
         let count = pages.iter().map(|page| page.count as usize).sum();
         Self { pages: Arc::new(pages.to_vec()), count }
     }
@@ -323,62 +328,63 @@ impl ItemPage {
     }
 }
 
-impl ItemPlace {
+impl ItemPosition {
     fn after(runs: usize) -> Self {
         Self { run: runs, page: 0, item: 0 }
     }
 }
 
-/// Returns where the item at an index begins among packed ones.
-fn start_of(bytes: &[u8], index: usize) -> usize {
+/// Returns the byte offset of the packed item at `index`.
+fn item_offset(bytes: &[u8], index: usize) -> usize {
     let rest = (0..index).fold(bytes, |rest, _| split_item(rest).map_or(&[], |(_, rest)| rest));
     bytes.len() - rest.len()
 }
 
-/// Replaces a page by those that `count` packed items need, and returns their number. Items that do not fit into one are cut
-/// at both ends of `seams`, or else evenly.
+/// Replaces a page with as many pages as `count` packed items need, and returns their number. If the items
+/// exceed one page, they are split at both ends of `split_points`, or else evenly.
 fn replace_page(
     pages: &mut Vec<ItemPage>,
     at: usize,
     bytes: &[u8],
     count: usize,
-    seams: Option<Range<usize>>,
+    split_points: Option<Range<usize>>,
 ) -> usize {
     if let (Some(page), 1..=PAGE_BYTES_MAX) = (pages.get_mut(at), bytes.len()) {
         *page = ItemPage::new(bytes, count as u32);
         return 1;
     }
-    let new: Vec<ItemPage> = match seams {
+    let new: Vec<ItemPage> = match split_points {
         Some(Range { start, end }) => {
-            let pieces = [&bytes[..start], &bytes[start..end], &bytes[end..]];
-            pieces.iter().flat_map(|piece| pages_of(piece, PAGE_BYTES_MAX)).collect()
+            let chunks = [&bytes[..start], &bytes[start..end], &bytes[end..]];
+            chunks.iter().flat_map(|chunk| split_into_pages(chunk, PAGE_BYTES_MAX)).collect()
         }
-        None => pages_of(bytes, bytes.len().div_ceil(bytes.len().div_ceil(PAGE_BYTES_MAX).max(1))),
+        None => split_into_pages(bytes, bytes.len().div_ceil(bytes.len().div_ceil(PAGE_BYTES_MAX).max(1))),
     };
-    let made = new.len();
+    let new_pages = new.len();
     pages.splice(at..pages.len().min(at + 1), new);
-    made
+    new_pages
 }
 
-/// Removes a run that is empty, splits one that has too many pages, and joins two small ones.
-fn mend(runs: &mut Vec<PageRun>, at: usize) {
+/// Removes the run at `at` if it is empty, splits it if it has too many pages, or merges it with the next if
+/// both are small.
+fn rebalance_run(runs: &mut Vec<PageRun>, at: usize) {
     let pages = &runs[at].pages;
     if pages.is_empty() {
         runs.remove(at);
     } else if pages.len() > RUN_PAGES_MAX {
         let size = pages.len().div_ceil(pages.len().div_ceil(RUN_PAGES_MAX));
-        let parts = pages.chunks(size).map(PageRun::of).collect::<Vec<_>>();
-        runs.splice(at..at + 1, parts);
+        let new_runs = pages.chunks(size).map(PageRun::from_pages).collect::<Vec<_>>();
+        runs.splice(at..at + 1, new_runs);
     } else if let Some([left, right]) = runs.get(at..at + 2)
         && left.pages.len() + right.pages.len() <= RUN_PAGES_MAX / 2
     {
-        let both = PageRun::of(&[&left.pages[..], &right.pages].concat());
+        let both = PageRun::from_pages(&[&left.pages[..], &right.pages].concat());
         runs.splice(at..at + 2, [both]);
     }
 }
 
-/// Cuts packed items into pages of at most `max` bytes. A longer item has a page of its own.
-fn pages_of(bytes: &[u8], max: usize) -> Vec<ItemPage> {
+/// Splits packed items into pages of at most `max` bytes. A longer item gets its own page.
+fn split_into_pages(bytes: &[u8], max: usize) -> Vec<ItemPage> {
     let (mut pages, mut start, mut end, mut count) = (Vec::new(), 0, 0, 0);
     while let Some((_, rest)) = split_item(&bytes[end..]) {
         let next = bytes.len() - rest.len();
@@ -394,8 +400,8 @@ fn pages_of(bytes: &[u8], max: usize) -> Vec<ItemPage> {
     pages
 }
 
-/// Joins changed pages with their neighbours where both fill at most half a page.
-fn join_near(pages: &mut Vec<ItemPage>, changed: Range<usize>) {
+/// Merges modified pages with their neighbours if the result is at most half a page.
+fn merge_small_pages(pages: &mut Vec<ItemPage>, changed: Range<usize>) {
     let mut at = changed.end.min(pages.len().saturating_sub(1));
     while at > 0 && at >= changed.start {
         let (left, right) = (&pages[at - 1], &pages[at]);
@@ -422,7 +428,7 @@ fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Returns the first item, and what is behind it. Returns `None` if there is no whole item.
+/// Returns the first item and the remaining bytes, or `None` if there is no complete item.
 #[inline]
 pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let [len @ ..0x80, rest @ ..] = bytes {
@@ -458,7 +464,7 @@ mod tests {
 
     use super::*;
 
-    fn check(items: &Items, model: &[Vec<u8>]) {
+    fn check(items: &PagedList, model: &[Vec<u8>]) {
         assert!(items.iter().eq(model.iter().map(Vec::as_slice)));
         let pages: Vec<_> = items.runs.iter().flat_map(|run| run.pages.iter()).collect();
         assert_eq!(pages.iter().map(|page| page.bytes.len()).sum::<usize>(), items.bytes);
@@ -471,17 +477,17 @@ mod tests {
             assert_eq!(run.pages.iter().map(|page| page.count as usize).sum::<usize>(), run.count);
         }
         let mut out = Vec::new();
-        items.put(&mut out);
-        assert_eq!(out.len(), items.put_len());
-        assert_eq!(&Items::read(&mut Decoder::new(out.into())).unwrap(), items);
+        items.encode(&mut out);
+        assert_eq!(out.len(), items.encoded_len());
+        assert_eq!(&PagedList::decode(&mut Decoder::new(out.into())).unwrap(), items);
     }
 
     proptest! {
         #[test]
-        fn items_are_where_a_plain_vector_has_them(
+        fn splice_matches_vec_model(
             changes in proptest::collection::vec((any::<usize>(), 0..9_usize, 0..6_usize, 0..50_usize), 1..200)
         ) {
-            let (mut items, mut model) = (Items::default(), Vec::<Vec<u8>>::new());
+            let (mut items, mut model) = (PagedList::default(), Vec::<Vec<u8>>::new());
             for (number, (at, removed, added, len)) in changes.into_iter().enumerate() {
                 let start = at % (model.len() + 1);
                 let range = start..(start + removed).min(model.len());
@@ -491,25 +497,25 @@ mod tests {
                 model.splice(range, new);
                 check(&items, &model);
                 assert_eq!(items.get(start), model.get(start).map(Vec::as_slice));
-                // A clone keeps what it had.
+                // The clone is unaffected.
                 assert!(before.0.iter().eq(before.1.iter().map(Vec::as_slice)));
             }
         }
 
         #[test]
-        fn an_ordered_sequence_finds_its_items(numbers in proptest::collection::btree_set(any::<u16>(), 0..300)) {
-            let items: Items = numbers.iter().map(|number| number.to_be_bytes()).collect();
+        fn search_matches_binary_search(numbers in proptest::collection::btree_set(any::<u16>(), 0..300)) {
+            let items: PagedList = numbers.iter().map(|number| number.to_be_bytes()).collect();
             let prefix_of = |item: &[u8]| u32::from(item[0]) << 8 | u32::from(item[1]);
-            for sought in numbers.iter().copied().chain([0, 7, 999, u16::MAX]) {
-                let expected = numbers.iter().copied().collect::<Vec<_>>().binary_search(&sought);
-                prop_assert_eq!(items.search((sought.into(), prefix_of), |item| item.cmp(&sought.to_be_bytes())).map(|(at, _)| at), expected);
+            for target in numbers.iter().copied().chain([0, 7, 999, u16::MAX]) {
+                let expected = numbers.iter().copied().collect::<Vec<_>>().binary_search(&target);
+                prop_assert_eq!(items.search((target.into(), prefix_of), |item| item.cmp(&target.to_be_bytes())).map(|(at, _)| at), expected);
             }
         }
     }
 
     #[test]
-    fn who_adds_at_an_end_leaves_full_pages() {
-        let (mut first, mut last) = (Items::default(), Items::default());
+    fn pushing_at_either_end_leaves_full_pages() {
+        let (mut first, mut last) = (PagedList::default(), PagedList::default());
         for _ in 0..100 {
             first.insert(0, b"seven b");
             last.insert(last.len(), b"seven b");
@@ -521,12 +527,12 @@ mod tests {
     }
 
     #[test]
-    fn damaged_items_are_refused() {
-        let read = |bytes: &[u8]| Items::read(&mut Decoder::new(bytes.to_vec().into()));
-        for wrong in
+    fn corrupt_encoding_is_rejected() {
+        let read = |bytes: &[u8]| PagedList::decode(&mut Decoder::new(bytes.to_vec().into()));
+        for invalid in
             [&[1][..], &[1, 1, 1], &[2, 2, 1, 7], &[0, 1, 0], &[1, 6, 0xff, 0xff, 0xff, 0xff, 0xff, 1]]
         {
-            assert!(read(wrong).is_err(), "{wrong:?}");
+            assert!(read(invalid).is_err(), "{invalid:?}");
         }
         assert_eq!(read(&[1, 2, 1, 7]).unwrap().get(0), Some(&[7][..]));
     }

@@ -1,4 +1,4 @@
-//! What a command on a collection answers.
+//! Replies of collection commands, and their binary encoding.
 
 use bytes::Bytes;
 
@@ -6,30 +6,30 @@ use crate::budget::ReplyBudget;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_varint};
 use crate::command::{Rejection, put_rejection, rejection};
 
-/// An answer, or one part of it.
+/// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CollectionReply {
-    /// The command did what it should.
+    /// `OK`.
     Done,
-    /// There is no such value.
+    /// A null bulk string.
     Null,
-    /// There is no such list.
-    NoList,
-    /// A number of parts, or another integer.
+    /// A null array.
+    NullArray,
+    /// An integer, such as a number of elements.
     Int(i64),
-    /// A part.
+    /// A bulk string.
     Bytes(Bytes),
     /// A score.
     Double(f64),
-    /// Parts in order.
+    /// An array.
     List(Vec<Self>),
-    /// Parts without order.
+    /// An unordered set.
     Set(Vec<Self>),
     /// Fields and their values.
     Map(Vec<(Self, Self)>),
     /// Pairs in order.
     Pairs(Vec<(Self, Self)>),
-    /// The command could not be carried out.
+    /// An error: the command was rejected.
     Rejected(Rejection),
 }
 
@@ -48,7 +48,7 @@ impl CollectionReply {
         elements.into_iter().map(|element| Self::copy(element, budget)).collect()
     }
 
-    /// Returns a number of parts.
+    /// Returns a count as an integer reply.
     pub fn count(count: usize) -> Self {
         Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
     }
@@ -58,18 +58,18 @@ impl CollectionReply {
         Self::Int(is.into())
     }
 
-    /// Returns the answer as bytes, for [`Self::decode`].
+    /// Encodes the reply for [`Self::decode`].
     pub(crate) fn encode(&self) -> Bytes {
-        // Most answers are a number, which fills this exactly.
+        // Most replies are an integer, which fits exactly.
         let mut out = Vec::with_capacity(1 + size_of::<u64>());
         self.put(&mut out);
         out.into()
     }
 
-    /// Reads an answer, whose parts share the input's buffer.
+    /// Decodes a reply. Its strings share the input buffer.
     ///
     /// # Errors
-    /// If the bytes are no answer.
+    /// If the bytes are not a valid reply.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
         let reply = Self::read(&mut input)?;
@@ -80,7 +80,7 @@ impl CollectionReply {
         match self {
             Self::Done => out.push(0),
             Self::Null => out.push(1),
-            Self::NoList => out.push(2),
+            Self::NullArray => out.push(2),
             Self::Int(number) => {
                 out.push(3);
                 put_u64(out, number.cast_unsigned());
@@ -93,8 +93,8 @@ impl CollectionReply {
                 out.push(5);
                 put_u64(out, number.to_bits());
             }
-            Self::List(parts) => put_all(out, 6, parts),
-            Self::Set(parts) => put_all(out, 7, parts),
+            Self::List(elements) => put_all(out, 6, elements),
+            Self::Set(elements) => put_all(out, 7, elements),
             Self::Map(pairs) => put_pairs(out, 8, pairs),
             Self::Pairs(pairs) => put_pairs(out, 9, pairs),
             Self::Rejected(rejection) => {
@@ -108,7 +108,7 @@ impl CollectionReply {
         Ok(match input.u8()? {
             0 => Self::Done,
             1 => Self::Null,
-            2 => Self::NoList,
+            2 => Self::NullArray,
             3 => Self::Int(input.u64()?.cast_signed()),
             4 => Self::Bytes(input.bytes()?),
             5 => Self::Double(f64::from_bits(input.u64()?)),
@@ -118,16 +118,16 @@ impl CollectionReply {
             9 => Self::Pairs(all(input, pair)?),
             10 => Self::Rejected(rejection(input)?),
             value => {
-                return Err(DecodeError::Unknown { what: "answer of a collection", value: value.into() });
+                return Err(DecodeError::Unknown { what: "collection reply tag", value: value.into() });
             }
         })
     }
 }
 
-fn put_all(out: &mut Vec<u8>, tag: u8, parts: &[CollectionReply]) {
+fn put_all(out: &mut Vec<u8>, tag: u8, elements: &[CollectionReply]) {
     out.push(tag);
-    put_varint(out, parts.len() as u64);
-    parts.iter().for_each(|part| part.put(out));
+    put_varint(out, elements.len() as u64);
+    elements.iter().for_each(|element| element.put(out));
 }
 
 fn put_pairs(out: &mut Vec<u8>, tag: u8, pairs: &[(CollectionReply, CollectionReply)]) {
@@ -155,17 +155,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_answer_travels() {
+    fn every_reply_round_trips() {
         let (one, two) = (CollectionReply::Int(-1), CollectionReply::Double(0.5));
-        let parts =
-            || vec![CollectionReply::Null, CollectionReply::NoList, CollectionReply::Bytes("x".into())];
+        let elements =
+            || vec![CollectionReply::Null, CollectionReply::NullArray, CollectionReply::Bytes("x".into())];
         for reply in [
             CollectionReply::Done,
-            CollectionReply::List(parts()),
-            CollectionReply::Set(parts()),
+            CollectionReply::List(elements()),
+            CollectionReply::Set(elements()),
             CollectionReply::Map(vec![(one.clone(), two.clone())]),
             CollectionReply::Pairs(vec![(two, one)]),
-            CollectionReply::Rejected(Rejection::Refused("why".into())),
+            CollectionReply::Rejected(Rejection::InvalidArgument("why".into())),
         ] {
             assert_eq!(CollectionReply::decode(reply.encode()), Ok(reply));
         }

@@ -1,52 +1,52 @@
-//! The commands of sets. Those on several sets are made of these.
+//! Commands on a single set. Multi-key set operations are composed from these.
 
 use bytes::Bytes;
 
-use super::arguments::{Drawer, exactly, positive, syntax};
-use super::call::{CollectionCommand, CommandAnswer, Run};
+use super::arguments::{Sampler, exactly, positive, syntax_error};
+use super::call::{CollectionCommand, CommandResult, Handler};
 use super::{CollectionReply, Dict, hash};
 use crate::budget::ReplyBudget;
 use crate::command::parse_integer;
 
-/// The commands of this file.
+/// The set command table.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("sadd", Run::EditSet(sadd)),
-    CollectionCommand::new("srem", Run::EditSet(srem)),
-    CollectionCommand::new("spop", Run::EditSet(spop)),
-    CollectionCommand::new("scard", Run::LookAtSet(scard)),
-    CollectionCommand::new("sismember", Run::LookAtSet(sismember)),
-    CollectionCommand::new("smismember", Run::LookAtSet(smismember)),
-    CollectionCommand::new("smembers", Run::LookAtSet(smembers)),
-    CollectionCommand::new("srandmember", Run::LookAtSet(srandmember)),
-    CollectionCommand::new("sscan", Run::LookAtSet(sscan)),
+    CollectionCommand::new("sadd", Handler::WriteSet(sadd)),
+    CollectionCommand::new("srem", Handler::WriteSet(srem)),
+    CollectionCommand::new("spop", Handler::WriteSet(spop)),
+    CollectionCommand::new("scard", Handler::ReadSet(scard)),
+    CollectionCommand::new("sismember", Handler::ReadSet(sismember)),
+    CollectionCommand::new("smismember", Handler::ReadSet(smismember)),
+    CollectionCommand::new("smembers", Handler::ReadSet(smembers)),
+    CollectionCommand::new("srandmember", Handler::ReadSet(srandmember)),
+    CollectionCommand::new("sscan", Handler::ReadSet(sscan)),
 ];
 
-/// Up to so many integers count as a set of integers, as in Redis.
+/// The most members of a set with the `intset` encoding, as in Redis.
 const INTEGERS_MAX: usize = 512;
 
-/// Returns whether Redis would store the set as integers.
-pub(super) fn is_of_integers(set: &Dict) -> bool {
+/// Returns whether Redis would use the `intset` encoding for the set.
+pub(super) fn is_intset(set: &Dict) -> bool {
     set.len() <= INTEGERS_MAX && set.iter().all(|(member, _)| parse_integer(member).is_some())
 }
 
-fn sadd(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    Ok(CollectionReply::count(members.iter().filter(|member| set.add(member, b"")).count()))
+fn sadd(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    Ok(CollectionReply::count(members.iter().filter(|member| set.insert_if_absent(member, b"")).count()))
 }
 
-fn srem(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn srem(set: &mut Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(members.iter().filter(|member| set.remove(member)).count()))
 }
 
-fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let (mut drawer, arguments) = Drawer::take(arguments)?;
+fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let (mut sampler, arguments) = Sampler::from_last_argument(arguments)?;
     let count = match arguments {
         [] => 1,
         [count] => positive(count)?,
-        _ => return Err(syntax()),
+        _ => return Err(syntax_error()),
     };
     budget.check_elements(count.min(set.len()))?;
     let mut members = Vec::new();
-    for (member, _) in drawer.different(count, set.len()).into_iter().filter_map(|at| set.at(at)) {
+    for (member, _) in sampler.distinct(count, set.len()).into_iter().filter_map(|at| set.at(at)) {
         budget.charge(member.len())?;
         members.push(Bytes::copy_from_slice(member));
     }
@@ -60,36 +60,36 @@ fn spop(set: &mut Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comman
     })
 }
 
-fn scard(set: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn scard(set: &Dict, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(set.len()))
 }
 
-fn sismember(set: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn sismember(set: &Dict, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [member] = exactly(arguments)?;
-    Ok(CollectionReply::flag(set.has(member)))
+    Ok(CollectionReply::flag(set.contains(member)))
 }
 
-fn smismember(set: &Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    Ok(CollectionReply::List(members.iter().map(|member| CollectionReply::flag(set.has(member))).collect()))
+fn smismember(set: &Dict, members: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    Ok(CollectionReply::List(members.iter().map(|member| CollectionReply::flag(set.contains(member))).collect()))
 }
 
-fn smembers(set: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn smembers(set: &Dict, _: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     CollectionReply::copy_all(set.iter().map(|(member, _)| member), budget).map(CollectionReply::Set)
 }
 
-fn srandmember(set: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let (mut drawer, arguments) = Drawer::take(arguments)?;
+fn srandmember(set: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let (mut sampler, arguments) = Sampler::from_last_argument(arguments)?;
     if arguments.len() > 1 {
-        return Err(syntax());
+        return Err(syntax_error());
     }
     let Some(count) = arguments.first() else {
-        let member = set.at(drawer.below(set.len()));
+        let member = set.at(sampler.below(set.len()));
         return member.map_or(Ok(CollectionReply::Null), |(member, _)| CollectionReply::copy(member, budget));
     };
-    let sample = drawer.sample(set.len(), count, budget)?.into_iter().filter_map(|at| set.at(at));
+    let sample = sampler.sample(set.len(), count, budget)?.into_iter().filter_map(|at| set.at(at));
     CollectionReply::copy_all(sample.map(|(member, _)| member), budget).map(CollectionReply::List)
 }
 
-fn sscan(set: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn sscan(set: &Dict, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     hash::scan(set, arguments, |(member, _)| CollectionReply::copy_all([member], budget))
 }

@@ -1,11 +1,11 @@
 //! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors, backups and
 //! snapshots all call it, so a value that one of them accepts is accepted by all.
 //!
-//! The invariants are inductive: every command preserves them, and relies on nothing else.
-//! `backup/tests/round_trip.rs` tests this property.
+//! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
+//! round-trip tests check this property.
 
 use super::Collection;
-use super::paged_list::Items;
+use super::paged_list::PagedList;
 use super::stream::{ConsumerGroup, EntryStream, ID_BYTES, StreamId};
 use quorate_base::codec::DecodeError;
 use quorate_base::limits::VALUE_BYTES_CEILING;
@@ -16,7 +16,7 @@ pub(crate) const PENDING_HEAD_BYTES: usize = ID_BYTES + 2 * size_of::<u64>();
 impl Collection {
     /// Checks every invariant. The time is linear in the size of the collection, apart from dictionary lookups.
     pub(crate) fn check(&self) -> Result<(), DecodeError> {
-        if self.put_len() > VALUE_BYTES_CEILING {
+        if self.encoded_len() > VALUE_BYTES_CEILING {
             return Err(DecodeError::TooLarge(VALUE_BYTES_CEILING));
         }
         require(!self.is_empty(), "collection: it is empty")?;
@@ -47,12 +47,12 @@ impl EntryStream {
                 item.get(ID_BYTES..).is_some_and(are_field_pairs),
                 "stream: an entry has malformed fields",
             )?;
-            let id = StreamId::of_item(item);
+            let id = StreamId::from_item(item);
             require(id > top, "stream: its entry IDs do not increase")?;
             top = id;
         }
-        require(top <= self.last, "stream: its last ID is below its top entry")?;
-        require(self.added >= self.len() as u64, "stream: its entries-added counter is below its length")?;
+        require(top <= self.last_id, "stream: its last ID is below its top entry")?;
+        require(self.entries_added >= self.len() as u64, "stream: its entries-added counter is below its length")?;
         require(
             self.groups.iter().is_sorted_by(|one, next| one.name < next.name),
             "stream: a consumer group is duplicate or out of order",
@@ -65,19 +65,19 @@ impl ConsumerGroup {
     fn check(&self) -> Result<(), DecodeError> {
         require(self.consumers.is_valid(), "stream: a consumer is malformed, duplicate or out of order")?;
         for item in self.pending.iter() {
-            let has_consumer = item.get(PENDING_HEAD_BYTES..).is_some_and(|name| self.consumers.has(name));
+            let has_consumer = item.get(PENDING_HEAD_BYTES..).is_some_and(|name| self.consumers.contains(name));
             require(has_consumer, "stream: a pending entry has no consumer")?;
         }
         require(
-            self.pending.iter().map(StreamId::of_item).is_sorted_by(|one, next| one < next),
+            self.pending.iter().map(StreamId::from_item).is_sorted_by(|one, next| one < next),
             "stream: a pending entry is duplicate or out of order",
         )
     }
 }
 
-/// Returns whether the bytes are exactly one packed [`Items`] with at least one field, and a value for each field.
+/// Returns whether the bytes are exactly one packed [`PagedList`] with at least one field, and a value for each field.
 fn are_field_pairs(packed: &[u8]) -> bool {
-    Items::count_packed(packed).is_some_and(|count| count > 0 && count.is_multiple_of(2))
+    PagedList::count_packed(packed).is_some_and(|count| count > 0 && count.is_multiple_of(2))
 }
 
 /// Returns whether no name appears twice. Meant for the few names of a small collection.
@@ -87,8 +87,8 @@ pub(super) fn are_distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> bool {
     names.windows(2).all(|pair| pair[0] != pair[1])
 }
 
-fn require(holds: bool, violation: &'static str) -> Result<(), DecodeError> {
-    if holds { Ok(()) } else { Err(DecodeError::Invalid(violation)) }
+fn require(condition: bool, violation: &'static str) -> Result<(), DecodeError> {
+    if condition { Ok(()) } else { Err(DecodeError::Invalid(violation)) }
 }
 
 #[cfg(test)]
@@ -107,8 +107,8 @@ mod tests {
         let mut stream = EntryStream::default();
         stream.add(id(5), &["f".into(), "v".into()]);
         let mut group = ConsumerGroup { name: "g".into(), ..ConsumerGroup::default() };
-        group.see(b"c", 1);
-        group.put(&PendingEntry { id: id(5), delivered_ms: 1, times: 1, consumer: "c".into() });
+        group.touch_consumer(b"c", 1);
+        group.insert(&PendingEntry { id: id(5), delivered_ms: 1, delivery_count: 1, consumer: "c".into() });
         stream.groups.push(group);
         change(&mut stream);
         Collection::Stream(Box::new(stream))
@@ -124,11 +124,11 @@ mod tests {
         const ZERO: u64 = 1 << 63;
         assert_eq!(stream(|_| ()).check(), Ok(()));
         assert_eq!(sorted_set(&[(ZERO, b"a"), (ZERO + 1, b"b")]).check(), Ok(()));
-        let dict = |items: Items| Dict { items, ..Dict::default() };
-        let many: Items = (0..2000_u16).map(|name| [&[2][..], &name.to_be_bytes()].concat()).collect();
+        let dict = |items: PagedList| Dict { items, ..Dict::default() };
+        let many: PagedList = (0..2000_u16).map(|name| [&[2][..], &name.to_be_bytes()].concat()).collect();
         for (invalid, reason) in [
-            (stream(|stream| stream.last = id(1)), "last ID"),
-            (stream(|stream| stream.added = 0), "entries-added"),
+            (stream(|stream| stream.last_id = id(1)), "last ID"),
+            (stream(|stream| stream.entries_added = 0), "entries-added"),
             (stream(|stream| stream.add(id(5), &["f".into(), "v".into()])), "do not increase"),
             (stream(|stream| stream.add(id(6), &["f".into()])), "malformed fields"),
             (stream(|stream| stream.add(id(6), &[] as &[Bytes])), "malformed fields"),
@@ -138,7 +138,7 @@ mod tests {
             (Collection::Hash(dict([b"\x01ax", b"\x01ay"].into_iter().collect())), "hash"),
             (Collection::Set(dict([b"\x01a", b"\x01a"].into_iter().collect())), "set"),
             (Collection::Set(dict(many)), "set"),
-            (Collection::List(Items::default()), "empty"),
+            (Collection::List(PagedList::default()), "empty"),
             (sorted_set(&[(ZERO, b"a"), (ZERO + 1, b"a")]), "sorted set"),
             (sorted_set(&[(u64::MAX, b"nan")]), "sorted set"),
         ] {

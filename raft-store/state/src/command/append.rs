@@ -1,8 +1,8 @@
-//! `append`: add bytes to the end of a value, creating it when absent.
+//! `append`: appends bytes to a value, creating the key if it does not exist.
 
 use bytes::Bytes;
 
-use super::edit::plain_value;
+use super::edit::uncompressed_value;
 use super::{
     Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, content, key, put_content,
     put_key,
@@ -10,33 +10,33 @@ use super::{
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
 
-/// Append bytes to a value. The deadline and the content stay, but text that is no longer UTF-8 becomes
-/// octets. A new key gets the deadline of [`Expiry::Default`].
+/// Append bytes to a value. The deadline and content type are preserved, except that text which is no longer
+/// UTF-8 becomes octets. A new key gets the deadline of [`Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// The key.
     pub key: Key,
     /// The bytes to append.
     pub suffix: Bytes,
-    /// The content of the value if this command creates it. `Json` is rejected as `WrongContent`.
+    /// The content type if this command creates the key. `Json` is rejected as `WrongContent`.
     pub content: Content,
-    /// The longest value that the command may leave, in bytes. `VALUE_BYTES_CEILING` always holds as well.
-    /// The bound travels with the command because replicas may be configured differently.
+    /// The maximum length of the resulting value, in bytes, in addition to `VALUE_BYTES_CEILING`. The limit
+    /// is part of the command because replicas may be configured differently.
     pub len_max: u64,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
 impl Append {
-    /// Returns the content of the longer value. Text stays text exactly if the appended bytes are text too.
+    /// Returns the content type of the result. Text remains text only if the suffix is valid UTF-8.
     fn new_content(&self, current: Option<FoundRecord<'_>>) -> Result<Content, Rejection> {
-        let content = current.map_or_else(|| self.content.clone(), |found| found.record.plain_content());
-        match content.of_plain() {
+        let content = current.map_or_else(|| self.content.clone(), |found| found.record.uncompressed_content());
+        match content.base() {
             Content::Json => Err(Rejection::WrongContent),
             Content::Text if std::str::from_utf8(&self.suffix).is_err() => {
-                Ok(content.retyped(|_| Content::Octets))
+                Ok(content.map_base(|_| Content::Octets))
             }
             _ => Ok(content),
         }
@@ -60,10 +60,10 @@ impl CommandKind for Append {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
-        let current = map.admit_plain(at, self.condition)?;
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, self.condition)?;
         let content = self.new_content(current)?;
-        let before = plain_value(current.as_ref())?;
+        let before = uncompressed_value(current.as_ref())?;
         let len_max = self.len_max.min(VALUE_BYTES_CEILING as u64);
         if (before.len() + self.suffix.len()) as u64 > len_max {
             return Err(Rejection::TooLarge);
@@ -71,7 +71,7 @@ impl CommandKind for Append {
         let decompressed = before.len().saturating_sub(current.map_or(0, |found| found.value().len()));
         let change = Change {
             content: &content,
-            value: RecordValue::Own([&before[..], &self.suffix].concat().into()),
+            value: RecordValue::Owned([&before[..], &self.suffix].concat().into()),
             deadline: map.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
             created: current.is_none(),
             created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),

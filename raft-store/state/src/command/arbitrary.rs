@@ -1,5 +1,5 @@
-//! Random commands and replies for property tests. Keys come from a small pool, so that several commands use
-//! the same key.
+//! Proptest strategies for commands and replies. Keys come from a small pool, so that commands collide on
+//! them.
 
 use bytes::Bytes;
 use proptest::option;
@@ -7,12 +7,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};
-use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, Lifetimes, Lookup, Position, SlotSet, ValuePart};
+use crate::map::{CopiedKey, Entry, JITTER_PERCENT_MAX, TtlPolicy, Lookup, Position, SlotSet, ValuePart};
 
-/// Returns a configuration with `short` cases for a property, or with as many as `PROPTEST_CASES` says.
+/// Returns a proptest configuration with `short` cases, unless `PROPTEST_CASES` overrides it.
 pub(crate) fn cases(short: u32) -> ProptestConfig {
-    let asked = std::env::var_os("PROPTEST_CASES").is_some();
-    if asked { ProptestConfig::default() } else { ProptestConfig::with_cases(short) }
+    let is_overridden = std::env::var_os("PROPTEST_CASES").is_some();
+    if is_overridden { ProptestConfig::default() } else { ProptestConfig::with_cases(short) }
 }
 
 /// Returns every key that the commands use. Many share a slot, and one name exists in two namespaces.
@@ -36,7 +36,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// Includes media types outside their bounds: such a command can be sent, but is rejected when it is applied.
+/// Includes invalid media types: such a command can be encoded, but is rejected when it is applied.
 pub(crate) fn content() -> impl Strategy<Value = Content> {
     prop_oneof![
         Just(Content::Octets),
@@ -58,7 +58,7 @@ fn tagged_content() -> impl Strategy<Value = Content> {
         .prop_map(|(content, tags)| content.tagged(Tags::of(tags).unwrap()))
 }
 
-/// Returns a value as a node may store it, with its content. Sometimes it is compressed.
+/// Returns a value in stored form, sometimes compressed, with its content type.
 fn stored() -> impl Strategy<Value = (Bytes, Content)> {
     (value(), tagged_content(), prop::bool::weighted(0.2)).prop_map(|(value, content, is_compressed)| {
         match is_compressed {
@@ -75,12 +75,12 @@ fn condition() -> impl Strategy<Value = Condition> {
         1 => Just(Condition::Present),
         2 => (0..40u64).prop_map(Condition::Version),
         2 => (0..40u64).prop_map(Condition::AbsentSince),
-        1 => Just(Condition::Plain),
+        1 => Just(Condition::StringOrAbsent),
         1 => (0..40u64).prop_map(Condition::TagsSince),
     ]
 }
 
-/// Returns mostly short times to live, so that keys expire while a test runs.
+/// Returns mostly short TTLs, so that keys expire during a test.
 fn ttl_ms() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..120u64, 1 => Just(u64::MAX)]
 }
@@ -90,18 +90,18 @@ fn expiry() -> impl Strategy<Value = Expiry> {
         Just(Expiry::Default),
         Just(Expiry::Never),
         ttl_ms().prop_map(Expiry::AfterMs),
-        ttl_ms().prop_map(Expiry::AboutMs),
+        ttl_ms().prop_map(Expiry::JitteredMs),
         Just(Expiry::Keep)
     ]
 }
 
-/// Returns the command that changes how long keys live. Often that is no namespace's business any more.
-fn set_lifetimes() -> impl Strategy<Value = Command> {
-    let own = (option::of(ttl_ms()), option::of(ttl_ms()), 0..=JITTER_PERCENT_MAX);
-    let own =
-        own.prop_map(|(default_ms, max_ms, jitter_percent)| Lifetimes { default_ms, max_ms, jitter_percent });
-    prop::collection::btree_map(prop::sample::select(vec![0, 7]), own, 0..3)
-        .prop_map(|lifetimes| Command::SetLifetimes(SetLifetimes { lifetimes }))
+/// Returns a command that sets TTL policies, often to an empty table.
+fn set_ttl_policies() -> impl Strategy<Value = Command> {
+    let policy = (option::of(ttl_ms()), option::of(ttl_ms()), 0..=JITTER_PERCENT_MAX);
+    let policy =
+        policy.prop_map(|(default_ms, max_ms, jitter_percent)| TtlPolicy { default_ms, max_ms, jitter_percent });
+    prop::collection::btree_map(prop::sample::select(vec![0, 7]), policy, 0..3)
+        .prop_map(|lifetimes| Command::SetTtlPolicies(SetTtlPolicies { policies: lifetimes }))
 }
 
 fn slots() -> impl Strategy<Value = SlotSet> {
@@ -125,22 +125,22 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         ),
         1 => (0..6u64, slots()).prop_map(|(epoch, slots)| Command::AssignSlots(AssignSlots { epoch, slots })),
         1 => flush(),
-        4 => across(),
-        3 => moving_slots(),
+        4 => two_phase_commit_step(),
+        3 => slot_migration_step(),
         2 => prop::collection::vec(victim(), 0..12).prop_map(|victims| Command::Evict(Evict { victims })),
-        1 => set_lifetimes(),
+        1 => set_ttl_policies(),
         1 => Just(Command::SkipVersions(SkipVersions)),
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),
         2 => (key(), 0..3u8, 0..2u128, prop::collection::vec(keyed(), 0..3)).prop_map(|(key, id, request, then)| {
             let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
-            Command::Once(Once { answer: key.answer(&[id]), request, branch })
+            Command::Idempotent(Idempotent { reply_key: key.idempotency_record(&[id]), request_digest: request, branch })
         }),
     ]
 }
 
-/// Returns a command about what was invalidated.
+/// Returns an invalidation command.
 fn invalidations() -> impl Strategy<Value = Command> {
     let namespace = || prop::sample::select(vec![0, 7]);
     let prefix = prop::sample::select(vec!["", "{t}", "{t}1", "x"]);
@@ -154,9 +154,9 @@ fn invalidations() -> impl Strategy<Value = Command> {
     let known = prop::collection::vec((one(), 0..60u64), 0..3);
     prop_oneof![
         4 => (slots(), prop::collection::vec(one(), 1..3))
-            .prop_map(|(slots, all)| Command::Invalidate(Invalidate { slots, all })),
-        1 => (slots(), known).prop_map(|(slots, all)| Command::KeepInvalidated(KeepInvalidated { slots, all })),
-        1 => (0..60u64, 0..2u64).prop_map(|(version, epoch)| Command::ForgetInvalidated(ForgetInvalidated { version, epoch })),
+            .prop_map(|(slots, all)| Command::Invalidate(Invalidate { slots, invalidations: all })),
+        1 => (slots(), known).prop_map(|(slots, all)| Command::ImportInvalidations(ImportInvalidations { slots, invalidations: all })),
+        1 => (0..60u64, 0..2u64).prop_map(|(version, epoch)| Command::PurgeInvalidations(PurgeInvalidations { version, epoch })),
     ]
 }
 
@@ -166,18 +166,18 @@ fn flush() -> impl Strategy<Value = Command> {
     (namespace, slots).prop_map(|(namespace, slots)| Command::Flush(Flush { namespace, slots }))
 }
 
-/// Returns a step in which slots change hands. There are few numbers, so that they meet.
-fn moving_slots() -> impl Strategy<Value = Command> {
+/// Returns a slot migration step. There are few transaction IDs, so that steps often match.
+fn slot_migration_step() -> impl Strategy<Value = Command> {
     let id = || (0..3u128).prop_map(TxnId);
     let keys = || prop::collection::vec(copied_key(), 0..4);
     let few = || prop::collection::vec(key(), 0..3).prop_map(|keys| keys.iter().map(Key::slot).collect());
     prop_oneof![
         3 => (id(), option::of(few()), keys())
-            .prop_map(|(id, begins, keys)| Command::CopySlots(CopySlots { id, begins, keys })),
-        2 => (id(), few()).prop_map(|(id, slots)| Command::GiveSlots(GiveSlots { id, decider: 2, slots })),
+            .prop_map(|(id, begins, keys)| Command::CopySlots(CopySlots { id, start: begins, keys })),
+        2 => (id(), few()).prop_map(|(id, slots)| Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots })),
         2 => (id(), keys(), 0..90u64, few()).prop_map(|(id, keys, version, slots): (_, _, _, SlotSet)| {
             let removed = slots.iter().map(|slot| (slot, version / 2)).collect();
-            Command::TakeSlots(TakeSlots { id, begun_ms: 1_000, from: 3, slots, version, removed, keys })
+            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, removed, keys })
         }),
     ]
 }
@@ -195,13 +195,13 @@ fn copied_key() -> impl Strategy<Value = CopiedKey> {
     })
 }
 
-/// Returns an entry to evict. There are few versions, so that it is often there.
+/// Returns an eviction victim. There are few versions, so that it often exists.
 fn victim() -> impl Strategy<Value = Victim> {
     (key(), 0..40u64).prop_map(|(key, version)| Victim { position: Position::of(&key), version })
 }
 
-/// Returns a command of a transaction over several groups. There are few numbers, so that they meet.
-fn across() -> impl Strategy<Value = Command> {
+/// Returns a two-phase commit step. There are few transaction IDs, so that steps often match.
+fn two_phase_commit_step() -> impl Strategy<Value = Command> {
     let id = || (0..3u128).prop_map(TxnId);
     let txn = || {
         let watched = prop::collection::vec((key(), condition()), 0..2);
@@ -210,10 +210,10 @@ fn across() -> impl Strategy<Value = Command> {
     };
     prop_oneof![
         2 => (id(), txn(), any::<bool>())
-            .prop_map(|(id, txn, in_order)| Command::Prepare(Prepare { id, decider: 2, in_order, txn })),
+            .prop_map(|(id, txn, in_order)| Command::Prepare(Prepare { id, coordinator: 2, in_order, txn })),
         4 => (id(), any::<bool>()).prop_map(|(id, commits)| Command::Finish(Finish { id, commits })),
         1 => (id(), txn(), any::<bool>()).prop_map(|(id, txn, in_order)| {
-            Command::Decide(Decide { id, begun_ms: 1_000, participants: vec![1, 3], in_order, txn })
+            Command::Decide(Decide { id, start_ms: 1_000, participants: vec![1, 3], in_order, txn })
         }),
         1 => id().prop_map(|id| Command::Resolve(Resolve { id })),
         1 => id().prop_map(|id| Command::Forget(Forget { ids: vec![id] })),
@@ -222,10 +222,10 @@ fn across() -> impl Strategy<Value = Command> {
 
 /// Returns a command that may be part of a transaction or a branch.
 fn keyed() -> impl Strategy<Value = Command> {
-    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 4 => on_stream(), 3 => move_part()]
+    prop_oneof![20 => classic(), 13 => redis(), 12 => on_collection(), 4 => on_stream(), 3 => move_element()]
 }
 
-/// Returns a command on a collection. Its arguments may be wrong.
+/// Returns a collection command, possibly with invalid arguments.
 fn on_collection() -> impl Strategy<Value = Command> {
     let few = [
         ("hset", 2),
@@ -243,18 +243,18 @@ fn on_collection() -> impl Strategy<Value = Command> {
     (key(), prop::sample::select(few.to_vec()), prop::collection::vec(value(), 3)).prop_map(
         |(key, (name, count), mut arguments)| {
             arguments.truncate(count);
-            let command = CollectionCommand::find(name.as_bytes()).expect("a command of a collection");
+            let command = CollectionCommand::find(name.as_bytes()).expect("a known collection command");
             Command::OnCollection(OnCollection { key, call: CollectionCall { command, arguments } })
         },
     )
 }
 
-fn move_part() -> impl Strategy<Value = Command> {
-    let command = |name: &str| CollectionCommand::find(name.as_bytes()).expect("a command of a list");
+fn move_element() -> impl Strategy<Value = Command> {
+    let command = |name: &str| CollectionCommand::find(name.as_bytes()).expect("a known list command");
     let ends = (prop::sample::select(vec!["lpop", "rpop"]), prop::sample::select(vec!["lpush", "rpush"]));
-    (key(), key(), ends).prop_map(move |(from, to, (take, give))| {
-        let take = CollectionCall { command: command(take), arguments: Vec::new() };
-        Command::MovePart(MovePart { from, take, to, give: GivingCommand(command(give)) })
+    (key(), key(), ends).prop_map(move |(from, to, (pop, push))| {
+        let take = CollectionCall { command: command(pop), arguments: Vec::new() };
+        Command::MoveElement(MoveElement { from, pop: take, to, push: PushCommand(command(push)) })
     })
 }
 
@@ -271,7 +271,7 @@ fn on_stream() -> impl Strategy<Value = Command> {
         ("xtrim", &["maxlen", "1"]),
     ];
     (key(), prop::sample::select(few.to_vec())).prop_map(|(key, (name, arguments))| {
-        let command = CollectionCommand::find(name.as_bytes()).expect("a command of a stream");
+        let command = CollectionCommand::find(name.as_bytes()).expect("a known stream command");
         let arguments = arguments.iter().map(|argument| (*argument).into()).collect();
         Command::OnCollection(OnCollection { key, call: CollectionCall { command, arguments } })
     })
@@ -279,7 +279,7 @@ fn on_stream() -> impl Strategy<Value = Command> {
 
 fn redis() -> impl Strategy<Value = Command> {
     prop_oneof![
-        2 => (key(), prop::sample::select(vec![ValuePart::Whole, ValuePart::Head]))
+        2 => (key(), prop::sample::select(vec![ValuePart::Full, ValuePart::Metadata]))
             .prop_map(|(key, part)| Command::Get(Get { key, part })),
         3 => (key(), ttl_ms(), expire_only())
             .prop_map(|(key, ttl_ms, only)| Command::Expire(Expire { key, ttl_ms, only })),
@@ -296,9 +296,9 @@ fn redis() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn expire_only() -> impl Strategy<Value = ExpireOnly> {
-    use ExpireOnly::*;
-    prop::sample::select(vec![Always, WithoutDeadline, WithDeadline, Later, Sooner, SoonerThanOne])
+fn expire_only() -> impl Strategy<Value = ExpireCondition> {
+    use ExpireCondition::*;
+    prop::sample::select(vec![Always, WithoutDeadline, WithDeadline, Later, Sooner, SoonerThanExisting])
 }
 
 fn decimal() -> impl Strategy<Value = String> {
@@ -335,15 +335,15 @@ fn rejection() -> impl Strategy<Value = Rejection> {
         Just(Rejection::WrongContent),
         Just(Rejection::TooLarge),
         Just(Rejection::NotOwner),
-        Just(Rejection::Unmet),
+        Just(Rejection::ConditionNotMet),
         Just(Rejection::NotAFloat),
-        Just(Rejection::Held),
+        Just(Rejection::Locked),
         Just(Rejection::Aborted),
         Just(Rejection::WrongType),
-        Just(Rejection::Refused("why".into())),
-        Just(Rejection::Unfit("NOGROUP why".into())),
+        Just(Rejection::InvalidArgument("why".into())),
+        Just(Rejection::InvalidState("NOGROUP why".into())),
         Just(Rejection::TooMany),
-        Just(Rejection::Reused),
+        Just(Rejection::IdempotencyKeyReused),
         Just(Rejection::OverBudget),
     ]
 }
@@ -375,9 +375,9 @@ fn single_reply() -> impl Strategy<Value = Reply> {
         any::<bool>().prop_map(Reply::Bit),
         any::<u64>().prop_map(Reply::Length),
         any::<bool>().prop_map(Reply::Decided),
-        value().prop_map(Reply::Answered),
+        value().prop_map(Reply::Collection),
         any::<u64>().prop_map(Reply::Reassigned),
-        any::<(u64, u64)>().prop_map(|(written, kept)| Reply::Imported { written, kept }),
+        any::<(u64, u64)>().prop_map(|(written, kept)| Reply::Imported { written, skipped: kept }),
     ]
 }
 
@@ -399,9 +399,9 @@ pub(crate) fn lookup() -> impl Strategy<Value = Lookup> {
     prop_oneof![4 => entry().prop_map(Lookup::Hit), 1 => Just(Lookup::Miss), 1 => Just(Lookup::NotOwner)]
 }
 
-/// Returns a packed entry of these commands.
-pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> PackedEntry {
-    let mut packer = Packer::new();
+/// Returns a batch of these commands.
+pub(crate) fn packed(time_ms: u64, wall_ms: u64, commands: &[Command]) -> CommandBatch {
+    let mut packer = BatchBuilder::new();
     commands.iter().for_each(|command| packer.push(command));
     packer.finish(time_ms, wall_ms)
 }

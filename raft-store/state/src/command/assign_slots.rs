@@ -1,15 +1,16 @@
-//! `assign`: set which slots the group owns, as the meta group's table says.
+//! `assign`: sets the slots that the group owns, according to the meta group's slot table.
 
 use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
-/// Make the group own exactly these slots, if `epoch` is newer than that of the last assignment. This is for the first slots of
-/// a group, for its end, and after a majority of the nodes was lost. Otherwise slots change hands by
-/// [`GiveSlots`](super::GiveSlots). The entries
-/// of lost slots are dropped. An assignment that is not newer changes nothing and is no error, so it may be
-/// proposed again. The command is rejected with [`Rejection::Held`] while a transaction holds a key of a lost
-/// slot, or slots are on their way to another group or from it.
+/// Make the group own exactly these slots, if `epoch` is newer than that of the last assignment.
+///
+/// Used for a group's initial slots, for its removal, and for recovery after a majority of the nodes was
+/// lost. Otherwise slots move by slot migration ([`ReleaseSlots`](super::ReleaseSlots)). The entries of
+/// unassigned slots are dropped. A stale assignment is a no-op, so the command is safe to retry. It is
+/// rejected with [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while a
+/// slot migration involves the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignSlots {
     /// The epoch of the assignment: 1 for the first one, or [`AssignSlots::LAST`]. A new map has epoch 0.
@@ -19,7 +20,7 @@ pub struct AssignSlots {
 }
 
 impl AssignSlots {
-    /// The epoch of a group that is removed. It gets no slots any more.
+    /// The final epoch, of a group that is being removed. Such a group never gets slots again.
     pub const LAST: u64 = u64::MAX;
 }
 
@@ -33,8 +34,8 @@ impl CommandKind for AssignSlots {
         if self.epoch > epoch {
             let lost: SlotSet = owned.iter().filter(|&slot| !self.slots.contains(slot)).collect();
             let is_needed = self.epoch == Self::LAST && (map.is_needed_by_others() || !lost.is_empty());
-            if map.holds_any(&lost) || map.moves_slots() || is_needed {
-                return Err(Rejection::Held);
+            if map.has_locks_in_any(&lost) || map.is_migrating() || is_needed {
+                return Err(Rejection::Locked);
             }
             map.assign(self.epoch, &self.slots, &lost);
         }

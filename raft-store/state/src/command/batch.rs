@@ -1,8 +1,7 @@
-//! Packed entries: many commands in one Raft entry, with the leader's time and wall clock in front.
+//! Command batches: many commands in one Raft entry, stamped with the leader's group time and wall clock.
 //!
-//! Layout: format version (1 byte), leader time, wall clock (8 bytes each), number of commands (4 bytes),
-//! then the commands one after the other, without padding or checksum: the log and the peer frames that
-//! carry an entry have their own.
+//! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then the
+//! commands without padding. There is no checksum, because WAL frames and peer frames have their own.
 
 use std::fmt;
 
@@ -10,35 +9,35 @@ use bytes::{Buf, Bytes};
 
 use super::Command;
 use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::{DETACHED_BYTES_MAX, PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
+use quorate_base::limits::{DETACHED_BYTES_MAX, BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 
-/// Version of the layout above. A reader refuses every other.
+/// The version of the batch layout. Readers reject any other.
 const FORMAT: u8 = 1;
-/// The bit beside the version which says that replicas may acknowledge the entry before they sync it.
+/// A flag in the version byte: replicas may acknowledge the entry before they sync it.
 const DEFERS_SYNC: u8 = 0x80;
-const TIME_AT: usize = 1;
-const WALL_AT: usize = 9;
-const COUNT_AT: usize = 17;
+const TIME_OFFSET: usize = 1;
+const WALL_OFFSET: usize = 9;
+const COUNT_OFFSET: usize = 17;
 const HEADER_BYTES: usize = 21;
 
 /// A Raft entry's payload: an encoded batch of commands. Cheap to clone; decoded when applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PackedEntry(Bytes);
+pub struct CommandBatch(Bytes);
 
-impl fmt::Display for PackedEntry {
+impl fmt::Display for CommandBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} commands, {} bytes", self.len(), self.as_bytes().len())
     }
 }
 
-impl PackedEntry {
-    /// Takes bytes from a log or a peer. Checks their framing, but not each command.
+impl CommandBatch {
+    /// Wraps bytes from the log or a peer. Validates the header, but not the commands.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
         let Some(&format) = bytes.first().filter(|_| bytes.len() >= HEADER_BYTES) else {
-            return Err(DecodeError::Short { need: HEADER_BYTES, have: bytes.len() });
+            return Err(DecodeError::UnexpectedEnd { need: HEADER_BYTES, have: bytes.len() });
         };
         if format & !DEFERS_SYNC != FORMAT {
-            return Err(DecodeError::Unknown { what: "packed entry format", value: format.into() });
+            return Err(DecodeError::Unknown { what: "command batch format", value: format.into() });
         }
         let entry = Self(bytes);
         // Every command takes at least one byte, its tag.
@@ -66,17 +65,17 @@ impl PackedEntry {
 
     /// Returns the leader's time when it proposed the entry, ms.
     pub fn time_ms(&self) -> u64 {
-        (&self.0[TIME_AT..]).get_u64_le()
+        (&self.0[TIME_OFFSET..]).get_u64_le()
     }
 
     /// Returns the leader's wall clock when it proposed the entry, ms since 1970.
     pub fn wall_ms(&self) -> u64 {
-        (&self.0[WALL_AT..]).get_u64_le()
+        (&self.0[WALL_OFFSET..]).get_u64_le()
     }
 
     /// Returns the number of commands.
     pub fn len(&self) -> usize {
-        (&self.0[COUNT_AT..]).get_u32_le() as usize
+        (&self.0[COUNT_OFFSET..]).get_u32_le() as usize
     }
 
     /// Returns whether the entry is a bare tick, without commands.
@@ -87,29 +86,29 @@ impl PackedEntry {
     /// Decodes the commands one by one. Keys and values share the entry's buffer. The iterator ends after an
     /// error. Bytes after the last command are an error too.
     pub fn commands(&self) -> impl Iterator<Item = Result<Command, DecodeError>> + '_ {
-        Commands { input: Decoder::new(self.0.slice(HEADER_BYTES..)), left: self.len() }
+        Commands { input: Decoder::new(self.0.slice(HEADER_BYTES..)), remaining: self.len() }
     }
 }
 
-/// Reads exactly `left` commands, then checks that the input ends.
+/// Decodes exactly `remaining` commands, then checks that the input ends.
 struct Commands {
     input: Decoder,
-    left: usize,
+    remaining: usize,
 }
 
 impl Iterator for Commands {
     type Item = Result<Command, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             let trailing = std::mem::replace(&mut self.input, Decoder::new(Bytes::new()));
             return trailing.finish().err().map(Err);
         }
         let command = Command::read(&mut self.input);
         if command.is_ok() {
-            self.left -= 1;
+            self.remaining -= 1;
         } else {
-            *self = Self { input: Decoder::new(Bytes::new()), left: 0 };
+            *self = Self { input: Decoder::new(Bytes::new()), remaining: 0 };
         }
         Some(command)
     }
@@ -118,13 +117,13 @@ impl Iterator for Commands {
 /// Encodes commands, to forward them to the node that leads their group.
 pub fn encode_commands<'a>(commands: impl IntoIterator<Item = &'a Command, IntoIter: Clone>) -> Bytes {
     let commands = commands.into_iter();
-    let mut out = Vec::with_capacity(commands.clone().map(about_bytes).sum());
+    let mut out = Vec::with_capacity(commands.clone().map(estimated_len).sum());
     commands.for_each(|command| command.put(&mut out));
     out.into()
 }
 
 /// Returns the bytes to reserve for an encoded command: enough for the usual ones.
-fn about_bytes(command: &Command) -> usize {
+fn estimated_len(command: &Command) -> usize {
     const FIELDS_BYTES: usize = 40;
     let value = match command {
         Command::Set(set) => set.value.len(),
@@ -136,20 +135,20 @@ fn about_bytes(command: &Command) -> usize {
 
 /// Decodes exactly `count` commands that [`encode_commands`] wrote; they share the buffer.
 pub fn decode_commands(commands: Bytes, count: usize) -> Result<Vec<Command>, DecodeError> {
-    Commands { input: Decoder::new(commands), left: count }.collect()
+    Commands { input: Decoder::new(commands), remaining: count }.collect()
 }
 
-/// Builds a packed entry.
+/// Builds a command batch.
 #[derive(Debug, Default)]
-pub struct Packer {
-    /// The encoded commands so far, after room for the header. It is empty until the first command is added.
+pub struct BatchBuilder {
+    /// Space for the header, followed by the encoded commands. Empty until the first command is added.
     buffer: Vec<u8>,
     commands: u32,
     defers_sync: bool,
 }
 
-impl Packer {
-    /// Creates an empty packer.
+impl BatchBuilder {
+    /// Creates an empty builder.
     pub fn new() -> Self {
         Self::default()
     }
@@ -164,13 +163,13 @@ impl Packer {
     /// Adds commands that [`encode_commands`] encoded on another node. They are copied as they are, but
     /// checked first: an entry that no replica can decode must never reach the log.
     pub fn push_received(&mut self, commands: &Bytes, count: u32) -> Result<(), DecodeError> {
-        Commands { input: Decoder::new(commands.clone()), left: count as usize }
+        Commands { input: Decoder::new(commands.clone()), remaining: count as usize }
             .try_for_each(|c| c.map(drop))?;
         self.push_encoded(commands, count);
         Ok(())
     }
 
-    /// Adds commands that [`encode_commands`] encoded in this program. They are copied as they are.
+    /// Adds commands that [`encode_commands`] encoded in this process. They are copied without validation.
     pub fn push_encoded(&mut self, commands: &[u8], count: u32) {
         self.reserve_header();
         self.buffer.extend_from_slice(commands);
@@ -187,13 +186,13 @@ impl Packer {
         self.commands as usize
     }
 
-    /// Returns whether the packer has no commands.
+    /// Returns whether the batch has no commands.
     pub fn is_empty(&self) -> bool {
         self.commands == 0
     }
 
-    /// Returns whether `PACKED_COMMANDS_MAX` or `PACKED_BYTES_TARGET` is reached. More commands still make a
-    /// valid entry: the command or forwarded batch that crosses the bound travels with it.
+    /// Returns whether `BATCH_COMMANDS_MAX` or `BATCH_BYTES_TARGET` is reached. These are soft limits: the
+    /// command or forwarded batch that crosses them is still included.
     #[cfg(test)]
     pub(crate) fn is_full(&self) -> bool {
         Self::is_full_at(self.len(), self.buffer.len())
@@ -201,20 +200,20 @@ impl Packer {
 
     /// Returns whether an entry with this many commands and bytes is full.
     pub fn is_full_at(commands: usize, bytes: usize) -> bool {
-        commands >= PACKED_COMMANDS_MAX || bytes >= PACKED_BYTES_TARGET
+        commands >= BATCH_COMMANDS_MAX || bytes >= BATCH_BYTES_TARGET
     }
 
-    /// Returns the entry, stamped with the leader's time and wall clock, and leaves the packer empty.
-    pub fn finish(&mut self, time_ms: u64, wall_ms: u64) -> PackedEntry {
+    /// Returns the batch, stamped with the leader's time and wall clock, and resets the builder.
+    pub fn finish(&mut self, time_ms: u64, wall_ms: u64) -> CommandBatch {
         self.reserve_header();
         let Self { mut buffer, commands, defers_sync } = std::mem::take(self);
         buffer[0] = if defers_sync { FORMAT | DEFERS_SYNC } else { FORMAT };
-        buffer[TIME_AT..WALL_AT].copy_from_slice(&time_ms.to_le_bytes());
-        buffer[WALL_AT..COUNT_AT].copy_from_slice(&wall_ms.to_le_bytes());
-        buffer[COUNT_AT..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());
+        buffer[TIME_OFFSET..WALL_OFFSET].copy_from_slice(&time_ms.to_le_bytes());
+        buffer[WALL_OFFSET..COUNT_OFFSET].copy_from_slice(&wall_ms.to_le_bytes());
+        buffer[COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&commands.to_le_bytes());
         // The log keeps the buffer in memory for a while, but counts only the bytes in use.
         buffer.shrink_to_fit();
-        PackedEntry(buffer.into())
+        CommandBatch(buffer.into())
     }
 
     fn reserve_header(&mut self) {

@@ -1,14 +1,14 @@
-//! `on_collection`: carry out a command of hashes, lists, sets or sorted sets. A collection that has lost its last part is
-//! gone, and its key with it.
+//! `on-collection`: executes a hash, list, set, sorted set or stream command. A key whose collection becomes
+//! empty is deleted.
 
 use super::{Access, CommandKind, Condition, Content, Expiry, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use crate::collection::CollectionCall;
 use quorate_base::key::Key;
-use crate::map::{At, Change, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
 
-/// Carry out a command on the collection of a key ([`Reply::Answered`]). An absent key counts as an empty collection. Deadlines
-/// stay. If the command changes nothing, neither does the key's version.
+/// Execute a command on a key's collection ([`Reply::Collection`]). A missing key counts as an empty
+/// collection. The deadline is preserved. The version changes only if the collection does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnCollection {
     /// The key.
@@ -26,7 +26,7 @@ impl CommandKind for OnCollection {
     }
 
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
-        [Some((&self.key, if self.call.command.edits() { Access::Both } else { Access::Reads })), None]
+        [Some((&self.key, if self.call.command.is_write() { Access::Both } else { Access::Reads })), None]
     }
 
     fn bytes(&self) -> usize {
@@ -34,7 +34,7 @@ impl CommandKind for OnCollection {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
+        let at = KeyLocation::of(&self.key);
         let found = map.admit(at, Condition::None)?;
         let stamp = found.map(|found| found.record.stamp);
         let mut after = match &found {
@@ -44,7 +44,7 @@ impl CommandKind for OnCollection {
         let is_large = found.is_some_and(|found| found.record.is_large());
         let mut budget = map.budget().clone();
         let outcome = match is_large.then(|| map.large_collection(at)).flatten() {
-            // A change of a clone would copy hundreds of addresses.
+            // Modify in place: modifying a clone would copy hundreds of page pointers.
             Some(stored) => {
                 drop(after);
                 let outcome = self.call.apply(stored, &mut budget);
@@ -54,7 +54,7 @@ impl CommandKind for OnCollection {
             None => self.call.apply(&mut after, &mut budget),
         };
         *map.budget() = budget;
-        let (answer, is_changed) = outcome?;
+        let (reply, is_changed) = outcome?;
         if after.is_empty() {
             stamp.iter().for_each(|_| map.delete(at));
         } else if is_changed {
@@ -70,15 +70,15 @@ impl CommandKind for OnCollection {
             };
             map.write(at, change)?;
         }
-        Ok(Reply::Answered(answer.encode()))
+        Ok(Reply::Collection(reply.encode()))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.key);
-        self.call.put(out);
+        self.call.encode(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { key: key(input)?, call: CollectionCall::read(input)? })
+        Ok(Self { key: key(input)?, call: CollectionCall::decode(input)? })
     }
 }

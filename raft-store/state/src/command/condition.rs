@@ -1,10 +1,10 @@
-//! The condition for carrying out a command. It is checked when the command is applied, never before.
+//! Preconditions of commands, such as compare-and-set. They are evaluated at apply time, never earlier.
 
 use super::Rejection;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
 use crate::collection::CollectionKind;
 
-/// The condition for carrying out a command. It is checked when the command is applied.
+/// The precondition of a command, evaluated when the command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Condition {
     /// There is no condition.
@@ -19,28 +19,28 @@ pub enum Condition {
     /// The key is absent, and has been absent ever since the group had this version. The check also fails if
     /// another key of the slot was written and removed since then.
     AbsentSince(u64),
-    /// The key is absent or holds a plain value, and no collection. Otherwise the command is rejected with
-    /// [`Rejection::WrongType`].
-    Plain,
-    /// The key is absent or holds a collection of this type, with room for a part of so many bytes. Otherwise the command is
-    /// rejected with [`Rejection::WrongType`] or [`Rejection::TooLarge`].
-    RoomIn(CollectionKind, u32),
-    /// None of the tags of the value that is set was invalidated since the group had this version. Other commands do not look at it.
+    /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
+    StringOrAbsent,
+    /// The key is absent, or is a collection of this type with capacity for an element of this many bytes.
+    /// Otherwise the command is rejected with [`Rejection::WrongType`] or [`Rejection::TooLarge`].
+    HasCapacity(CollectionKind, u32),
+    /// None of the new value's tags was invalidated since the group had this version. Only `Set` evaluates
+    /// this condition.
     TagsSince(u64),
 }
 
 impl Condition {
     /// Checks the condition for a key with version `current`, which is `None` if the key is absent or
-    /// expired. In that case `gone` returns the largest version that the key can have had.
-    pub(crate) fn check(self, current: Option<u64>, gone: impl FnOnce() -> u64) -> Result<(), Rejection> {
-        let holds = match self {
-            Self::None | Self::Plain | Self::RoomIn(..) | Self::TagsSince(_) => true,
+    /// expired. In that case `tombstone_version` returns the highest version that the key may have had.
+    pub(crate) fn check(self, current: Option<u64>, tombstone_version: impl FnOnce() -> u64) -> Result<(), Rejection> {
+        let is_met = match self {
+            Self::None | Self::StringOrAbsent | Self::HasCapacity(..) | Self::TagsSince(_) => true,
             Self::Absent => current.is_none(),
             Self::Present => current.is_some(),
             Self::Version(version) => current == Some(version),
-            Self::AbsentSince(version) => current.is_none() && gone() <= version,
+            Self::AbsentSince(version) => current.is_none() && tombstone_version() <= version,
         };
-        if holds { Ok(()) } else { Err(Rejection::VersionMismatch { current }) }
+        if is_met { Ok(()) } else { Err(Rejection::VersionMismatch { current }) }
     }
 
     pub(super) fn put(self, out: &mut Vec<u8>) {
@@ -56,8 +56,8 @@ impl Condition {
                 out.push(4);
                 put_u64(out, version);
             }
-            Self::Plain => out.push(5),
-            Self::RoomIn(kind, bytes) => {
+            Self::StringOrAbsent => out.push(5),
+            Self::HasCapacity(kind, bytes) => {
                 out.extend([6, kind as u8]);
                 put_u32(out, bytes);
             }
@@ -75,8 +75,8 @@ impl Condition {
             2 => Ok(Self::Present),
             3 => Ok(Self::Version(input.u64()?)),
             4 => Ok(Self::AbsentSince(input.u64()?)),
-            5 => Ok(Self::Plain),
-            6 => Ok(Self::RoomIn(CollectionKind::of_number(input.u8()?)?, input.u32()?)),
+            5 => Ok(Self::StringOrAbsent),
+            6 => Ok(Self::HasCapacity(CollectionKind::from_discriminant(input.u8()?)?, input.u32()?)),
             7 => Ok(Self::TagsSince(input.u64()?)),
             value => Err(DecodeError::Unknown { what: "condition", value: value.into() }),
         }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_condition_says_which_version_it_met() {
+    fn failed_condition_reports_current_version() {
         let mismatch = |current| Err(Rejection::VersionMismatch { current });
         let check = |condition: Condition, current| condition.check(current, || 5);
         for current in [None, Some(3)] {

@@ -1,15 +1,14 @@
-//! The content type of a value. It is stored with the value, so that every protocol can present the value
-//! correctly.
+//! The content type that is stored with each value, so that every protocol can present it correctly.
 
 use bytes::Bytes;
 
 use super::tags::{Tags, put_tags, tags};
-use super::{Rejection, plain_len};
+use super::{Rejection, uncompressed_len};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use crate::collection::Collection;
 use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
 
-/// The content type of a value, so that every protocol can present the value correctly.
+/// The content type of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Content {
     /// Bytes of no known type (`application/octet-stream`); what the Redis protocol writes.
@@ -17,31 +16,30 @@ pub enum Content {
     Octets,
     /// A JSON text other than a string (`application/json`).
     Json,
-    /// A JSON string, stored as its plain UTF-8 text (`text/plain; charset=utf-8`).
+    /// A JSON string, stored as unquoted UTF-8 text (`text/plain; charset=utf-8`).
     Text,
     /// Any other media type, as the client named it (at most `CONTENT_TYPE_BYTES_MAX` bytes of ASCII).
     Media(Bytes),
-    /// The value is compressed (`compressed`). Contains the content type of the plain value, which is not compressed
-    /// again.
+    /// The value is LZ4-compressed. Contains the content type of the uncompressed value, which is never
+    /// `Compressed`.
     Compressed(Box<Self>),
     /// The value has tags. Contains its content type, which is one of the first four.
     Tagged(Box<Self>, Tags),
-    /// A hash, list, set or sorted set. There is no other value beside it. Where only a part of the entry was asked for, the
-    /// collection is an empty one of the same type.
+    /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
+    /// empty collection of the same type.
     Collection(Collection),
 }
 
-/// The number that stands for [`Content::Compressed`] in sent bytes.
+/// The wire tag of [`Content::Compressed`].
 const COMPRESSED: u8 = 4;
-/// The number that stands for [`Content::Collection`] in sent bytes.
+/// The wire tag of [`Content::Collection`].
 const COLLECTION: u8 = 5;
-/// The number that stands for [`Content::Tagged`] in sent bytes.
+/// The wire tag of [`Content::Tagged`].
 const TAGGED: u8 = 6;
 
 impl Content {
-    /// Refuses a media type or tags outside their bounds. This is checked when a command is applied, not when it is
-    /// decoded: if an adapter lets a wrong one through, its client gets an error, but the group keeps its
-    /// log.
+    /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding, so
+    /// if an adapter lets one through, the client gets an error and the log stays readable.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         if self.tags().is_some_and(|tags| !tags.are_valid()) {
             return Err(Rejection::WrongContent);
@@ -54,58 +52,58 @@ impl Content {
         }
     }
 
-    /// Returns the content type of the plain value, without its tags.
-    pub fn of_plain(&self) -> &Self {
+    /// Returns the underlying content type, without compression and tags.
+    pub fn base(&self) -> &Self {
         match self {
-            Self::Compressed(plain) | Self::Tagged(plain, _) => plain.of_plain(),
-            plain => plain,
+            Self::Compressed(inner) | Self::Tagged(inner, _) => inner.base(),
+            inner => inner,
         }
     }
 
     /// Returns the tags of the value, if it has any.
     pub fn tags(&self) -> Option<&Tags> {
         match self {
-            Self::Compressed(plain) => plain.tags(),
+            Self::Compressed(inner) => inner.tags(),
             Self::Tagged(_, tags) => Some(tags),
             _ => None,
         }
     }
 
-    /// Returns the content with these tags, or as it is if there are none.
+    /// Attaches `tags`, unless they are empty.
     pub fn tagged(self, tags: Tags) -> Self {
         if tags.is_empty() { self } else { Self::Tagged(Box::new(self), tags) }
     }
 
-    /// Returns the content with the plain value's type replaced. The tags stay.
-    pub(crate) fn retyped(self, change: impl FnOnce(Self) -> Self) -> Self {
+    /// Replaces the underlying content type, preserving the tags.
+    pub(crate) fn map_base(self, change: impl FnOnce(Self) -> Self) -> Self {
         match self {
-            Self::Tagged(plain, tags) => Self::Tagged(Box::new(change(*plain)), tags),
-            plain => change(plain),
+            Self::Tagged(inner, tags) => Self::Tagged(Box::new(change(*inner)), tags),
+            inner => change(inner),
         }
     }
 
-    /// Returns the length of the plain value that these bytes stand for.
-    pub(crate) fn plain_len(&self, stored: &[u8]) -> Result<usize, DecodeError> {
+    /// Returns the uncompressed length of a stored value.
+    pub(crate) fn uncompressed_len(&self, stored: &[u8]) -> Result<usize, DecodeError> {
         match self {
-            Self::Compressed(_) => plain_len(stored),
-            Self::Collection(collection) => Ok(collection.put_len()),
+            Self::Compressed(_) => uncompressed_len(stored),
+            Self::Collection(collection) => Ok(collection.encoded_len()),
             _ => Ok(stored.len()),
         }
     }
 
-    /// Returns the name of the plain value's media type, or `None` for a built-in one.
+    /// Returns the custom media type, or `None` for a built-in one.
     pub(crate) fn media(&self) -> Option<&Bytes> {
-        if let Self::Media(media) = self.of_plain() { Some(media) } else { None }
+        if let Self::Media(media) = self.base() { Some(media) } else { None }
     }
 
-    /// Returns the number that stands for the content type of the plain value, in stored and sent bytes.
+    /// Returns the tag of the underlying content type, used in storage and on the wire.
     pub(crate) fn tag(&self) -> u8 {
         match self {
             Self::Octets | Self::Collection(_) => 0,
             Self::Json => 1,
             Self::Text => 2,
             Self::Media(_) => 3,
-            Self::Compressed(plain) | Self::Tagged(plain, _) => plain.tag(),
+            Self::Compressed(inner) | Self::Tagged(inner, _) => inner.tag(),
         }
     }
 
@@ -124,14 +122,14 @@ impl Content {
     }
 }
 
-/// Appends a content.
+/// Encodes a content type.
 pub fn put_content(out: &mut Vec<u8>, content: &Content) {
     if let Content::Compressed(_) = content {
         out.push(COMPRESSED);
     }
     if let Content::Collection(collection) = content {
         out.push(COLLECTION);
-        return collection.put(out);
+        return collection.encode(out);
     }
     if let Some(tags) = content.tags() {
         out.push(TAGGED);
@@ -143,20 +141,20 @@ pub fn put_content(out: &mut Vec<u8>, content: &Content) {
     }
 }
 
-/// Reads a content.
+/// Decodes a content type.
 pub fn content(input: &mut Decoder) -> Result<Content, DecodeError> {
     match input.u8()? {
         COMPRESSED => {
             let tag = input.u8()?;
-            Ok(Content::Compressed(Box::new(plain_content(tag, input)?)))
+            Ok(Content::Compressed(Box::new(uncompressed_content(tag, input)?)))
         }
-        COLLECTION => Collection::read(input).map(Content::Collection),
-        tag => plain_content(tag, input),
+        COLLECTION => Collection::decode(input).map(Content::Collection),
+        tag => uncompressed_content(tag, input),
     }
 }
 
-/// Reads the content of a plain value that begins with this byte.
-fn plain_content(first: u8, input: &mut Decoder) -> Result<Content, DecodeError> {
+/// Decodes an uncompressed content type whose first byte is `first`.
+fn uncompressed_content(first: u8, input: &mut Decoder) -> Result<Content, DecodeError> {
     if first != TAGGED {
         return Content::from_tag(first, || input.bytes());
     }
@@ -169,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_media_type_has_bounds() {
+    fn media_type_length_and_charset_are_validated() {
         let media = |bytes: Vec<u8>| Content::Media(bytes.into()).check();
         assert_eq!(media(vec![b'a'; CONTENT_TYPE_BYTES_MAX]), Ok(()));
         assert_eq!(media(vec![b'a'; CONTENT_TYPE_BYTES_MAX + 1]), Err(Rejection::WrongContent));

@@ -1,13 +1,13 @@
-//! `copy`: write a key's value to another key of the group, as Redis's COPY does.
+//! `copy`: copies a value to another key of the same group, like Redis's `COPY`.
 
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{At, Change, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
 
 /// Write a key's value, content and deadline to another key. If that key exists, it keeps its creation time,
 /// as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
-/// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::Unmet`] if `to` exists and
+/// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::ConditionNotMet`] if `to` exists and
 /// must not be replaced, or is `from` itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copy {
@@ -32,17 +32,17 @@ impl CommandKind for Copy {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let to = At::of(&self.to);
+        let to = KeyLocation::of(&self.to);
         let replaced = map.admit(to, Condition::None)?.map(|found| found.record.stamp);
-        let entry = map.admit(At::of(&self.from), Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
+        let entry = map.admit(KeyLocation::of(&self.from), Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
         if self.from == self.to || replaced.is_some() && !self.replace {
-            return Err(Rejection::Unmet);
+            return Err(Rejection::ConditionNotMet);
         }
-        map.budget().charge(entry.plain_bytes())?;
+        map.budget().charge(entry.uncompressed_bytes())?;
         let now_ms = map.time_ms();
         let change = Change {
             content: &entry.content,
-            value: RecordValue::Own(entry.value),
+            value: RecordValue::Owned(entry.value),
             deadline: entry.deadline,
             created: replaced.is_none(),
             created_ms: replaced.map_or(now_ms, |stamp| stamp.created_ms),

@@ -1,31 +1,30 @@
-//! The sum of two decimal numbers: exact, and the same on every machine.
+//! Exact, platform-independent decimal addition for `INCRBYFLOAT`.
 //!
-//! Redis reads and adds numbers as C's `long double`, whose width differs between processors. It prints 17
-//! decimals without trailing zeros (`string2ld` and `ld2string` in its `util.c`). Here the sum is exact, and
-//! rounded once to those 17 decimals, half to even. The result is what Redis prints wherever its `long
-//! double` holds all digits. Where it does not, the result lacks Redis's rounding noise. This module reads
-//! the numbers that Redis reads, except hexadecimal ones.
+//! Redis adds numbers as C `long double`, whose width depends on the CPU, and prints 17 decimals without
+//! trailing zeros (`string2ld` and `ld2string` in its `util.c`). Here the sum is exact and is rounded once to
+//! 17 decimals, half to even. The result matches Redis whenever a `long double` can represent all digits;
+//! otherwise it lacks Redis's rounding noise. The accepted syntax is that of Redis, except for hexadecimal
+//! numbers.
 
 use std::cmp::Ordering;
 
 use super::Rejection;
-use quorate_base::limits::{FLOAT_TEXT_BYTES_MAX, FLOAT_WHOLE_DIGITS_MAX};
+use quorate_base::limits::{FLOAT_TEXT_BYTES_MAX, FLOAT_INTEGER_DIGITS_MAX};
 
 /// The number of decimals of a sum.
 const DECIMALS: usize = 17;
 /// The most zeros between the point and the first other digit. Redis refuses smaller numbers, because they
 /// are below the range of a `long double`.
 const LEADING_ZEROS_MAX: i64 = 4949;
-/// A number with an exponent this large is out of range, whatever is added to the exponent or subtracted from
-/// it.
+/// Exponents saturate at this value, which stays out of range after any adjustment for digits.
 const EXPONENT_MAX: i64 = 1 << 32;
-const _: () = assert!("-.".len() + FLOAT_WHOLE_DIGITS_MAX + DECIMALS <= FLOAT_TEXT_BYTES_MAX);
+const _: () = assert!("-.".len() + FLOAT_INTEGER_DIGITS_MAX + DECIMALS <= FLOAT_TEXT_BYTES_MAX);
 
 /// ± digits × 10 ^ exponent.
 #[derive(Debug)]
 struct Decimal {
     negative: bool,
-    /// The digits from the highest one on, each from 0 to 9.
+    /// The digits, most significant first, each from 0 to 9.
     digits: Vec<u8>,
     exponent: i64,
 }
@@ -36,11 +35,11 @@ struct Decimal {
 /// Returns [`Rejection::NotAFloat`] if an input is not a number, or not within the range of a `long double`.
 /// Returns [`Rejection::Overflow`] if an input is infinite, or the sum is outside that range.
 pub(crate) fn sum(a: &[u8], b: &[u8]) -> Result<String, Rejection> {
-    Decimal::read(a)?.plus(Decimal::read(b)?).rounded().text()
+    Decimal::parse(a)?.plus(Decimal::parse(b)?).rounded().text()
 }
 
 impl Decimal {
-    fn read(text: &[u8]) -> Result<Self, Rejection> {
+    fn parse(text: &[u8]) -> Result<Self, Rejection> {
         if text.len() > FLOAT_TEXT_BYTES_MAX {
             return Err(Rejection::NotAFloat);
         }
@@ -49,9 +48,9 @@ impl Decimal {
             return Err(Rejection::Overflow);
         }
         let (mantissa, exponent) = split(text, |byte| byte.eq_ignore_ascii_case(&b'e'));
-        let (whole, decimals) = split(mantissa, |byte| *byte == b'.');
+        let (integer, decimals) = split(mantissa, |byte| *byte == b'.');
         let (decimals, exponent) = (decimals.unwrap_or_default(), exponent.map_or(Ok(0), parse_exponent)?);
-        let digits = [whole, decimals].concat();
+        let digits = [integer, decimals].concat();
         if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
             return Err(Rejection::NotAFloat);
         }
@@ -61,9 +60,9 @@ impl Decimal {
             return Ok(Self { negative: false, digits, exponent: 0 });
         }
         let exponent = exponent - decimals.len() as i64;
-        let whole_digits = digits.len() as i64 + exponent;
-        let range = -LEADING_ZEROS_MAX..=FLOAT_WHOLE_DIGITS_MAX as i64;
-        if range.contains(&whole_digits) {
+        let integer_digits = digits.len() as i64 + exponent;
+        let range = -LEADING_ZEROS_MAX..=FLOAT_INTEGER_DIGITS_MAX as i64;
+        if range.contains(&integer_digits) {
             Ok(Self { negative, digits, exponent })
         } else {
             Err(Rejection::NotAFloat)
@@ -114,17 +113,17 @@ impl Decimal {
 
     /// Returns the text of a number that was rounded.
     fn text(&self) -> Result<String, Rejection> {
-        let (whole, decimals) = self.digits.split_at(self.digits.len() - DECIMALS);
-        let whole: Vec<u8> = whole.iter().copied().skip_while(|digit| *digit == 0).collect();
-        if whole.len() > FLOAT_WHOLE_DIGITS_MAX {
+        let (integer, decimals) = self.digits.split_at(self.digits.len() - DECIMALS);
+        let integer: Vec<u8> = integer.iter().copied().skip_while(|digit| *digit == 0).collect();
+        if integer.len() > FLOAT_INTEGER_DIGITS_MAX {
             return Err(Rejection::Overflow);
         }
         let decimals = &decimals[..decimals.iter().rposition(|digit| *digit != 0).map_or(0, |last| last + 1)];
-        let sign = if self.negative && !(whole.is_empty() && decimals.is_empty()) { "-" } else { "" };
+        let sign = if self.negative && !(integer.is_empty() && decimals.is_empty()) { "-" } else { "" };
         let point = if decimals.is_empty() { "" } else { "." };
-        let whole = if whole.is_empty() { vec![0] } else { whole };
+        let integer = if integer.is_empty() { vec![0] } else { integer };
         let text_of = |digits: &[u8]| digits.iter().map(|digit| char::from(b'0' + digit)).collect::<String>();
-        Ok([sign, &text_of(&whole), point, &text_of(decimals)].concat())
+        Ok([sign, &text_of(&integer), point, &text_of(decimals)].concat())
     }
 
     /// Appends zeros until the number has this exponent, unless its exponent is already as low.
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_no_negative_zero() {
+    fn negative_zero_is_normalised() {
         assert_eq!(added("-0", "-0.0").as_deref(), Ok("0"));
         assert_eq!(added("-0", "-1e-18").as_deref(), Ok("0"));
         let once = added("0", "0.024390243902439025").unwrap();
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_is_rounded_once_and_half_to_even() {
+    fn sum_rounds_once_half_to_even() {
         let cases = [
             ("0.000000000000000015", "0.00000000000000002"),
             ("0.000000000000000025", "0.00000000000000002"),
@@ -247,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_strtold_reads() {
+    fn parses_strtold_syntax() {
         let same = [".5", "+.5", "0.5", "00.50", "5e-1", "5E-01", "0.05e1", "50.e-2"];
         same.iter().for_each(|text| assert_eq!(added(text, "0").as_deref(), Ok("0.5"), "{text}"));
         for text in ["inf", "+inf", "-Infinity"] {
@@ -263,10 +262,10 @@ mod tests {
         assert_eq!(sum(b"\xff", b"0"), Err(Rejection::NotAFloat));
     }
 
-    /// Every sum can be read again, however large it is.
+    /// Every sum can be parsed again, however large it is.
     #[test]
-    fn texts_and_sums_have_bounds() {
-        let largest = "9".repeat(FLOAT_WHOLE_DIGITS_MAX);
+    fn input_length_and_magnitude_are_limited() {
+        let largest = "9".repeat(FLOAT_INTEGER_DIGITS_MAX);
         assert_eq!(added(&largest, "1"), Err(Rejection::Overflow));
         assert_eq!(added(&format!("{largest}.5"), "0.5"), Err(Rejection::Overflow));
         assert_eq!(added(&format!("{largest}1"), "0"), Err(Rejection::NotAFloat));
@@ -289,7 +288,7 @@ mod tests {
 
         /// Compares the sum with one of 128-bit integers, in units of 10⁻⁹.
         #[test]
-        fn agrees_with_whole_numbers(a in any::<i64>(), b in any::<i64>()) {
+        fn sum_matches_integer_arithmetic(a in any::<i64>(), b in any::<i64>()) {
             const UNITS: i128 = 1_000_000_000;
             let text_of = |units: i128| {
                 let sign = if units < 0 { "-" } else { "" };

@@ -1,16 +1,16 @@
-//! `delete`: remove a key; an absent one is no error.
+//! `delete`: removes a key. A missing key is not an error.
 
 use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
 /// Remove a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delete {
     /// The key.
     pub key: Key,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
@@ -23,12 +23,12 @@ impl CommandKind for Delete {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
+        let at = KeyLocation::of(&self.key);
         let deleted = map.admit(at, self.condition)?.is_some();
         if deleted {
             map.delete(at);
         } else {
-            map.end_fill_turn(at);
+            map.revoke_fill_lease(at);
         }
         Ok(Reply::Deleted { deleted, version: map.version() })
     }

@@ -1,32 +1,32 @@
-//! The shared code of the commands that change some bytes of a value.
+//! Shared code of the commands that modify a byte range of a string.
 
 use std::borrow::Cow;
 
 use super::{Content, Expiry, Rejection, Written};
 use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{At, Change, FoundRecord, RecordValue, Stamp, TtlMap};
+use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, Stamp, TtlMap};
 
-/// A value that is being changed.
+/// A string value that is being modified.
 #[derive(Debug)]
 pub(super) struct ValueEdit {
     pub(super) bytes: Vec<u8>,
     content: Content,
-    /// The stamp of the key's entry, if the key was there.
+    /// The stamp of the key's entry, if the key exists.
     current: Option<Stamp>,
-    /// The bytes that the value took in the map before the edit.
+    /// The stored size of the value before the edit.
     stored_len: usize,
 }
 
-/// Returns the plain value of an entry, or an empty one if there is no entry.
-pub(super) fn plain_value<'a>(current: Option<&'a FoundRecord<'_>>) -> Result<Cow<'a, [u8]>, Rejection> {
-    current.map_or(Ok(Cow::Borrowed(&[])), FoundRecord::plain)
+/// Returns the uncompressed value of an entry, or an empty one if there is no entry.
+pub(super) fn uncompressed_value<'a>(current: Option<&'a FoundRecord<'_>>) -> Result<Cow<'a, [u8]>, Rejection> {
+    current.map_or(Ok(Cow::Borrowed(&[])), FoundRecord::uncompressed)
 }
 
 impl ValueEdit {
     /// Copies the key's current value, or starts with an empty one, and adds zeros up to `len` bytes. Fails
     /// if the value would be longer than `len_max` or `VALUE_BYTES_CEILING`.
-    pub(super) fn of(current: Option<FoundRecord<'_>>, len: u64, len_max: u64) -> Result<Self, Rejection> {
-        let before = plain_value(current.as_ref())?;
+    pub(super) fn new(current: Option<FoundRecord<'_>>, len: u64, len_max: u64) -> Result<Self, Rejection> {
+        let before = uncompressed_value(current.as_ref())?;
         let len = len.max(before.len() as u64);
         if len > len_max.min(VALUE_BYTES_CEILING as u64) {
             return Err(Rejection::TooLarge);
@@ -36,24 +36,24 @@ impl ValueEdit {
         bytes.resize(len as usize, 0);
         Ok(Self {
             bytes,
-            content: current.map_or(Content::Octets, |found| found.record.plain_content()),
+            content: current.map_or(Content::Octets, |found| found.record.uncompressed_content()),
             current: current.map(|found| found.record.stamp),
             stored_len: current.map_or(0, |found| found.value().len()),
         })
     }
 
-    /// Writes the value. Its deadline and its media type stay. Text stays text while it is UTF-8. JSON
-    /// becomes octets, because nothing has checked whether it is still JSON.
+    /// Writes the value, preserving its deadline and media type. Text remains text if it is still UTF-8. JSON
+    /// becomes octets, because the result was not validated as JSON.
     ///
     /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the budget.
     pub(super) fn write(
         self,
         map: &mut TtlMap,
-        at: At<'_>,
+        at: KeyLocation<'_>,
         supplied_len: usize,
     ) -> Result<Written, Rejection> {
         map.budget().charge_growth(self.bytes.len().saturating_sub(self.stored_len + supplied_len))?;
-        let content = self.content.retyped(|plain| match plain {
+        let content = self.content.map_base(|base| match base {
             Content::Text if std::str::from_utf8(&self.bytes).is_err() => Content::Octets,
             Content::Json => Content::Octets,
             other => other,
@@ -61,7 +61,7 @@ impl ValueEdit {
         let now_ms = map.time_ms();
         let change = Change {
             content: &content,
-            value: RecordValue::Own(self.bytes.into()),
+            value: RecordValue::Owned(self.bytes.into()),
             deadline: map.deadline(at, Expiry::Keep, self.current),
             created: self.current.is_none(),
             created_ms: self.current.map_or(now_ms, |stamp| stamp.created_ms),

@@ -1,36 +1,37 @@
-//! What a group can be sent: commands, and plain `SET`s whose bytes still stand in a client's request.
+//! Encoding of writes for the log: any command, and a fast path for simple `SET`s that borrow from the
+//! client's request.
 
 use bytes::Bytes;
 
-use super::{Command, CommandKind, CompressFrom, Condition, Content, Expiry, Place, Set, put_content};
+use super::{Command, CommandKind, CompressionThreshold, Condition, Content, Expiry, KindIndex, Set, put_content};
 use quorate_base::codec::{put_bytes, put_varint};
 use quorate_base::key::NAMESPACE_BYTES;
 use crate::map::KeyRef;
 
-/// About how many bytes a command and its reply take for each key, besides the key and its value.
+/// The estimated overhead of a command and its reply per key, excluding the key and value.
 const KEY_EXTRA_BYTES: usize = 64;
 
-/// A write that can be encoded as the log holds it.
+/// A write that can be encoded in the log's command format.
 pub trait Encode {
-    /// Returns the keys the write is about.
+    /// Returns the keys of the write.
     fn keys(&self) -> impl Iterator<Item = KeyRef<'_>>;
 
-    /// Returns about how many bytes the write and its reply take.
+    /// Returns the estimated size of the write and its reply in bytes.
     fn bytes(&self) -> usize;
 
     /// Appends the write as [`encode_commands`](super::encode_commands) encodes it.
     fn put(&self, out: &mut Vec<u8>);
 
-    /// Returns the place of its kind in [`Command::NAMES`].
-    fn place(&self) -> usize;
+    /// Returns the index of the write's kind in [`Command::NAMES`].
+    fn kind_index(&self) -> usize;
 
     /// Returns the write as a command, if it may have several keys.
     fn command(&self) -> Option<&Command> {
         None
     }
 
-    /// Returns the write with the values that it sets compressed, if any of them is.
-    fn compressed(&self, from: CompressFrom<'_>) -> Option<Command>;
+    /// Returns the write with its values compressed, or `None` if none qualifies.
+    fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command>;
 }
 
 impl Encode for Command {
@@ -47,29 +48,29 @@ impl Encode for Command {
         Self::put(self, out);
     }
 
-    fn place(&self) -> usize {
-        Self::place(self)
+    fn kind_index(&self) -> usize {
+        Self::kind_index(self)
     }
 
     fn command(&self) -> Option<&Command> {
         Some(self)
     }
 
-    fn compressed(&self, from: CompressFrom<'_>) -> Option<Command> {
-        self.with_compressed(from)
+    fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command> {
+        self.with_compressed(threshold)
     }
 }
 
-/// Sets octets without a time to live, whatever the key holds: the write that clients of a cache send most.
+/// An unconditional `SET` of octets without an explicit TTL: the most common cache write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PlainSet<'a> {
+pub struct SimpleSet<'a> {
     /// The key.
     pub key: KeyRef<'a>,
     /// Its new value.
     pub value: &'a Bytes,
 }
 
-impl Encode for PlainSet<'_> {
+impl Encode for SimpleSet<'_> {
     fn keys(&self) -> impl Iterator<Item = KeyRef<'_>> {
         [self.key].into_iter()
     }
@@ -90,17 +91,17 @@ impl Encode for PlainSet<'_> {
         put_bytes(out, self.value);
     }
 
-    fn place(&self) -> usize {
-        Place::Set as usize
+    fn kind_index(&self) -> usize {
+        KindIndex::Set as usize
     }
 
-    fn compressed(&self, from: CompressFrom<'_>) -> Option<Command> {
-        if (self.value.len() as u64) < from(self.key.namespace())? {
+    fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Command> {
+        if (self.value.len() as u64) < threshold(self.key.namespace())? {
             return None;
         }
         let (key, value, content) = (self.key.to_key(), self.value.clone(), Content::Octets);
         let set = Set { key, value, content, expiry: Expiry::Default, condition: Condition::None };
-        set.compressed(from).map(Command::Set)
+        set.compressed(threshold).map(Command::Set)
     }
 }
 
@@ -110,20 +111,20 @@ mod tests {
     use crate::command::encode_commands;
 
     #[test]
-    fn a_plain_set_is_encoded_as_the_command_it_stands_for() {
+    fn simple_set_encodes_like_set_command() {
         let long = "k".repeat(300);
         for (namespace, key, value) in
             [(0, "k", ""), (7, "key", "value"), (600, long.as_str(), long.as_str())]
         {
             let value = Bytes::copy_from_slice(value.as_bytes());
-            let plain = PlainSet { key: KeyRef::new(namespace, key.as_bytes()).unwrap(), value: &value };
-            let (key, content) = (plain.key.to_key(), Content::Octets);
+            let simple = SimpleSet { key: KeyRef::new(namespace, key.as_bytes()).unwrap(), value: &value };
+            let (key, content) = (simple.key.to_key(), Content::Octets);
             let (expiry, condition) = (Expiry::Default, Condition::None);
             let set = Command::Set(Set { key, value: value.clone(), content, expiry, condition });
             let mut encoded = Vec::new();
-            plain.put(&mut encoded);
+            simple.put(&mut encoded);
             assert_eq!(encoded, encode_commands(std::slice::from_ref(&set)));
-            assert_eq!(plain.place(), set.place());
+            assert_eq!(simple.kind_index(), set.kind_index());
         }
     }
 }

@@ -1,21 +1,20 @@
-//! `evict`: remove keys to make room for others. The leader chooses them, so every replica removes the same
-//! ones.
+//! `evict`: removes keys to free memory. The leader chooses the victims, so all replicas evict the same keys.
 
 use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use crate::map::{Position, TtlMap};
 
-/// An entry that has to go.
+/// An entry chosen for eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Victim {
     /// The position of its key.
     pub position: Position,
-    /// The version of the entry. No other entry of the group has the same.
+    /// The entry's version, which is unique within the group.
     pub version: u64,
 }
 
-/// Remove entries to make room. The reply is [`Reply::Done`]. An entry stays if it has changed since it was
-/// chosen, or if a transaction holds its key.
+/// Evict entries. The reply is [`Reply::Done`]. An entry is skipped if it has changed since it was chosen, or
+/// if a transaction has locked its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evict {
     /// The entries.

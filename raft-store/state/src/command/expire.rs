@@ -1,21 +1,21 @@
-//! `expire`: give an existing key a new deadline, if a rule about the old one allows it, as Redis's PEXPIRE
-//! does. Its value, its creation time and its modification time stay. Its version grows.
+//! `expire`: conditionally sets the TTL of an existing key, like Redis's `PEXPIRE`. The value, creation time
+//! and modification time are preserved. The version increases.
 
 use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
 /// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
-/// expires at once. The command may be rejected with [`Rejection::Missing`] or [`Rejection::Unmet`].
+/// expires at once. The command may be rejected with [`Rejection::Missing`] or [`Rejection::ConditionNotMet`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expire {
     /// The key.
     pub key: Key,
     /// The time to live from now on, in milliseconds of group time; 0 deletes the key.
     pub ttl_ms: u64,
-    /// The rule under which the old deadline is replaced.
-    pub only: ExpireOnly,
+    /// The condition on the current deadline.
+    pub only: ExpireCondition,
 }
 
 impl CommandKind for Expire {
@@ -27,11 +27,11 @@ impl CommandKind for Expire {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
+        let at = KeyLocation::of(&self.key);
         let current = map.admit(at, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
         let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
         if !self.only.allows(current.deadline, deadline) {
-            return Err(Rejection::Unmet);
+            return Err(Rejection::ConditionNotMet);
         }
         if self.ttl_ms == 0 {
             map.delete(at);
@@ -47,15 +47,15 @@ impl CommandKind for Expire {
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { key: key(input)?, ttl_ms: input.varint()?, only: ExpireOnly::read(input)? })
+        Ok(Self { key: key(input)?, ttl_ms: input.varint()?, only: ExpireCondition::read(input)? })
     }
 }
 
-/// The rule under which a new deadline replaces the old one. A key without a deadline counts as one that
-/// expires later than all others.
+/// The condition under which a new deadline replaces the current one. A key without a deadline counts as
+/// expiring later than any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ExpireOnly {
-    /// There is no rule: the deadline is always replaced.
+pub enum ExpireCondition {
+    /// The deadline is always replaced.
     #[default]
     Always,
     /// The key has no deadline (`NX`).
@@ -67,10 +67,10 @@ pub enum ExpireOnly {
     /// The new deadline is sooner (`LT`).
     Sooner,
     /// The key has a deadline, and the new one is sooner (`XX` with `LT`).
-    SoonerThanOne,
+    SoonerThanExisting,
 }
 
-impl ExpireOnly {
+impl ExpireCondition {
     fn allows(self, current: Option<u64>, new: Option<u64>) -> bool {
         let never = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
         match self {
@@ -79,7 +79,7 @@ impl ExpireOnly {
             Self::WithDeadline => current.is_some(),
             Self::Later => never(new) > never(current),
             Self::Sooner => never(new) < never(current),
-            Self::SoonerThanOne => current.is_some() && never(new) < never(current),
+            Self::SoonerThanExisting => current.is_some() && never(new) < never(current),
         }
     }
 
@@ -90,8 +90,8 @@ impl ExpireOnly {
             2 => Self::WithDeadline,
             3 => Self::Later,
             4 => Self::Sooner,
-            5 => Self::SoonerThanOne,
-            value => return Err(DecodeError::Unknown { what: "rule for a deadline", value: value.into() }),
+            5 => Self::SoonerThanExisting,
+            value => return Err(DecodeError::Unknown { what: "expire condition", value: value.into() }),
         })
     }
 }

@@ -1,21 +1,21 @@
-//! How a written key gets its deadline: always from group time, never from a clock.
+//! The expiry option of a write. Deadlines derive from group time, never from a local clock.
 
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 
-/// The deadline a written key gets. It is never later than the key's namespace allows ([`crate::map::Lifetimes`]).
+/// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expiry {
-    /// The one that the key's namespace has for such keys. Mostly that is none.
+    /// The namespace's default TTL, if it has one.
     #[default]
     Default,
     /// No deadline: the key never expires.
     Never,
     /// The group time when the command is applied, plus this many milliseconds.
     AfterMs(u64),
-    /// The same, or somewhat earlier, as far as the key's namespace wants that. A command with a condition counts
-    /// exactly, because it may be about a lock.
-    AboutMs(u64),
-    /// The deadline the key has now, if any. A new key gets the one of [`Expiry::Default`].
+    /// Like `AfterMs`, but shortened by the namespace's TTL jitter. A conditional command gets no jitter,
+    /// because its key may be a lock.
+    JitteredMs(u64),
+    /// The key's current deadline, if any. A new key gets that of [`Expiry::Default`].
     Keep,
 }
 
@@ -23,17 +23,17 @@ pub enum Expiry {
 pub(crate) const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
 
 impl Expiry {
-    /// Returns the same expiry without randomness.
-    pub fn exactly(self) -> Self {
-        if let Self::AboutMs(ms) = self { Self::AfterMs(ms) } else { self }
+    /// Returns the same expiry without jitter.
+    pub fn without_jitter(self) -> Self {
+        if let Self::JitteredMs(ms) = self { Self::AfterMs(ms) } else { self }
     }
 
-    /// Returns the deadline of a key that is written at group time `now_ms` and had the deadline `current`
-    /// before, if its namespace has nothing to say about that.
+    /// Returns the deadline of a key written at group time `now_ms` whose previous deadline was `current`,
+    /// ignoring the namespace's TTL policy.
     pub(crate) fn deadline(self, now_ms: u64, current: Option<u64>) -> Option<u64> {
         match self {
             Self::Default | Self::Never => None,
-            Self::AfterMs(ms) | Self::AboutMs(ms) => Some(now_ms.saturating_add(ms).min(DEADLINE_MS_MAX)),
+            Self::AfterMs(ms) | Self::JitteredMs(ms) => Some(now_ms.saturating_add(ms).min(DEADLINE_MS_MAX)),
             Self::Keep => current,
         }
     }
@@ -47,7 +47,7 @@ impl Expiry {
             }
             Self::Keep => out.push(2),
             Self::Default => out.push(3),
-            Self::AboutMs(ms) => {
+            Self::JitteredMs(ms) => {
                 out.push(4);
                 put_varint(out, ms);
             }
@@ -60,7 +60,7 @@ impl Expiry {
             1 => Ok(Self::AfterMs(input.varint()?)),
             2 => Ok(Self::Keep),
             3 => Ok(Self::Default),
-            4 => Ok(Self::AboutMs(input.varint()?)),
+            4 => Ok(Self::JitteredMs(input.varint()?)),
             value => Err(DecodeError::Unknown { what: "expiry", value: value.into() }),
         }
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_group_time_plus_the_time_to_live() {
+    fn deadline_is_group_time_plus_ttl() {
         assert_eq!(Expiry::Never.deadline(10, Some(7)), None);
         assert_eq!(Expiry::AfterMs(5).deadline(10, None), Some(15));
         assert_eq!(Expiry::AfterMs(u64::MAX).deadline(10, None), Some(DEADLINE_MS_MAX));

@@ -1,12 +1,12 @@
-//! `flush`: remove every key of a namespace from a group, as Redis's FLUSHDB does.
+//! `flush`: removes all keys of a namespace from a group, like Redis's `FLUSHDB`.
 
 use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_varint};
-use quorate_base::key::{FILL_TURNS, NamespaceId};
+use quorate_base::key::{FILL_LEASES, NamespaceId};
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
-/// The number that stands for all namespaces. No namespace has it.
-const EVERY: u64 = 1 << NamespaceId::BITS;
+/// The encoding of "all namespaces". It is not a valid namespace ID.
+const ALL_NAMESPACES: u64 = 1 << NamespaceId::BITS;
 
 /// Remove every key of a namespace from some slots. The reply is [`Reply::Done`]. The version grows if there were any
 /// keys.
@@ -14,31 +14,32 @@ const EVERY: u64 = 1 << NamespaceId::BITS;
 pub struct Flush {
     /// The namespace, or `None` for all of them.
     pub namespace: Option<NamespaceId>,
-    /// The slots; none stands for all that the group owns. If it does not own one of them, nothing is removed.
+    /// The slots. An empty set means all slots that the group owns. If it does not own one of them, nothing
+    /// is removed.
     pub slots: SlotSet,
 }
 
 impl Flush {
     /// Returns the command for all slots of a group.
-    pub fn all_of(namespace: Option<NamespaceId>) -> Self {
+    pub fn all_slots(namespace: Option<NamespaceId>) -> Self {
         Self { namespace, slots: SlotSet::none() }
     }
 }
 
 impl Flush {
-    /// The tag of the command in logs from before slots could move.
+    /// The command's tag in logs written before slot migration existed.
     pub(super) const OLD_TAG: u8 = 16;
 
-    /// Reads the command as it was then. It was about all slots of the group.
+    /// Decodes the legacy format, which applied to all slots of the group.
     pub(super) fn read_old(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self::all_of(read_namespace(input)?))
+        Ok(Self::all_slots(read_namespace(input)?))
     }
 }
 
 fn read_namespace(input: &mut Decoder) -> Result<Option<NamespaceId>, DecodeError> {
     match input.varint()? {
-        EVERY => Ok(None),
-        one => one.try_into().map(Some).map_err(|_| DecodeError::Invalid("namespace")),
+        ALL_NAMESPACES => Ok(None),
+        id => id.try_into().map(Some).map_err(|_| DecodeError::Invalid("namespace")),
     }
 }
 
@@ -55,13 +56,13 @@ impl CommandKind for Flush {
         let slots = if self.slots.is_empty() { &own } else { &self.slots };
         map.flush(self.namespace, slots);
         if let Some(namespace) = self.namespace {
-            map.flush(Some(namespace | FILL_TURNS), slots);
+            map.flush(Some(namespace | FILL_LEASES), slots);
         }
         Ok(Reply::Done)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.namespace.map_or(EVERY, u64::from));
+        put_varint(out, self.namespace.map_or(ALL_NAMESPACES, u64::from));
         put_option(out, (!self.slots.is_empty()).then_some(&self.slots), put_slot_set);
     }
 

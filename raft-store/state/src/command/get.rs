@@ -1,11 +1,10 @@
-//! `get`: return the entry of a key, as it is at this point of a transaction. A read outside a transaction
-//! does not go through the log.
+//! `get`: reads a key inside a transaction. Reads outside transactions do not go through the log.
 
 use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use quorate_base::limits::PACKED_BYTES_TARGET;
-use crate::map::{At, TtlMap, ValuePart, part, put_part};
+use quorate_base::limits::BATCH_BYTES_TARGET;
+use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};
 
 /// Return the entry of a key ([`Reply::Found`]). Nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,9 +16,9 @@ pub struct Get {
 }
 
 impl Get {
-    /// Returns the command for the whole entry of a key.
-    pub fn whole(key: Key) -> Self {
-        Self { key, part: ValuePart::Whole }
+    /// Returns the command that reads the entire entry of a key.
+    pub fn full(key: Key) -> Self {
+        Self { key, part: ValuePart::Full }
     }
 }
 
@@ -31,21 +30,21 @@ impl CommandKind for Get {
         [Some((&self.key, Access::Reads)), None]
     }
 
-    /// Returns the size of a full message, unless the value stays out: nobody knows how long the reply will be.
+    /// The reply size is unknown in advance, so assume a full batch unless only metadata is requested.
     fn bytes(&self) -> usize {
-        if self.part == ValuePart::Head { 0 } else { PACKED_BYTES_TARGET }
+        if self.part == ValuePart::Metadata { 0 } else { BATCH_BYTES_TARGET }
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let mut budget = map.budget().clone();
-        let Some(found) = map.admit(At::of(&self.key), Condition::None)? else {
+        let Some(found) = map.admit(KeyLocation::of(&self.key), Condition::None)? else {
             return Ok(Reply::Found(None));
         };
         let entry = found.to_part(&self.part, &mut budget);
         *map.budget() = budget;
         // A collection command has charged its reply element by element.
-        if matches!(self.part, ValuePart::Whole | ValuePart::Between(_)) {
-            map.budget().charge(entry.plain_bytes())?;
+        if matches!(self.part, ValuePart::Full | ValuePart::Range(_)) {
+            map.budget().charge(entry.uncompressed_bytes())?;
         }
         Ok(Reply::Found(Some(Box::new(entry))))
     }

@@ -1,14 +1,14 @@
-//! `branch`: compare keys, then apply one of two lists of commands, with nothing in between. This is etcd's
+//! `branch`: an atomic if-then-else. It compares keys and applies one of two command lists, like etcd's
 //! `Txn`.
 
 use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Two lists of commands of one group, of which one is applied. The reply is [`Reply::Branched`]: which
-/// branch was taken, and one reply for each of its commands. A rejected command does not stop the others.
+/// Apply one of two command lists within a group. The reply is [`Reply::Branched`]: which branch was taken,
+/// and one reply for each of its commands. A rejected command does not stop the others.
 ///
 /// Nothing is changed in these cases:
 /// - The group does not own the slot of some key, in either branch ([`Rejection::NotOwner`]).
@@ -18,8 +18,8 @@ pub struct Branch {
     /// The keys to compare, and the condition for each of them. The first branch is taken if all conditions
     /// hold.
     pub compared: Vec<(Key, Condition)>,
-    /// The commands to apply if all conditions hold. They must be about keys only, so a branch cannot contain
-    /// a transaction.
+    /// The commands to apply if all conditions hold. They must be key commands, so a branch cannot contain a
+    /// transaction.
     pub then: Vec<Command>,
     /// The commands to apply if some condition does not hold.
     pub otherwise: Vec<Command>,
@@ -28,14 +28,14 @@ pub struct Branch {
 impl Branch {
     /// Returns every key: first the compared ones, then those of both branches. A key that is named twice
     /// appears twice.
-    fn every_key(&self) -> impl Iterator<Item = &Key> {
+    fn all_keys(&self) -> impl Iterator<Item = &Key> {
         let commands =
             self.then.iter().chain(&self.otherwise).flat_map(Command::own_keys).map(|(key, _)| key);
         self.compared.iter().map(|(key, _)| key).chain(commands)
     }
 
     /// Returns the number of commands in the longer branch.
-    pub(super) fn longest(&self) -> usize {
+    pub(super) fn max_branch_len(&self) -> usize {
         self.then.len().max(self.otherwise.len())
     }
 }
@@ -46,12 +46,12 @@ impl CommandKind for Branch {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if self.longest().max(self.compared.len()) > TXN_COMMANDS_MAX {
+        if self.max_branch_len().max(self.compared.len()) > TXN_COMMANDS_MAX {
             return Err(Rejection::TooLarge);
         }
-        self.every_key().try_for_each(|key| map.admit(At::of(key), Condition::None).map(drop))?;
+        self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
         let succeeded =
-            self.compared.iter().all(|(key, condition)| map.admit(At::of(key), *condition).is_ok());
+            self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());
         let chosen = if succeeded { &self.then } else { &self.otherwise };
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }

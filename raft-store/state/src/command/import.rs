@@ -1,19 +1,19 @@
-//! `import`: store entries that come from a backup or from another store.
+//! `import`: stores entries from a backup or another store.
 
 use super::{CommandKind, Growth, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
 use crate::map::{CopiedKey, TtlMap, copied_keys, put_copied_keys};
 
-/// Store entries as they were elsewhere. The reply is [`Reply::Imported`]. All times are in ms since 1970: the group's time
-/// follows from the wall clock of the log. An entry whose deadline has passed is left out.
+/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group time
+/// using the wall clock in the log. Expired entries are skipped.
 ///
-/// Each entry gets a new version, which is larger than the one that it brings. So whoever remembers a version from before the
-/// backup learns that the key has changed.
+/// Each entry gets a new version, higher than its original one, so a client that remembers a version from
+/// before the backup sees that the key has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Import {
-    /// Whether a key that is there gets the new entry. Otherwise it stays.
+    /// Whether existing keys are overwritten.
     pub replaces: bool,
-    /// The keys. One without an entry is removed, if keys are replaced.
+    /// The keys. When overwriting, a key without an entry is deleted.
     pub keys: Vec<CopiedKey>,
 }
 

@@ -1,4 +1,4 @@
-//! `incr`: add to a 64-bit signed integer stored as decimal text, as Redis's INCRBY does.
+//! `incr`: increments a signed 64-bit integer stored as decimal text, like Redis's `INCRBY`.
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use super::{
 };
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 use quorate_base::key::Key;
-use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
 
-/// Add to a number. Content and deadline stay; a new key is JSON and gets the deadline of
-/// [`Expiry::Default`].
+/// Increment an integer. The content type and deadline are preserved. A new key is JSON and gets the deadline
+/// of [`Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incr {
     /// The key.
@@ -19,14 +19,14 @@ pub struct Incr {
     pub by: i64,
     /// The number that an absent key counts as. If it is `None`, an absent key is rejected as `Missing`.
     pub init: Option<i64>,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
 impl Incr {
     fn sum(&self, current: Option<FoundRecord<'_>>) -> Result<i64, Rejection> {
         let start = match current {
-            Some(found) => parse_integer(&found.plain()?).ok_or(Rejection::NotANumber)?,
+            Some(found) => parse_integer(&found.uncompressed()?).ok_or(Rejection::NotANumber)?,
             None => self.init.ok_or(Rejection::Missing)?,
         };
         start.checked_add(self.by).ok_or(Rejection::Overflow)
@@ -46,12 +46,12 @@ impl CommandKind for Incr {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
-        let current = map.admit_plain(at, self.condition)?;
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, self.condition)?;
         let text = Bytes::from(self.sum(current)?.to_string());
         let change = Change {
-            content: &current.map_or(Content::Json, |found| found.record.plain_content()),
-            value: RecordValue::Foreign(&text),
+            content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
+            value: RecordValue::Borrowed(&text),
             deadline: map.deadline(at, Expiry::Keep, current.map(|found| found.record.stamp)),
             created: current.is_none(),
             created_ms: current.map_or(map.time_ms(), |found| found.record.stamp.created_ms),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_redis_reads() {
+    fn parses_integers_as_redis_does() {
         let good = [("0", 0), ("7", 7), ("-12", -12), ("100", 100)];
         for (text, value) in good {
             assert_eq!(parse_integer(text.as_bytes()), Some(value), "{text}");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_redis_refuses() {
+    fn rejects_non_canonical_integers() {
         let bad = [
             "",
             "-",

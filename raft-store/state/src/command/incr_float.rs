@@ -1,4 +1,4 @@
-//! `incr float`: add to a decimal number, as Redis's INCRBYFLOAT does.
+//! `incr_float`: increments a decimal number, like Redis's `INCRBYFLOAT`.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use super::{
 };
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
-use crate::map::{At, Change, FoundRecord, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, FoundRecord, RecordValue, TtlMap};
 
 /// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
 /// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text, or the command is rejected
@@ -40,14 +40,14 @@ impl CommandKind for IncrFloat {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
-        let current = map.admit_plain(at, Condition::None)?;
-        let start = current.as_ref().map_or(Ok(Cow::Borrowed(&b"0"[..])), FoundRecord::plain)?;
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, Condition::None)?;
+        let start = current.as_ref().map_or(Ok(Cow::Borrowed(&b"0"[..])), FoundRecord::uncompressed)?;
         let text = Bytes::from(decimal::sum(&start, &self.by)?);
         let (stamp, now_ms) = (current.map(|found| found.record.stamp), map.time_ms());
         let change = Change {
-            content: &current.map_or(Content::Json, |found| found.record.plain_content()),
-            value: RecordValue::Foreign(&text),
+            content: &current.map_or(Content::Json, |found| found.record.uncompressed_content()),
+            value: RecordValue::Borrowed(&text),
             deadline: map.deadline(at, Expiry::Keep, stamp),
             created: stamp.is_none(),
             created_ms: stamp.map_or(now_ms, |stamp| stamp.created_ms),

@@ -1,4 +1,4 @@
-//! `invalidate`: let everything under a prefix or with a tag disappear at once, however much that is.
+//! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::NamespaceId;
 use crate::map::{SlotSet, TtlMap, put_slot_set, slot_set};
 
-/// What disappears from a namespace.
+/// Selects the keys to invalidate in a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invalidation {
-    /// The keys that begin so.
+    /// The keys with this prefix.
     Prefix(NamespaceId, Bytes),
     /// The values with this tag.
     Tag(NamespaceId, Bytes),
@@ -30,18 +30,18 @@ impl Invalidation {
     }
 }
 
-/// Invalidate everything that is in these slots by now. The reply is [`Reply::Done`].
+/// Invalidate the matching keys that currently exist in these slots. The reply is [`Reply::Done`].
 ///
 /// Nothing is changed in these cases:
 /// - The group does not own one of the slots ([`Rejection::NotOwner`]).
-/// - A transaction over several groups holds a key that is covered ([`Rejection::Held`]).
-/// - The group remembers too many invalidations ([`Rejection::TooMany`]).
+/// - A cross-group transaction has locked a matching key ([`Rejection::Locked`]).
+/// - The group has too many pending invalidations ([`Rejection::TooMany`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalidate {
     /// The slots.
     pub slots: SlotSet,
-    /// What disappears.
-    pub all: Vec<Invalidation>,
+    /// The prefixes and tags to invalidate.
+    pub invalidations: Vec<Invalidation>,
 }
 
 impl CommandKind for Invalidate {
@@ -55,79 +55,80 @@ impl CommandKind for Invalidate {
 
     fn put(&self, out: &mut Vec<u8>) {
         put_slot_set(out, &self.slots);
-        put_varint(out, self.all.len() as u64);
-        self.all.iter().for_each(|one| put_invalidation(out, one));
+        put_varint(out, self.invalidations.len() as u64);
+        self.invalidations.iter().for_each(|invalidation| put_invalidation(out, invalidation));
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         let slots = slot_set(input)?;
-        let all = (0..input.count()?).map(|_| invalidation(input)).collect::<Result<_, _>>()?;
-        Ok(Self { slots, all })
+        let invalidations = (0..input.count()?).map(|_| invalidation(input)).collect::<Result<_, _>>()?;
+        Ok(Self { slots, invalidations })
     }
 }
 
-/// Take note of what another group has invalidated in slots that come from there. The reply is [`Reply::Done`].
+/// Import the source group's invalidations for migrating slots. The reply is [`Reply::Done`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeepInvalidated {
+pub struct ImportInvalidations {
     /// The slots.
     pub slots: SlotSet,
-    /// What was invalidated, and the version of the other group at that time.
-    pub all: Vec<(Invalidation, u64)>,
+    /// Each invalidation, with the source group's version at that time.
+    pub invalidations: Vec<(Invalidation, u64)>,
 }
 
-impl CommandKind for KeepInvalidated {
+impl CommandKind for ImportInvalidations {
     const TAG: u8 = 35;
-    const NAME: &str = "keep-invalidated";
+    const NAME: &str = "import-invalidations";
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.keep_invalidated(self);
+        map.import_invalidations(self);
         Ok(Reply::Done)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put_keep_invalidated(out, self);
+        put_import_invalidations(out, self);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        keep_invalidated(input)
+        import_invalidations(input)
     }
 }
 
-/// Appends what is known to be invalidated in some slots. Snapshots have it in the same form.
-pub(crate) fn put_keep_invalidated(out: &mut Vec<u8>, KeepInvalidated { slots, all }: &KeepInvalidated) {
+/// Encodes the invalidations of a set of slots. Snapshots use the same format.
+pub(crate) fn put_import_invalidations(out: &mut Vec<u8>, ImportInvalidations { slots, invalidations }: &ImportInvalidations) {
     put_slot_set(out, slots);
-    put_varint(out, all.len() as u64);
-    for (one, version) in all {
-        put_invalidation(out, one);
+    put_varint(out, invalidations.len() as u64);
+    for (invalidation, version) in invalidations {
+        put_invalidation(out, invalidation);
         put_varint(out, *version);
     }
 }
 
-/// Reads what [`put_keep_invalidated`] wrote.
-pub(crate) fn keep_invalidated(input: &mut Decoder) -> Result<KeepInvalidated, DecodeError> {
+/// Reads what [`put_import_invalidations`] wrote.
+pub(crate) fn import_invalidations(input: &mut Decoder) -> Result<ImportInvalidations, DecodeError> {
     let slots = slot_set(input)?;
-    let one = |input: &mut Decoder| Ok((invalidation(input)?, input.varint()?));
-    Ok(KeepInvalidated { slots, all: (0..input.count()?).map(|_| one(input)).collect::<Result<_, _>>()? })
+    let read_pair = |input: &mut Decoder| Ok((invalidation(input)?, input.varint()?));
+    Ok(ImportInvalidations { slots, invalidations: (0..input.count()?).map(|_| read_pair(input)).collect::<Result<_, _>>()? })
 }
 
-/// Forget the invalidations up to a version, because nothing is left that they cover. Nothing is forgotten if slots were on their way
-/// since somebody looked: they may have brought some of it. The reply is [`Reply::Done`].
+/// Purge the invalidations up to a version, after a scan found that they no longer cover any key. This is a
+/// no-op if slots migrated since the scan, because they may have brought such keys. The reply is
+/// [`Reply::Done`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForgetInvalidated {
-    /// The version of the last one.
+pub struct PurgeInvalidations {
+    /// The version of the newest invalidation to purge.
     pub version: u64,
-    /// The group's epoch when somebody looked.
+    /// The group's epoch at the time of the scan.
     pub epoch: u64,
 }
 
-impl CommandKind for ForgetInvalidated {
+impl CommandKind for PurgeInvalidations {
     const TAG: u8 = 36;
-    const NAME: &str = "forget-invalidated";
+    const NAME: &str = "purge-invalidations";
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.forget_invalidated(self);
+        map.purge_invalidations(self);
         Ok(Reply::Done)
     }
 
@@ -141,7 +142,7 @@ impl CommandKind for ForgetInvalidated {
     }
 }
 
-/// Appends what disappears.
+/// Encodes an invalidation.
 pub fn put_invalidation(out: &mut Vec<u8>, invalidation: &Invalidation) {
     out.push(u8::from(matches!(invalidation, Invalidation::Tag(..))));
     put_varint(out, invalidation.namespace().into());

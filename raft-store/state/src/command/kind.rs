@@ -1,13 +1,12 @@
-//! The trait that every command implements in its own file. The macro below generates the rest from the table
-//! in `mod.rs`.
+//! The trait that every command implements, and the macro that generates the `Command` enum and its dispatch.
 
-use super::{Command, Condition, Decide, Once, Prepare, Rejection, Reply};
+use super::{Command, Condition, Decide, Idempotent, Prepare, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// What a command does with a key.
+/// How a command accesses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// The command reveals the value, and changes nothing.
@@ -18,7 +17,7 @@ pub enum Access {
     Both,
 }
 
-/// How a command may increase the memory use of a map. The order is that of severity.
+/// How a command may increase the memory use of a map, in ascending order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Growth {
     /// The command stores nothing new, except for a deadline.
@@ -32,12 +31,12 @@ pub enum Growth {
 
 /// A kind of command.
 pub(super) trait CommandKind: Sized {
-    /// The byte in front of an encoded command of this kind. Logs keep it forever, so a number is never used
-    /// again.
+    /// The first byte of an encoded command of this kind. Tags are persisted in logs and must never be
+    /// reused.
     const TAG: u8;
     /// The name of the command in metrics.
     const NAME: &str;
-    /// Whether the command is only about keys. Only such commands may be part of a transaction or a branch.
+    /// Whether the command only accesses keys. Only such commands may be nested in a transaction or a branch.
     const KEYED: bool = true;
 
     /// Returns the command's own keys, and how it uses each of them.
@@ -50,7 +49,7 @@ pub(super) trait CommandKind: Sized {
         Growth::None
     }
 
-    /// Returns about how many bytes travel with the command, besides its keys.
+    /// Returns the estimated payload size of the command and its reply, excluding keys.
     fn bytes(&self) -> usize {
         0
     }
@@ -58,9 +57,8 @@ pub(super) trait CommandKind: Sized {
     /// Applies the command at the map's group time. A rejected command changes nothing at all.
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection>;
 
-    /// Applies the command like [`Self::apply`]. `at` is the place of the first key, if the caller knows it
-    /// already.
-    fn apply_at(&self, _at: Option<At<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
+    /// Like [`Self::apply`]. `at` is the precomputed location of the first key, if the caller has it.
+    fn apply_at(&self, _at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.apply(map)
     }
 
@@ -82,23 +80,22 @@ macro_rules! commands {
 
         /// The position of each kind in the table.
         #[derive(Clone, Copy)]
-        enum Place {
+        enum KindIndex {
             $($kind,)*
         }
 
         impl Command {
-            /// The name of each kind of command in metrics, indexed by [`Command::place`].
-            pub const NAMES: [&'static str; [$(Place::$kind),*].len()] = [$(<$kind as CommandKind>::NAME),*];
+            /// The name of each kind of command in metrics, indexed by [`Command::kind_index`].
+            pub const NAMES: [&'static str; [$(KindIndex::$kind),*].len()] = [$(<$kind as CommandKind>::NAME),*];
 
             /// Returns the index of the command's kind in [`Command::NAMES`].
-            pub fn place(&self) -> usize {
+            pub fn kind_index(&self) -> usize {
                 match self {
-                    $(Self::$kind(_) => Place::$kind as usize,)*
+                    $(Self::$kind(_) => KindIndex::$kind as usize,)*
                 }
             }
 
-            /// Returns the command's own keys, and how it uses each of them. The keys of commands that it
-            /// contains are left out.
+            /// Returns the command's own keys and how it accesses each, excluding those of nested commands.
             pub fn own_keys(&self) -> impl Iterator<Item = (&Key, Access)> {
                 let keys = match self {
                     $(Self::$kind(c) => CommandKind::keys(c),)*
@@ -118,15 +115,15 @@ macro_rules! commands {
                 }
             }
 
-            /// Applies the command at the map's group time. A rejected command changes nothing at all. `at`
-            /// is the place of [`Command::key`], if the caller knows it already. This spares the most
-            /// frequent command a second search.
-            pub(crate) fn apply(&self, at: Option<At<'_>>, map: &mut TtlMap) -> Reply {
+            /// Applies the command at the map's group time. A rejected command changes nothing. `at` is the
+            /// precomputed location of [`Command::key`], if the caller has it, which saves the most frequent
+            /// command a second lookup.
+            pub(crate) fn apply(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Reply {
                 let before = map.version();
                 let outcome = match self {
                     $(Self::$kind(c) => c.apply_at(at, map),)*
                 };
-                map.note_command(self, before);
+                map.emit_command_events(self, before);
                 outcome.unwrap_or_else(Reply::Rejected)
             }
 
@@ -169,21 +166,21 @@ impl Command {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 &txn.watched
             }
-            Self::Branch(branch) | Self::Once(Once { branch, .. }) => &branch.compared,
+            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => &branch.compared,
             _ => &[],
         }
     }
 
-    /// Returns the commands that this one contains, from all its branches.
-    pub fn held(&self) -> impl Iterator<Item = &Self> {
-        let (some, others): (&[Self], &[Self]) = match self {
+    /// Returns the nested commands, from all branches.
+    pub fn nested(&self) -> impl Iterator<Item = &Self> {
+        let (first, second): (&[Self], &[Self]) = match self {
             Self::Txn(txn) | Self::Prepare(Prepare { txn, .. }) | Self::Decide(Decide { txn, .. }) => {
                 (&txn.commands, &[])
             }
-            Self::Branch(branch) | Self::Once(Once { branch, .. }) => (&branch.then, &branch.otherwise),
+            Self::Branch(branch) | Self::Idempotent(Idempotent { branch, .. }) => (&branch.then, &branch.otherwise),
             _ => (&[], &[]),
         };
-        some.iter().chain(others)
+        first.iter().chain(second)
     }
 
     /// Returns the first key of the command, or `None` for a command about the group itself.
@@ -200,30 +197,30 @@ impl Command {
     /// Returns every key like [`Self::keys`], and how the command uses it. A compared key counts as read.
     pub fn uses(&self) -> impl Iterator<Item = (&Key, Access)> {
         let compared = self.compared().iter().map(|(key, _)| (key, Access::Reads));
-        self.own_keys().chain(compared).chain(self.held().flat_map(Self::own_keys))
+        self.own_keys().chain(compared).chain(self.nested().flat_map(Self::own_keys))
     }
 
-    /// Returns whether the command is a step of a transaction over several groups.
+    /// Returns whether the command is a step of a cross-group transaction or a slot migration.
     pub fn is_txn_step(&self) -> bool {
-        let prepares = matches!(self, Self::Prepare(_) | Self::GiveSlots(_));
-        prepares || matches!(self, Self::Decide(_) | Self::TakeSlots(_)) || self.ends_txn()
+        let prepares = matches!(self, Self::Prepare(_) | Self::ReleaseSlots(_));
+        prepares || matches!(self, Self::Decide(_) | Self::AcquireSlots(_)) || self.resolves_txn()
     }
 
-    /// Returns whether the command is a step that frees keys, or what a group remembers for that.
-    pub fn ends_txn(&self) -> bool {
+    /// Returns whether the command resolves a cross-group transaction or deletes its commit record.
+    pub fn resolves_txn(&self) -> bool {
         matches!(self, Self::Finish(_) | Self::Resolve(_) | Self::Forget(_))
     }
 
-    /// Returns whether the command only sets keys, and succeeds whatever they hold. That is so as long as the group owns
-    /// their slots and no transaction holds them.
-    pub fn always_sets(&self) -> bool {
+    /// Returns whether the command only sets keys and succeeds whatever their current values, provided that
+    /// the group owns their slots and they are not locked.
+    pub fn is_unconditional_set(&self) -> bool {
         match self {
             Self::Set(set) => set.always_succeeds(),
             Self::Txn(txn) => {
-                let is_plain = |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
+                let is_unconditional = |command: &Self| matches!(command, Self::Set(set) if set.always_succeeds());
                 txn.watched.is_empty()
                     && txn.commands.len() <= TXN_COMMANDS_MAX
-                    && txn.commands.iter().all(is_plain)
+                    && txn.commands.iter().all(is_unconditional)
             }
             _ => false,
         }
@@ -231,23 +228,23 @@ impl Command {
 
     /// Returns how the command, including nested ones, may increase memory use.
     pub fn growth(&self) -> Growth {
-        self.held().map(Self::growth).fold(self.own_growth(), Growth::max)
+        self.nested().map(Self::growth).fold(self.own_growth(), Growth::max)
     }
 
-    /// Returns about how many bytes travel with the command, besides its keys.
+    /// Returns the estimated payload size of the command and its reply, excluding keys.
     pub fn bytes(&self) -> usize {
-        self.own_bytes() + self.held().map(Self::bytes).sum::<usize>()
+        self.own_bytes() + self.nested().map(Self::bytes).sum::<usize>()
     }
 
-    /// Returns the number of commands that this one counts as when expired keys are removed. It may create
-    /// that many keys.
+    /// Returns the most keys that the command may create. This scales the number of expired keys removed when
+    /// it is applied.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Branch(branch) => branch.longest().max(1),
-            Self::Once(once) => once.branch.longest() + 1,
+            Self::Branch(branch) => branch.max_branch_len().max(1),
+            Self::Idempotent(once) => once.branch.max_branch_len() + 1,
             Self::CopySlots(copy) => copy.keys.len().max(1),
             Self::Import(import) => import.keys.len().max(1),
-            other => other.held().count().max(1),
+            other => other.nested().count().max(1),
         }
     }
 }

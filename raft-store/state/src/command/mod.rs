@@ -1,11 +1,11 @@
-//! The commands with which clients change a group. Each has its own file, and an entry in the table below.
+//! The commands of the replicated state machine.
 //!
-//! A command is pure data. Its result depends only on the map, the group time and the command itself. So
-//! every replica that applies the same log holds the same map.
+//! A command is pure data. Its result depends only on the map, the group time and the command itself, so all
+//! replicas that apply the same log reach the same state.
 //!
-//! Some bounds are checked only when a command is applied, because an adapter could get them wrong: the
-//! length of a value, and its media type. The answer is then a [`Rejection`]. So every command that can be
-//! packed can be applied: no client can bring an entry into the log that stops the replicas which read it.
+//! The length and media type of a value are validated at apply time, in case a protocol adapter missed them,
+//! and a violation yields a [`Rejection`]. Every command that can be encoded can therefore be applied: no
+//! client can append a log entry that crashes the replicas.
 
 mod append;
 #[cfg(test)]
@@ -54,15 +54,15 @@ mod txn;
 pub use append::Append;
 pub use assign_slots::AssignSlots;
 pub use if_then_else::Branch;
-pub use compressed::CompressFrom;
+pub use compressed::CompressionThreshold;
 pub use condition::{Condition, condition, put_condition};
 pub use content_type::{Content, content, put_content};
 pub use copy::Copy;
 pub use txn_decision::{Decide, Forget, Resolve};
 pub use delete::Delete;
-pub use encode::{Encode, PlainSet};
+pub use encode::{Encode, SimpleSet};
 pub use evict::{Evict, Victim};
-pub use expire::{Expire, ExpireOnly};
+pub use expire::{Expire, ExpireCondition};
 pub use expiry::Expiry;
 pub use flush::Flush;
 pub use get::Get;
@@ -70,15 +70,15 @@ pub use import::Import;
 pub use incr::Incr;
 pub use incr_float::IncrFloat;
 pub use invalidate::{
-    ForgetInvalidated, Invalidate, Invalidation, KeepInvalidated, invalidation, put_invalidation,
+    PurgeInvalidations, Invalidate, Invalidation, ImportInvalidations, invalidation, put_invalidation,
 };
 pub use kind::{Access, Growth};
-pub use ttl_policy::SetLifetimes;
-pub use move_element::{GivingCommand, MovePart};
-pub use migration::{CopySlots, GiveSlots, TakeSlots};
+pub use ttl_policy::SetTtlPolicies;
+pub use move_element::{PushCommand, MoveElement};
+pub use migration::{CopySlots, ReleaseSlots, AcquireSlots};
 pub use collection::OnCollection;
-pub use idempotency::Once;
-pub use batch::{PackedEntry, Packer, decode_commands, encode_commands};
+pub use idempotency::Idempotent;
+pub use batch::{CommandBatch, BatchBuilder, decode_commands, encode_commands};
 pub use persist::Persist;
 pub use txn_prepare::{Finish, Prepare, TxnId};
 pub use rename::Rename;
@@ -89,15 +89,15 @@ pub use set::Set;
 pub use set_bit::SetBit;
 pub use set_range::SetRange;
 pub use skip_versions::SkipVersions;
-pub use tags::{Tags, WrongTags};
+pub use tags::{Tags, InvalidTags};
 pub use touch::Touch;
 pub use txn::Txn;
 
-pub(crate) use compressed::{decompress, plain_len};
+pub(crate) use compressed::{decompress, uncompressed_len};
 pub(crate) use decimal::sum as decimal_sum;
 pub(crate) use expiry::DEADLINE_MS_MAX;
 pub(crate) use incr::parse_integer;
-pub(crate) use invalidate::{keep_invalidated, put_keep_invalidated};
+pub(crate) use invalidate::{import_invalidations, put_import_invalidations};
 pub(crate) use txn_prepare::{put_txn_id, txn_id};
 pub(crate) use tags::{are_tags, tags_in};
 
@@ -105,34 +105,34 @@ use kind::{CommandKind, commands};
 
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
 commands! {
     /// Set a value.
     Set,
     /// Delete a key.
     Delete,
-    /// Give an existing key a new deadline.
+    /// Set a new TTL on an existing key.
     Touch,
     /// Remove the deadline of an existing key.
     Persist,
-    /// Add to a number.
+    /// Increment an integer.
     Incr,
     /// Append bytes to a value.
     Append,
     /// Set which slots the group owns.
     AssignSlots,
-    /// Apply commands together, under an optimistic lock.
+    /// Apply commands atomically, with optimistic locking.
     Txn,
     /// Return the entry of a key, within a transaction.
     Get,
-    /// Give a key a new deadline, if a rule about the old one allows it.
+    /// Set a key's TTL, subject to a condition on its current one.
     Expire,
-    /// Write bytes over a part of a value.
+    /// Overwrite a byte range of a value.
     SetRange,
     /// Set or clear one bit of a value.
     SetBit,
-    /// Add to a decimal number.
+    /// Increment a decimal number.
     IncrFloat,
     /// Move a value to another key.
     Rename,
@@ -142,41 +142,41 @@ commands! {
     Flush,
     /// Compare keys, then apply one list of commands or the other.
     Branch,
-    /// Try this group's part of a transaction over several groups, and hold its keys.
+    /// Two-phase commit: dry-run this participant's commands and lock their keys.
     Prepare,
-    /// Carry out or forget what was prepared.
+    /// Two-phase commit: commit or abort a prepared transaction.
     Finish,
-    /// Carry out the last part of a transaction over several groups, and with it the others.
+    /// Two-phase commit: apply the coordinator group's commands and record the commit.
     Decide,
-    /// Ask whether a transaction over several groups was carried out.
+    /// Two-phase commit: query the outcome of a transaction, aborting it if it is undecided.
     Resolve,
-    /// Forget that transactions over several groups were carried out.
+    /// Two-phase commit: delete commit records that are no longer needed.
     Forget,
-    /// Remove keys to make room.
+    /// Evict keys to free memory.
     Evict,
-    /// Set how long the keys of namespaces live.
-    SetLifetimes,
-    /// Carry out a command of hashes, lists, sets or sorted sets.
+    /// Set the TTL policies of namespaces.
+    SetTtlPolicies,
+    /// Execute a hash, list, set, sorted set or stream command.
     OnCollection,
-    /// Take a part of one collection and give it to another.
-    MovePart,
-    /// Copy keys of another group's slots to this group.
+    /// Move an element from one collection to another.
+    MoveElement,
+    /// Slot migration: stage keys from the source group in the destination.
     CopySlots,
-    /// Stop to serve slots that another group is about to take.
-    GiveSlots,
-    /// Take over slots that were copied here.
-    TakeSlots,
-    /// Let everything under a prefix or with a tag disappear.
+    /// Slot migration: stop serving slots in the source group.
+    ReleaseSlots,
+    /// Slot migration: take ownership of the staged slots in the destination.
+    AcquireSlots,
+    /// Invalidate all keys with a prefix or a tag.
     Invalidate,
-    /// Take note of what was invalidated in slots that come from another group.
-    KeepInvalidated,
-    /// Forget invalidations that cover nothing any more.
-    ForgetInvalidated,
-    /// Carry out a request that may come again, and remember the answer.
-    Once,
-    /// Store entries that come from a backup or from another store.
+    /// Slot migration: import the source group's invalidations.
+    ImportInvalidations,
+    /// Purge invalidations that no longer cover any key.
+    PurgeInvalidations,
+    /// Execute a request with an idempotency key, and store its reply for retries.
+    Idempotent,
+    /// Import entries from a backup or another store.
     Import,
-    /// Go on above the versions of lost entries.
+    /// Advance the version counter past any versions that lost log entries may have used.
     SkipVersions,
 }
 

@@ -1,5 +1,5 @@
-//! `move_part`: take a part of one collection and give it to another. One change, so that it needs no look beforehand, which others
-//! who use the same queue could make void.
+//! `move-element`: atomically moves an element between two collections, like `LMOVE`. It needs no prior read,
+//! so it cannot conflict with other consumers of the same queue.
 
 use std::collections::BTreeSet;
 
@@ -9,68 +9,68 @@ use super::{Access, Command, CommandKind, Condition, Growth, OnCollection, Rejec
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Take a part of one collection and give it to another. The reply is that of the command that takes. If there is no part,
-/// nothing changes.
+/// Move an element from one collection to another. The reply is that of the pop command. If there is no
+/// element, nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MovePart {
-    /// The key that the part comes from.
+pub struct MoveElement {
+    /// The source key.
     pub from: Key,
-    /// The command that takes it, such as `rpop`.
-    pub take: CollectionCall,
-    /// The key that gets it.
+    /// The command that removes the element, such as `rpop`.
+    pub pop: CollectionCall,
+    /// The destination key.
     pub to: Key,
-    /// The command that gives it, such as `lpush`.
-    pub give: GivingCommand,
+    /// The command that adds the element, such as `lpush`.
+    pub push: PushCommand,
 }
 
-/// A command whose argument is the part that a key gets.
+/// A command whose only argument is the element to add.
 #[derive(Debug, Clone, Copy)]
-pub struct GivingCommand(pub &'static CollectionCommand);
+pub struct PushCommand(pub &'static CollectionCommand);
 
-impl PartialEq for GivingCommand {
+impl PartialEq for PushCommand {
     fn eq(&self, other: &Self) -> bool {
         self.0.name == other.0.name
     }
 }
 
-impl Eq for GivingCommand {}
+impl Eq for PushCommand {}
 
-impl MovePart {
-    /// Returns the command that takes the part.
-    pub fn taking(&self) -> Command {
-        Command::OnCollection(OnCollection { key: self.from.clone(), call: self.take.clone() })
+impl MoveElement {
+    /// Returns the command that pops the element.
+    pub fn pop_command(&self) -> Command {
+        Command::OnCollection(OnCollection { key: self.from.clone(), call: self.pop.clone() })
     }
 
-    /// Returns the command that gives away what was taken, and the condition for it: that it will succeed. Returns `None` if
-    /// nothing was taken.
-    pub fn giving(&self, taken: &Reply) -> Option<((Key, Condition), Command)> {
-        let Reply::Answered(answer) = taken else { return None };
-        let Ok(CollectionReply::Bytes(part)) = CollectionReply::decode(answer.clone()) else { return None };
-        let condition = Condition::RoomIn(self.give.0.kind(), part.len() as u32);
-        let call = CollectionCall { command: self.give.0, arguments: vec![Bytes::copy_from_slice(&part)] };
-        let give = Command::OnCollection(OnCollection { key: self.to.clone(), call });
-        Some(((self.to.clone(), condition), give))
+    /// Returns the command that pushes the popped element, and the condition under which it succeeds. Returns
+    /// `None` if nothing was popped.
+    pub fn push_command(&self, popped: &Reply) -> Option<((Key, Condition), Command)> {
+        let Reply::Collection(reply) = popped else { return None };
+        let Ok(CollectionReply::Bytes(element)) = CollectionReply::decode(reply.clone()) else { return None };
+        let condition = Condition::HasCapacity(self.push.0.kind(), element.len() as u32);
+        let call = CollectionCall { command: self.push.0, arguments: vec![Bytes::copy_from_slice(&element)] };
+        let push = Command::OnCollection(OnCollection { key: self.to.clone(), call });
+        Some(((self.to.clone(), condition), push))
     }
 
-    fn carry_out(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let taken = match self.taking().apply(None, map) {
+    fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let popped = match self.pop_command().apply(None, map) {
             Reply::Rejected(rejection) => return Err(rejection),
-            taken => taken,
+            popped => popped,
         };
-        if let Some((_, give)) = self.giving(&taken)
-            && let Reply::Rejected(rejection) = give.apply(None, map)
+        if let Some((_, push)) = self.push_command(&popped)
+            && let Reply::Rejected(rejection) = push.apply(None, map)
         {
             return Err(rejection);
         }
-        Ok(taken)
+        Ok(popped)
     }
 }
 
-impl CommandKind for MovePart {
+impl CommandKind for MoveElement {
     const TAG: u8 = 29;
-    const NAME: &str = "move-part";
+    const NAME: &str = "move-element";
 
     fn growth(&self) -> Growth {
         Growth::Data
@@ -81,24 +81,24 @@ impl CommandKind for MovePart {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        // Both keys must be here, even if there is no part.
-        map.admit(At::of(&self.to), Condition::None)?;
-        // A command that is rejected changes nothing, so it is tried before.
-        self.carry_out(&mut map.with_only(&BTreeSet::from([&self.from, &self.to])))?;
-        self.carry_out(map)
+        // The group must own both keys, even if there is no element to move.
+        map.admit(KeyLocation::of(&self.to), Condition::None)?;
+        // A rejected command must change nothing, so dry-run both steps on a scratch map first.
+        self.execute(&mut map.scratch_copy(&BTreeSet::from([&self.from, &self.to])))?;
+        self.execute(map)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         put_key(out, &self.from);
-        self.take.put(out);
+        self.pop.encode(out);
         put_key(out, &self.to);
-        put_bytes(out, self.give.0.name.as_bytes());
+        put_bytes(out, self.push.0.name.as_bytes());
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (from, take, to) = (key(input)?, CollectionCall::read(input)?, key(input)?);
-        let give = CollectionCommand::find(&input.bytes()?);
-        let give = give.ok_or(DecodeError::Invalid("command of a collection"))?;
-        Ok(Self { from, take, to, give: GivingCommand(give) })
+        let (from, pop, to) = (key(input)?, CollectionCall::decode(input)?, key(input)?);
+        let push = CollectionCommand::find(&input.bytes()?);
+        let push = push.ok_or(DecodeError::Invalid("collection command"))?;
+        Ok(Self { from, pop, to, push: PushCommand(push) })
     }
 }

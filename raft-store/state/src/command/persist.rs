@@ -4,14 +4,14 @@
 use super::{Access, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
 /// Remove the deadline of an existing key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Persist {
     /// The key.
     pub key: Key,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
@@ -24,7 +24,7 @@ impl CommandKind for Persist {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
+        let at = KeyLocation::of(&self.key);
         let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
         map.set_deadline(at, current, None).map(Reply::Written)
     }

@@ -1,13 +1,13 @@
-//! `rename`: move a value to another key of the group, as Redis's RENAME and RENAMENX do.
+//! `rename`: moves a value to another key of the same group, like Redis's `RENAME` and `RENAMENX`.
 
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, Written, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::Key;
-use crate::map::{At, Change, RecordValue, TtlMap};
+use crate::map::{KeyLocation, Change, RecordValue, TtlMap};
 
 /// Move a value to another key, with its content, deadline and creation time. It replaces the value of that
 /// key. The reply is [`Reply::Written`] about `to`, which gets a new version. The command is rejected with
-/// [`Rejection::Missing`] if `from` is absent, and with [`Rejection::Unmet`] if `to` must be absent and is
+/// [`Rejection::Missing`] if `from` is absent, and with [`Rejection::ConditionNotMet`] if `to` must be absent and is
 /// not. A key that is renamed to itself stays as it is, including its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rename {
@@ -32,11 +32,11 @@ impl CommandKind for Rename {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let (from, to) = (At::of(&self.from), At::of(&self.to));
+        let (from, to) = (KeyLocation::of(&self.from), KeyLocation::of(&self.to));
         let replaced = map.admit(to, Condition::None)?.is_some();
         let entry = map.admit(from, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
         if self.if_absent && replaced {
-            return Err(Rejection::Unmet);
+            return Err(Rejection::ConditionNotMet);
         }
         if self.from == self.to {
             let (version, len) = (entry.version, entry.len);
@@ -45,7 +45,7 @@ impl CommandKind for Rename {
         }
         let change = Change {
             content: &entry.content,
-            value: RecordValue::Own(entry.value),
+            value: RecordValue::Owned(entry.value),
             deadline: entry.deadline,
             created: !replaced,
             created_ms: entry.created_ms,

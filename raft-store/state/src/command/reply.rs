@@ -1,4 +1,4 @@
-//! The replies to commands, and how they travel between nodes.
+//! Command replies and rejections, and their wire encoding.
 
 use std::fmt;
 
@@ -24,15 +24,16 @@ pub enum Reply {
         /// The group's version when this was applied.
         version: u64,
     },
-    /// The group's own state was changed. Also the answer to a write that is acknowledged before it is applied.
+    /// The group's own state was changed. Also the reply to a write that is acknowledged before it is
+    /// applied.
     Done,
     /// Nothing changed, for this reason.
     Rejected(Rejection),
-    /// The reply to each command of a transaction, in order. None of them is a list itself.
+    /// The replies to the commands of a transaction, in order. They are never nested lists.
     Many(Vec<Self>),
-    /// The reply to each command of the branch that was taken, in order. None of them is a list itself.
+    /// The replies to the commands of the branch that was taken, in order. They are never nested lists.
     Branched {
-        /// Whether all conditions held.
+        /// Whether all conditions were met.
         succeeded: bool,
         /// The replies.
         replies: Vec<Self>,
@@ -43,18 +44,18 @@ pub enum Reply {
     Bit(bool),
     /// The length of the current value in bytes, or 0 if the key is absent. Nothing changed.
     Length(u64),
-    /// Whether the transaction was carried out. This is final.
+    /// Whether the transaction committed. The outcome is final.
     Decided(bool),
-    /// What a command on a collection answered, for `CollectionReply::decode`.
-    Answered(Bytes),
-    /// The group owns other slots now. Contains the epoch of that change.
+    /// The encoded reply of a collection command; see `CollectionReply::decode`.
+    Collection(Bytes),
+    /// The group's slot ownership changed. Contains the new epoch.
     Reassigned(u64),
-    /// Entries from elsewhere were stored. Those that had expired are not counted.
+    /// The result of an import. Expired entries are not counted.
     Imported {
-        /// The keys that were written or removed.
+        /// The number of keys written or removed.
         written: u64,
-        /// The keys that were there already and stayed.
-        kept: u64,
+        /// The number of keys that already existed and were not overwritten.
+        skipped: u64,
     },
 }
 
@@ -74,14 +75,14 @@ pub struct Written {
     pub len: u64,
 }
 
-/// The reason why a command changed nothing. This is final: the command will not take effect later.
+/// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// The key is absent, but the command needs it.
+    /// The command requires the key to exist.
     #[error("no such key")]
     Missing,
-    /// The condition did not hold.
-    #[error("the key's version is not the expected one")]
+    /// The precondition failed.
+    #[error("the key's version does not match the expected version")]
     VersionMismatch {
         /// The current version of the key, or `None` if it is absent.
         current: Option<u64>,
@@ -92,45 +93,46 @@ pub enum Rejection {
     /// The sum does not fit into a 64-bit signed integer, or is larger than the largest decimal number.
     #[error("the result is out of range")]
     Overflow,
-    /// The value's content does not allow the command (appending to a JSON number, say), or its media type is
+    /// The content type does not allow the command (such as appending to a JSON number), or the media type is
     /// invalid.
-    #[error("the value's type does not allow this")]
+    #[error("the operation is not valid for the value's content type")]
     WrongContent,
     /// The value would be longer than allowed, or a transaction or branch is larger than allowed.
-    #[error("the value would be too large")]
+    #[error("the value or transaction would exceed its size limit")]
     TooLarge,
     /// The group does not own the slot: the router's table is outdated.
     #[error("the group does not own this slot")]
     NotOwner,
-    /// The key is not as the command requires: the rule for its deadline does not hold, or it must be absent
-    /// and is not.
-    #[error("the key is not as the command asks")]
-    Unmet,
+    /// The `NX`, `XX`, `GT` or `LT` condition on the deadline failed, or the destination key already exists.
+    #[error("the command's condition on the key is not met")]
+    ConditionNotMet,
     /// The value, or the number to add to it, is not a decimal number.
     #[error("the value is not a decimal number")]
     NotAFloat,
     /// The key holds a value of another type.
     #[error("Operation against a key holding the wrong kind of value")]
     WrongType,
-    /// The command's arguments are wrong, or the collection does not allow it.
+    /// The arguments are invalid, or the collection does not allow the command.
     #[error("{0}")]
-    Refused(Cow<'static, str>),
-    /// The collection does not allow the command now. The text begins with Redis's code, such as `NOGROUP`.
+    InvalidArgument(Cow<'static, str>),
+    /// The collection's current state does not allow the command. The message begins with a Redis error code,
+    /// such as `NOGROUP`.
     #[error("{0}")]
-    Unfit(Cow<'static, str>),
+    InvalidState(Cow<'static, str>),
     /// A cross-group transaction has locked a key, or earlier commands used up the budget of the log entry. The node that
     /// proposed the command retries it.
-    #[error("a transaction holds the key")]
-    Held,
-    /// The transaction over several groups was given up before it was decided.
-    #[error("the transaction was given up")]
+    #[error("the key is locked by a cross-group transaction")]
+    Locked,
+    /// The cross-group transaction was aborted before it could commit.
+    #[error("the transaction was aborted")]
     Aborted,
-    /// The group remembers as many things of this kind as it may. Some are forgotten soon.
-    #[error("too much of this is remembered; try again later")]
+    /// The group has reached its limit of idempotency keys, invalidations or transaction records. Old ones
+    /// are purged soon.
+    #[error("too many idempotency keys, invalidations or transaction records are stored; retry later")]
     TooMany,
-    /// Another request was sent with the same key before.
-    #[error("another request had this key")]
-    Reused,
+    /// The idempotency key was already used for a different request.
+    #[error("the idempotency key was already used for a different request")]
+    IdempotencyKeyReused,
     /// The reply, or data that the command generates such as zero padding, exceeds [`REPLY_BYTES_MAX`].
     #[error(
         "reply or generated data exceeds the limit of {REPLY_BYTES_MAX} bytes per command or transaction; \
@@ -149,8 +151,8 @@ impl Reply {
     /// Returns the bytes of stored data in the reply, after decompression.
     pub fn data_bytes(&self) -> usize {
         match self {
-            Self::Found(Some(entry)) => entry.plain_bytes(),
-            Self::Answered(encoded) => encoded.len(),
+            Self::Found(Some(entry)) => entry.uncompressed_bytes(),
+            Self::Collection(encoded) => encoded.len(),
             Self::Many(replies) | Self::Branched { replies, .. } => {
                 replies.iter().map(Self::data_bytes).sum()
             }
@@ -158,7 +160,7 @@ impl Reply {
         }
     }
 
-    /// Returns the reply as it is by the time of another group, which is ahead by `by_ms`.
+    /// Converts the times in the reply to the clock of another group, which is ahead by `by_ms`.
     pub fn shifted(self, by_ms: i64) -> Self {
         let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add_signed(by_ms);
         match self {
@@ -183,21 +185,16 @@ impl Reply {
     }
 }
 
-/// The byte in front of a transaction's replies.
+/// Wire tags of reply variants.
 const MANY: u8 = 4;
-/// The byte in front of a branch's replies.
 const BRANCHED: u8 = 8;
-/// The byte in front of a decision.
 const DECIDED: u8 = 9;
-/// The byte in front of a collection's answer.
-const ANSWERED: u8 = 10;
-/// The byte in front of the epoch of other slots.
+const COLLECTION: u8 = 10;
 const REASSIGNED: u8 = 11;
 
-/// The byte in front of what became of imported entries.
 const IMPORTED: u8 = 12;
 
-/// The replies to one packed entry, with the group time at which it was applied.
+/// The replies to one command batch, with the group time at which it was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replies {
     /// The group time after the entry was applied, ms.
@@ -213,35 +210,35 @@ impl fmt::Display for Replies {
 }
 
 impl Replies {
-    /// Returns the replies with all values as clients wrote them.
+    /// Decompresses all values in the replies.
     ///
     /// # Errors
-    /// If a compressed value is damaged.
-    pub fn plain(mut self) -> Result<Self, DecodeError> {
-        self.replies.iter_mut().try_for_each(make_plain)?;
+    /// If a compressed value is corrupt.
+    pub fn decompressed(mut self) -> Result<Self, DecodeError> {
+        self.replies.iter_mut().try_for_each(decompress_reply)?;
         Ok(self)
     }
 }
 
-fn make_plain(reply: &mut Reply) -> Result<(), DecodeError> {
+fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
     match reply {
         Reply::Found(Some(entry)) if matches!(entry.content, Content::Compressed(_)) => {
-            **entry = entry.as_ref().clone().plain()?;
+            **entry = entry.as_ref().clone().decompressed()?;
             Ok(())
         }
-        Reply::Many(replies) | Reply::Branched { replies, .. } => replies.iter_mut().try_for_each(make_plain),
+        Reply::Many(replies) | Reply::Branched { replies, .. } => replies.iter_mut().try_for_each(decompress_reply),
         _ => Ok(()),
     }
 }
 
-/// Appends the replies to a packed entry.
+/// Encodes the replies to a command batch.
 pub fn put_replies(out: &mut Vec<u8>, replies: &Replies) {
     put_u64(out, replies.time_ms);
     put_varint(out, replies.replies.len() as u64);
     replies.replies.iter().for_each(|reply| put_reply(out, reply));
 }
 
-/// Reads the replies to a packed entry.
+/// Decodes the replies to a command batch.
 pub fn replies(input: &mut Decoder) -> Result<Replies, DecodeError> {
     let time_ms = input.u64()?;
     let replies = (0..input.count()?).map(|_| reply(input)).collect::<Result<_, _>>()?;
@@ -283,15 +280,15 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
             put_varint(out, *len);
         }
         Reply::Decided(commits) => out.extend_from_slice(&[DECIDED, u8::from(*commits)]),
-        Reply::Answered(answer) => {
-            out.push(ANSWERED);
-            put_bytes(out, answer);
+        Reply::Collection(reply) => {
+            out.push(COLLECTION);
+            put_bytes(out, reply);
         }
         Reply::Reassigned(epoch) => {
             out.push(REASSIGNED);
             put_varint(out, *epoch);
         }
-        Reply::Imported { written, kept } => {
+        Reply::Imported { written, skipped: kept } => {
             out.push(IMPORTED);
             put_varint(out, *written);
             put_varint(out, *kept);
@@ -329,9 +326,9 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
         6 => Reply::Bit(input.bool()?),
         7 => Reply::Length(input.varint()?),
         DECIDED => Reply::Decided(input.bool()?),
-        ANSWERED => Reply::Answered(input.bytes()?),
+        COLLECTION => Reply::Collection(input.bytes()?),
         REASSIGNED => Reply::Reassigned(input.varint()?),
-        IMPORTED => Reply::Imported { written: input.varint()?, kept: input.varint()? },
+        IMPORTED => Reply::Imported { written: input.varint()?, skipped: input.varint()? },
         value => return Err(DecodeError::Unknown { what: "reply", value: value.into() }),
     })
 }
@@ -367,21 +364,21 @@ pub fn put_rejection(out: &mut Vec<u8>, rejection: &Rejection) {
         Rejection::WrongContent => out.push(4),
         Rejection::TooLarge => out.push(5),
         Rejection::NotOwner => out.push(6),
-        Rejection::Unmet => out.push(7),
+        Rejection::ConditionNotMet => out.push(7),
         Rejection::NotAFloat => out.push(8),
-        Rejection::Held => out.push(9),
+        Rejection::Locked => out.push(9),
         Rejection::Aborted => out.push(10),
         Rejection::WrongType => out.push(11),
-        Rejection::Refused(why) => {
+        Rejection::InvalidArgument(message) => {
             out.push(12);
-            put_bytes(out, why.as_bytes());
+            put_bytes(out, message.as_bytes());
         }
-        Rejection::Unfit(why) => {
+        Rejection::InvalidState(message) => {
             out.push(13);
-            put_bytes(out, why.as_bytes());
+            put_bytes(out, message.as_bytes());
         }
         Rejection::TooMany => out.push(14),
-        Rejection::Reused => out.push(15),
+        Rejection::IdempotencyKeyReused => out.push(15),
         Rejection::OverBudget => out.push(16),
     }
 }
@@ -396,15 +393,15 @@ pub fn rejection(input: &mut Decoder) -> Result<Rejection, DecodeError> {
         4 => Rejection::WrongContent,
         5 => Rejection::TooLarge,
         6 => Rejection::NotOwner,
-        7 => Rejection::Unmet,
+        7 => Rejection::ConditionNotMet,
         8 => Rejection::NotAFloat,
-        9 => Rejection::Held,
+        9 => Rejection::Locked,
         10 => Rejection::Aborted,
         11 => Rejection::WrongType,
-        12 => Rejection::Refused(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
-        13 => Rejection::Unfit(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
+        12 => Rejection::InvalidArgument(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
+        13 => Rejection::InvalidState(String::from_utf8_lossy(&input.bytes()?).into_owned().into()),
         14 => Rejection::TooMany,
-        15 => Rejection::Reused,
+        15 => Rejection::IdempotencyKeyReused,
         16 => Rejection::OverBudget,
         value => return Err(DecodeError::Unknown { what: "rejection", value: value.into() }),
     })

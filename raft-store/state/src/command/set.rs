@@ -1,4 +1,4 @@
-//! `set`: write a value, optionally under a condition.
+//! `set`: writes a value, optionally with a precondition.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use super::{
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use quorate_base::key::Key;
 use quorate_base::limits::VALUE_BYTES_CEILING;
-use crate::map::{At, Change, RecordValue, Stamp, TtlMap};
+use crate::map::{KeyLocation, Change, RecordValue, Stamp, TtlMap};
 
 /// Write a value. An existing key keeps its creation time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Set {
     pub content: Content,
     /// The deadline that the key gets.
     pub expiry: Expiry,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
@@ -32,7 +32,7 @@ impl Set {
     pub(crate) fn change(&self, current: Option<Stamp>, deadline: Option<u64>, now_ms: u64) -> Change<'_> {
         Change {
             content: &self.content,
-            value: RecordValue::Foreign(&self.value),
+            value: RecordValue::Borrowed(&self.value),
             deadline,
             created: current.is_none(),
             created_ms: current.map_or(now_ms, |stamp| stamp.created_ms),
@@ -41,7 +41,7 @@ impl Set {
         }
     }
 
-    /// Returns whether the command succeeds whatever the map holds, provided that the group owns the slot.
+    /// Returns whether the command succeeds whatever the map contains, provided that the group owns the slot.
     pub(crate) fn always_succeeds(&self) -> bool {
         self.condition == Condition::None
             && self.value.len() <= VALUE_BYTES_CEILING
@@ -63,19 +63,19 @@ impl CommandKind for Set {
     }
 
     fn bytes(&self) -> usize {
-        self.content.plain_len(&self.value).unwrap_or_default().max(self.value.len())
+        self.content.uncompressed_len(&self.value).unwrap_or_default().max(self.value.len())
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.apply_at(None, map)
     }
 
-    fn apply_at(&self, at: Option<At<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = at.unwrap_or_else(|| At::of(&self.key));
+    fn apply_at(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = at.unwrap_or_else(|| KeyLocation::of(&self.key));
         let current = map.admit(at, self.condition)?.map(|found| found.record.stamp);
         map.check_tags(at, &self.content, self.condition)?;
-        let is_plain = matches!(self.condition, Condition::None | Condition::TagsSince(_));
-        let expiry = if is_plain { self.expiry } else { self.expiry.exactly() };
+        let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
+        let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
         let deadline = map.deadline(at, expiry, current);
         map.write(at, self.change(current, deadline, map.time_ms())).map(Reply::Written)
     }

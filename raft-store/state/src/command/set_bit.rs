@@ -1,23 +1,22 @@
-//! `set bit`: set or clear one bit of a value, as Redis's SETBIT does.
+//! `set_bit`: sets or clears one bit of a value, like Redis's `SETBIT`.
 
-use super::edit::{ValueEdit, plain_value};
+use super::edit::{ValueEdit, uncompressed_value};
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Set or clear one bit. A value that is too short is filled up with zeros first, and an absent key counts as
-/// empty. The reply is [`Reply::Bit`] with the old bit. If the bit exists and does not change, nothing is
-/// written.
+/// Set or clear one bit. A value that is too short is padded with zeros, and a missing key counts as empty.
+/// The reply is [`Reply::Bit`] with the old bit. If the bit exists and does not change, nothing is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetBit {
     /// The key.
     pub key: Key,
-    /// Number of the bit; 0 is the highest bit of the first byte.
+    /// The bit offset; 0 is the most significant bit of the first byte.
     pub offset: u64,
     /// The new value of the bit.
     pub bit: bool,
-    /// The longest value that the command may leave, in bytes. `VALUE_BYTES_CEILING` always holds as well.
+    /// The maximum length of the resulting value, in bytes, in addition to `VALUE_BYTES_CEILING`.
     pub len_max: u64,
 }
 
@@ -34,16 +33,16 @@ impl CommandKind for SetBit {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
-        let current = map.admit_plain(at, Condition::None)?;
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, Condition::None)?;
         let (byte, mask) = (self.offset / 8, 0x80 >> (self.offset % 8));
-        let before = plain_value(current.as_ref())?;
+        let before = uncompressed_value(current.as_ref())?;
         let old = usize::try_from(byte).ok().and_then(|byte| before.get(byte));
         let was = old.is_some_and(|old| old & mask != 0);
         if old.is_none() || was != self.bit {
-            let mut edit = ValueEdit::of(current, byte + 1, self.len_max)?;
-            let place = &mut edit.bytes[byte as usize];
-            *place = if self.bit { *place | mask } else { *place & !mask };
+            let mut edit = ValueEdit::new(current, byte + 1, self.len_max)?;
+            let target = &mut edit.bytes[byte as usize];
+            *target = if self.bit { *target | mask } else { *target & !mask };
             edit.write(map, at, 1)?;
         }
         Ok(Reply::Bit(was))

@@ -1,4 +1,4 @@
-//! `set range`: write bytes over a part of a value, as Redis's SETRANGE does.
+//! `set_range`: overwrites a byte range of a value, like Redis's `SETRANGE`.
 
 use bytes::Bytes;
 
@@ -6,12 +6,11 @@ use super::edit::ValueEdit;
 use super::{Access, CommandKind, Condition, Growth, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Write bytes over a part of a value, starting at `offset`. A value that is too short is filled up with
-/// zeros first, and an absent key counts as empty. The reply is [`Reply::Written`]. If `value` is empty,
-/// nothing changes whatever the offset, and the reply is [`Reply::Length`] with the length of the current
-/// value.
+/// Overwrite bytes starting at `offset`. A value that is too short is padded with zeros, and a missing key
+/// counts as empty. The reply is [`Reply::Written`]. If `value` is empty, nothing changes whatever the
+/// offset, and the reply is [`Reply::Length`] with the current length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetRange {
     /// The key.
@@ -20,13 +19,12 @@ pub struct SetRange {
     pub offset: u64,
     /// The bytes to write.
     pub value: Bytes,
-    /// The longest value that the command may leave, in bytes. `VALUE_BYTES_CEILING` always holds as well.
+    /// The maximum length of the resulting value, in bytes, in addition to `VALUE_BYTES_CEILING`.
     pub len_max: u64,
 }
 
 impl SetRange {
-    /// The offset that stands for the end of the value, however long it is. It appends to a value of any
-    /// content, which `Append` does not.
+    /// The offset that means "the end of the value". Unlike `Append`, this works for any content type.
     pub const AT_END: u64 = u64::MAX;
 }
 
@@ -47,15 +45,15 @@ impl CommandKind for SetRange {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
-        let current = map.admit_plain(at, Condition::None)?;
-        let len = current.as_ref().map_or(0, |found| found.plain_len());
+        let at = KeyLocation::of(&self.key);
+        let current = map.admit_string(at, Condition::None)?;
+        let len = current.as_ref().map_or(0, |found| found.uncompressed_len());
         if self.value.is_empty() {
             return Ok(Reply::Length(len));
         }
         let offset = if self.offset == Self::AT_END { len } else { self.offset };
         let end = offset.checked_add(self.value.len() as u64).ok_or(Rejection::TooLarge)?;
-        let mut edit = ValueEdit::of(current, end, self.len_max)?;
+        let mut edit = ValueEdit::new(current, end, self.len_max)?;
         edit.bytes[offset as usize..end as usize].copy_from_slice(&self.value);
         edit.write(map, at, self.value.len()).map(Reply::Written)
     }

@@ -1,27 +1,29 @@
-//! `skip-versions`: go on above all versions that lost entries may have given out.
+//! `skip-versions`: advances the version counter past all versions that lost log entries may have assigned.
 
 use quorate_base::mutant;
 use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
 use crate::map::TtlMap;
 
-/// Versions go on at a multiple of this. Thousands of them fit into a number that JSON holds exactly.
+/// The counter resumes at a multiple of this. Thousands of skips still fit into an integer that JSON
+/// represents exactly.
 const STEP: u64 = 1 << 40;
 /// Far more changes than a group makes between two syncs.
 const LOST_MAX: u64 = 1 << 32;
 
-/// Skip versions, after a majority of the group lost entries, with its power or for good. Clients may have seen
-/// the versions in those entries, so none of them may name another value. The reply is [`Reply::Done`].
+/// Skip versions after a majority of the group lost entries, through a power loss or permanently. Clients may
+/// have seen the versions of those entries, so they must never be reused for other values. The reply is
+/// [`Reply::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SkipVersions;
 
 impl SkipVersions {
-    /// Returns the version that a group with this one skips to.
+    /// Returns the version that a group at `version` skips to.
     pub(crate) fn after(version: u64) -> u64 {
         (version + LOST_MAX).next_multiple_of(STEP)
     }
 
-    /// Returns where the last skip before this version ended, or 0 if there was none.
+    /// Returns the target of the last skip before `version`, or 0 if there was none.
     pub fn before(version: u64) -> u64 {
         version - version % STEP
     }
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_skip_passes_whatever_lost_entries_have_reached() {
+    fn skip_exceeds_all_lost_versions() {
         for version in [0, 7, STEP - 1, STEP, 5 * STEP + 9] {
             let (lost, next) = (version + LOST_MAX - 1, SkipVersions::after(version));
             assert!(SkipVersions::before(next) > lost, "{version}");

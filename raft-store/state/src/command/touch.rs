@@ -1,19 +1,19 @@
-//! `touch`: give an existing key a new deadline. Its value, its creation time and its modification time stay.
-//! Its version grows, so that an ETag never stands for two different deadlines.
+//! `touch`: sets a new TTL on an existing key. The value, creation time and modification time are preserved.
+//! The version increases, so that one ETag never refers to two different deadlines.
 
 use super::{Access, CommandKind, Condition, Expiry, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Give an existing key a new deadline.
+/// Set a new TTL on an existing key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Touch {
     /// The key.
     pub key: Key,
     /// The time to live from now on, in milliseconds of group time.
     pub ttl_ms: u64,
-    /// The condition for the command.
+    /// The precondition.
     pub condition: Condition,
 }
 
@@ -26,7 +26,7 @@ impl CommandKind for Touch {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let at = At::of(&self.key);
+        let at = KeyLocation::of(&self.key);
         let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
         let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
         map.set_deadline(at, current, deadline).map(Reply::Written)

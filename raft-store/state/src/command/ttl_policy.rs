@@ -1,31 +1,32 @@
-//! `lifetimes`: set how long the keys of namespaces live, as the cluster's document says.
+//! `set-ttl-policies`: sets the TTL policies of namespaces from the cluster metadata.
 
 use super::{CommandKind, Rejection, Reply};
 use quorate_base::codec::{DecodeError, Decoder};
-use crate::map::{LifetimeTable, TtlMap, lifetimes, put_lifetimes};
+use crate::map::{TtlPolicies, TtlMap, ttl_policies, put_ttl_policies};
 
-/// Replace the lifetimes of all namespaces. Keys that are there keep their deadlines until they are written.
+/// Replace the TTL policies of all namespaces. Existing keys keep their deadlines until they are next
+/// written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SetLifetimes {
-    /// The lifetimes of the namespaces that have any.
-    pub lifetimes: LifetimeTable,
+pub struct SetTtlPolicies {
+    /// The policies of the namespaces that have one.
+    pub policies: TtlPolicies,
 }
 
-impl CommandKind for SetLifetimes {
+impl CommandKind for SetTtlPolicies {
     const TAG: u8 = 25;
-    const NAME: &str = "lifetimes";
+    const NAME: &str = "set-ttl-policies";
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.set_lifetimes(self.lifetimes.clone());
+        map.set_ttl_policies(self.policies.clone());
         Ok(Reply::Done)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put_lifetimes(out, &self.lifetimes);
+        put_ttl_policies(out, &self.policies);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self { lifetimes: lifetimes(input)? })
+        Ok(Self { policies: ttl_policies(input)? })
     }
 }

@@ -1,16 +1,15 @@
-//! `txn`: commands applied together with nothing between them, under an optimistic lock, as Redis's WATCH,
-//! MULTI and EXEC do.
+//! `txn`: a single-group transaction with optimistic locking, like Redis's `WATCH`, `MULTI` and `EXEC`.
 //!
-//! The lock is all or nothing, but the commands are not: a rejected command neither stops the others nor
-//! undoes them. The commands share one [`crate::budget::ReplyBudget`].
+//! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
+//! others. The commands share one [`crate::budget::ReplyBudget`].
 
 use super::{Command, CommandKind, Condition, Rejection, Reply, key, put_key};
 use quorate_base::codec::{DecodeError, Decoder, put_varint};
 use quorate_base::key::Key;
 use quorate_base::limits::TXN_COMMANDS_MAX;
-use crate::map::{At, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Commands of one group, applied together. The reply is [`Reply::Many`], with one reply for each command, in
+/// Commands of one group, applied atomically. The reply is [`Reply::Many`], with one reply per command, in
 /// order.
 ///
 /// Nothing is changed in these cases:
@@ -22,13 +21,13 @@ use crate::map::{At, TtlMap};
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
     pub watched: Vec<(Key, Condition)>,
-    /// The commands to apply. They must be about keys only, so a transaction cannot contain another one.
+    /// The commands to apply. They must be key commands, so transactions cannot be nested.
     pub commands: Vec<Command>,
 }
 
 impl Txn {
     /// Returns every key, the watched ones first. A key that is named twice appears twice.
-    pub(crate) fn every_key(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn all_keys(&self) -> impl Iterator<Item = &Key> {
         let commands = self.commands.iter().flat_map(Command::own_keys).map(|(key, _)| key);
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
@@ -43,8 +42,8 @@ impl CommandKind for Txn {
         if self.commands.len().max(self.watched.len()) > TXN_COMMANDS_MAX {
             return Err(Rejection::TooLarge);
         }
-        self.every_key().try_for_each(|key| map.admit(At::of(key), Condition::None).map(drop))?;
-        self.watched.iter().try_for_each(|(key, condition)| map.admit(At::of(key), *condition).map(drop))?;
+        self.all_keys().try_for_each(|key| map.admit(KeyLocation::of(key), Condition::None).map(drop))?;
+        self.watched.iter().try_for_each(|(key, condition)| map.admit(KeyLocation::of(key), *condition).map(drop))?;
         Ok(Reply::Many(map.apply_nested(&self.commands)))
     }
 

@@ -1,5 +1,4 @@
-//! `decide`, `resolve` and `forget`: the part of the group that decides a transaction over several groups.
-//! `map/held.rs` says how the groups work together.
+//! The coordinator group's steps of two-phase commit: `decide`, `resolve` and `forget`.
 
 use super::txn_prepare::{put_txn_id, txn_id};
 use super::{CommandKind, Rejection, Reply, Txn, TxnId};
@@ -7,20 +6,21 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64, put_varint};
 use crate::map::TtlMap;
 
-/// Carry out a transaction whose other parts are prepared. The commands and the decision are one step. The
-/// reply is that of [`Txn`]. After a rejection nothing is decided.
+/// Commit a cross-group transaction whose other participants are prepared. This group's commands and the
+/// commit record are applied atomically. The reply is that of [`Txn`]. A rejection leaves the transaction
+/// undecided.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decide {
-    /// The number of the transaction.
+    /// The transaction ID.
     pub id: TxnId,
-    /// A group time of this group from before the first part was prepared, ms. It may be too early. The
-    /// command is rejected with [`Rejection::Aborted`] if this is too long ago.
-    pub begun_ms: u64,
-    /// The groups that are prepared.
+    /// This group's time in ms from before the first participant was prepared. An earlier time is safe. The
+    /// command is rejected with [`Rejection::Aborted`] if it is too far in the past.
+    pub start_ms: u64,
+    /// The prepared participant groups.
     pub participants: Vec<GroupId>,
-    /// Whether the groups are asked in ascending order; see [`Prepare`](super::Prepare).
+    /// Whether the groups are prepared in ascending order; see [`Prepare`](super::Prepare).
     pub in_order: bool,
-    /// The part of the transaction that is about this group's keys.
+    /// The commands on this group's keys.
     pub txn: Txn,
 }
 
@@ -30,15 +30,17 @@ impl CommandKind for Decide {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.may_decide(self.id, self.begun_ms)?;
+        map.check_can_commit(self.id, self.start_ms)?;
         let reply = self.txn.apply(map)?;
-        map.note_decision(self.id, &self.participants);
+        // This is the commit point. The record is written in the same log entry as the commands, so both take
+        // effect or neither does.
+        map.record_commit(self.id, &self.participants);
         Ok(reply)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         put_txn_id(out, self.id);
-        put_u64(out, self.begun_ms);
+        put_u64(out, self.start_ms);
         put_varint(out, self.participants.len() as u64);
         self.participants.iter().for_each(|&group| put_u32(out, group));
         out.push(u8::from(self.in_order));
@@ -46,17 +48,17 @@ impl CommandKind for Decide {
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (id, begun_ms) = (txn_id(input)?, input.u64()?);
+        let (id, start_ms) = (txn_id(input)?, input.u64()?);
         let participants = (0..input.count()?).map(|_| input.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { id, begun_ms, participants, in_order: input.bool()?, txn: Txn::read(input)? })
+        Ok(Self { id, start_ms, participants, in_order: input.bool()?, txn: Txn::read(input)? })
     }
 }
 
-/// Ask whether a transaction was carried out. The reply is [`Reply::Decided`]. If nothing is decided yet, the
-/// transaction is given up: a later [`Decide`] is rejected.
+/// Query whether a transaction committed. The reply is [`Reply::Decided`]. An undecided transaction is
+/// aborted, so a later [`Decide`] is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolve {
-    /// The number of the transaction.
+    /// The transaction ID.
     pub id: TxnId,
 }
 
@@ -78,10 +80,10 @@ impl CommandKind for Resolve {
     }
 }
 
-/// Forget that transactions were carried out, because all their groups have finished.
+/// Delete the commit records of transactions that all participants have finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forget {
-    /// The numbers of the transactions.
+    /// The transaction IDs.
     pub ids: Vec<TxnId>,
 }
 

@@ -1,38 +1,37 @@
-//! `prepare` and `finish`: the part that a group takes in a transaction over several groups, unless it is the
-//! one that decides. `map/held.rs` says how the groups work together.
+//! A participant's steps of two-phase commit: `prepare` and `finish`.
 
 use super::{CommandKind, Rejection, Reply, Txn};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_u32, put_u64};
 use crate::map::TtlMap;
 
-/// The random number of a transaction over several groups. Each attempt has its own.
+/// The random ID of a cross-group transaction. Each attempt gets a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TxnId(pub u128);
 
-/// Appends the number of a transaction.
+/// Encodes a transaction ID.
 pub(crate) fn put_txn_id(out: &mut Vec<u8>, TxnId(id): TxnId) {
     put_u64(out, (id >> u64::BITS) as u64);
     put_u64(out, id as u64);
 }
 
-/// Reads the number of a transaction.
+/// Decodes a transaction ID.
 pub(crate) fn txn_id(input: &mut Decoder) -> Result<TxnId, DecodeError> {
     Ok(TxnId(u128::from(input.u64()?) << u64::BITS | u128::from(input.u64()?)))
 }
 
-/// Try commands, and hold their keys until the transaction is decided. The reply is the one that the commands
-/// get if the transaction is carried out, or the rejection of [`Txn`]. In the second case no key is held.
+/// Dry-run commands and lock their keys until the transaction is decided. The reply is what the commands
+/// return if the transaction commits. If [`Txn`] rejects them, no key is locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepare {
-    /// The number of the transaction.
+    /// The transaction ID.
     pub id: TxnId,
-    /// The group that decides.
-    pub decider: GroupId,
-    /// Whether the groups of the transaction are asked one after the other, in ascending order. Only then may
-    /// a leader let the command wait for held keys. So no two transactions wait for each other.
+    /// The coordinator group, which records the commit decision.
+    pub coordinator: GroupId,
+    /// Whether the groups are prepared one at a time, in ascending order. Only then may a leader make the
+    /// command wait for locked keys, because the fixed order prevents deadlock.
     pub in_order: bool,
-    /// The part of the transaction that is about this group's keys.
+    /// The commands on this group's keys.
     pub txn: Txn,
 }
 
@@ -42,16 +41,18 @@ impl CommandKind for Prepare {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        let mut trial = map.with_only(&self.txn.every_key().collect());
-        let reply = self.txn.apply(&mut trial)?;
-        *map.budget() = trial.budget().clone();
-        map.hold(self.id, self.decider, &self.txn, &trial)?;
+        // Run on a scratch copy of the keys, so that nothing is visible before the commit. The locks keep the
+        // result valid until then.
+        let mut scratch = map.scratch_copy(&self.txn.all_keys().collect());
+        let reply = self.txn.apply(&mut scratch)?;
+        *map.budget() = scratch.budget().clone();
+        map.prepare_txn(self.id, self.coordinator, &self.txn, &scratch)?;
         Ok(reply)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         put_txn_id(out, self.id);
-        put_u32(out, self.decider);
+        put_u32(out, self.coordinator);
         out.push(u8::from(self.in_order));
         self.txn.put(out);
     }
@@ -59,20 +60,20 @@ impl CommandKind for Prepare {
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(Self {
             id: txn_id(input)?,
-            decider: input.u32()?,
+            coordinator: input.u32()?,
             in_order: input.bool()?,
             txn: Txn::read(input)?,
         })
     }
 }
 
-/// Carry out what was prepared, or forget it. Either way, the keys are free afterwards. If nothing is prepared
-/// under this number, nothing happens, so the command may be proposed again.
+/// Commit or abort a prepared transaction, and unlock its keys. An unknown ID is a no-op, so the command is
+/// safe to retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finish {
-    /// The number of the transaction.
+    /// The transaction ID.
     pub id: TxnId,
-    /// Whether the transaction is carried out.
+    /// Whether to commit (`true`) or abort.
     pub commits: bool,
 }
 
@@ -82,7 +83,7 @@ impl CommandKind for Finish {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        map.release(self.id, self.commits);
+        map.finish_txn(self.id, self.commits);
         Ok(Reply::Done)
     }
 

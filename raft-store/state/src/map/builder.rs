@@ -1,5 +1,5 @@
-//! Builds a whole map from entries in order, without searching for the place of each one. Snapshots are
-//! loaded in this way, and so are the slots that an import or a move fills.
+//! Bulk loading: builds slot tables from sorted entries without a lookup per entry. Used for snapshots,
+//! imports and slot migration.
 
 use super::cost;
 use super::hash::KeyHash;
@@ -7,9 +7,9 @@ use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use super::record::{LargeValue, Record, RecordValue, Stamp, put_head};
 use super::slots::Slots;
-use super::table::SlotKeys;
-use super::usage::Tally;
-use super::{At, Due, Entry, TtlMap};
+use super::table::SlotTable;
+use super::usage::UsageByNamespace;
+use super::{KeyLocation, ExpiryItem, Entry, TtlMap};
 use quorate_base::slot::Slot;
 
 /// A page is closed before it grows past this, so that the first writes to a loaded map do not have to split
@@ -26,7 +26,7 @@ pub(crate) struct SlotsBuilder {
     leaves: Vec<(KeyHash, Leaf)>,
     page: PageBuilder,
     large: Vec<LargeValue>,
-    tally: Tally,
+    tally: UsageByNamespace,
 }
 
 impl SlotsBuilder {
@@ -36,12 +36,12 @@ impl SlotsBuilder {
             self.end_slot();
             self.slot = slot;
         }
-        let mut packed = Vec::new();
+        let mut encoded = Vec::new();
         let inline = match &value {
             _ if record.is_large() => &[],
-            RecordValue::Parts(collection) => {
-                collection.put(&mut packed);
-                &packed[..]
+            RecordValue::Collection(collection) => {
+                collection.encode(&mut encoded);
+                &encoded[..]
             }
             bytes => bytes.as_bytes(),
         };
@@ -50,7 +50,7 @@ impl SlotsBuilder {
         }
         self.page.push(hash, &[record.head, inline]);
         self.large.extend(value.into_large());
-        self.tally.add(record.key.namespace, cost::gone(record));
+        self.tally.add(record.key.namespace, cost::removed_entry(record));
     }
 
     /// Returns everything that was added.
@@ -70,35 +70,35 @@ impl SlotsBuilder {
         if !self.leaves.is_empty() {
             let leaves = std::mem::take(&mut self.leaves);
             let tally = std::mem::take(&mut self.tally);
-            self.slots.put_table(self.slot, SlotKeys::of(leaves, tally));
+            self.slots.put_table(self.slot, SlotTable::of(leaves, tally));
         }
     }
 }
 
-/// Stores many keys. If they come in the map's own order, the tables of slots that had no entries are built at once.
+/// Stores many keys. If they arrive in the map's order, the tables of empty slots are built in bulk.
 #[derive(Debug)]
 pub(super) struct BulkLoad(Option<SlotsBuilder>);
 
 impl BulkLoad {
-    pub(super) fn of(places: &[At<'_>]) -> Self {
+    pub(super) fn new(locations: &[KeyLocation<'_>]) -> Self {
         let in_order =
-            places.is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
+            locations.is_sorted_by(|one, next| (one.slot, one.hash, one.key) < (next.slot, next.hash, next.key));
         Self(in_order.then(SlotsBuilder::default))
     }
 
     /// Does the same as [`TtlMap::put`] for the next key. The entry may not be found before [`Self::finish`].
-    pub(super) fn put(&mut self, map: &mut TtlMap, at: At<'_>, stamp: &Stamp, entry: &Entry, created: bool) {
-        let (content, value) = (&entry.content, RecordValue::Foreign(&entry.value));
+    pub(super) fn put(&mut self, map: &mut TtlMap, at: KeyLocation<'_>, stamp: &Stamp, entry: &Entry, created: bool) {
+        let (content, value) = (&entry.content, RecordValue::Borrowed(&entry.value));
         let Some(builder) = self.0.as_mut().filter(|_| map.state.slots.table(at.slot).is_none()) else {
             return map.put(at, stamp, content, value, created);
         };
         let value = value.of_content(content);
         map.scratch.clear();
         put_head(&mut map.scratch, stamp, at.key, content, value.len());
-        builder.push(at.slot, at.hash, &Record::checked(&map.scratch), value);
-        map.note_change(at);
-        map.note_put(at, stamp.version);
-        stamp.deadline.into_iter().for_each(|deadline| map.due.insert(Due::new(deadline, at.slot, at.hash)));
+        builder.push(at.slot, at.hash, &Record::from_validated(&map.scratch), value);
+        map.mark_dirty(at);
+        map.record_put(at, stamp.version);
+        stamp.deadline.into_iter().for_each(|deadline| map.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash)));
     }
 
     pub(super) fn finish(self, map: &mut TtlMap) {

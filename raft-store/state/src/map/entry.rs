@@ -1,51 +1,51 @@
-//! The request and the result of a read, and how both travel between nodes.
+//! Read selectors and results, and their wire encoding.
 
 use bytes::Bytes;
 
-use super::Ends;
+use super::IndexRange;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use crate::collection::CollectionCall;
 use crate::command::{Content, content, decompress, put_content};
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-/// The part of a value that a read returns. It returns everything else about the entry anyway.
+/// The part of a value that a read returns. The entry's metadata is always returned.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum ValuePart {
-    /// The whole value.
+    /// The entire value.
     #[default]
-    Whole,
-    /// Nothing of the value.
-    Head,
-    /// The bytes between two positions, both included.
-    Between(Ends),
-    /// What this command answers on the collection that the key holds, for `CollectionReply::decode`.
-    Answer(CollectionCall),
+    Full,
+    /// Only the metadata, without the value.
+    Metadata,
+    /// An inclusive byte range.
+    Range(IndexRange),
+    /// The encoded reply of this read-only command on the key's collection; see `CollectionReply::decode`.
+    Call(CollectionCall),
 }
 
 impl ValuePart {
     /// Returns this part of a value.
     pub fn of<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         match self {
-            Self::Whole => value,
-            Self::Head | Self::Answer(_) => &[],
-            Self::Between(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
+            Self::Full => value,
+            Self::Metadata | Self::Call(_) => &[],
+            Self::Range(ends) => ends.within(value.len()).map_or(&[], |range| &value[range]),
         }
     }
 }
 
-/// Appends the part of a value that is requested.
+/// Encodes a value selector.
 pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
     match part {
-        ValuePart::Whole => out.push(0),
-        ValuePart::Head => out.push(1),
-        ValuePart::Between(Ends { start, end }) => {
+        ValuePart::Full => out.push(0),
+        ValuePart::Metadata => out.push(1),
+        ValuePart::Range(IndexRange { start, end }) => {
             out.push(2);
             put_u64(out, *start as u64);
             put_u64(out, *end as u64);
         }
-        ValuePart::Answer(call) => {
+        ValuePart::Call(call) => {
             out.push(3);
-            call.put(out);
+            call.encode(out);
         }
     }
 }
@@ -53,20 +53,20 @@ pub fn put_part(out: &mut Vec<u8>, part: &ValuePart) {
 /// Reads what [`put_part`] wrote.
 pub fn part(input: &mut Decoder) -> Result<ValuePart, DecodeError> {
     Ok(match input.u8()? {
-        0 => ValuePart::Whole,
-        1 => ValuePart::Head,
-        2 => ValuePart::Between(Ends { start: input.u64()? as i64, end: input.u64()? as i64 }),
-        3 => ValuePart::Answer(CollectionCall::read(input)?),
-        other => return Err(DecodeError::Unknown { what: "part of a value", value: other.into() }),
+        0 => ValuePart::Full,
+        1 => ValuePart::Metadata,
+        2 => ValuePart::Range(IndexRange { start: input.u64()? as i64, end: input.u64()? as i64 }),
+        3 => ValuePart::Call(CollectionCall::decode(input)?),
+        other => return Err(DecodeError::Unknown { what: "value part", value: other.into() }),
     })
 }
 
 /// One visible entry, as a read returns it. Cloning shares the value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The value, or the requested part of it. A whole value may be compressed, as `content` says.
+    /// The value, or the requested part of it. A full value may be compressed, as `content` indicates.
     pub value: Bytes,
-    /// The length of the whole plain value in bytes.
+    /// The uncompressed length of the full value, in bytes.
     pub len: u64,
     /// The content type of the value.
     pub content: Content,
@@ -97,19 +97,19 @@ impl Entry {
         }
     }
 
-    /// Returns the entry with its value as the client wrote it.
+    /// Returns the entry with its value decompressed.
     ///
     /// # Errors
-    /// If a compressed value is damaged.
-    pub fn plain(mut self) -> Result<Self, DecodeError> {
-        if let Content::Compressed(plain) = self.content {
-            (self.value, self.content) = (decompress(&self.value)?.into(), *plain);
+    /// If a compressed value is corrupt.
+    pub fn decompressed(mut self) -> Result<Self, DecodeError> {
+        if let Content::Compressed(inner) = self.content {
+            (self.value, self.content) = (decompress(&self.value)?.into(), *inner);
         }
         Ok(self)
     }
 
-    /// Returns the bytes that the value, or the part of it that is here, takes once it is plain.
-    pub fn plain_bytes(&self) -> usize {
+    /// Returns the uncompressed size of the value, or of the returned part, in bytes.
+    pub fn uncompressed_bytes(&self) -> usize {
         match self.content {
             Content::Compressed(_) => self.len as usize,
             _ => self.stored_bytes(),
@@ -119,13 +119,13 @@ impl Entry {
     /// Returns the encoded size of the value in bytes, without decompressing it.
     pub(crate) fn stored_bytes(&self) -> usize {
         match self.content {
-            Content::Collection(ref collection) => self.value.len() + collection.put_len(),
+            Content::Collection(ref collection) => self.value.len() + collection.encoded_len(),
             _ => self.value.len(),
         }
     }
 }
 
-/// The result of a look-up.
+/// The result of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lookup {
     /// The key is present.
@@ -174,6 +174,6 @@ pub fn lookup(input: &mut Decoder) -> Result<Lookup, DecodeError> {
         0 => Lookup::Hit(entry(input)?),
         1 => Lookup::Miss,
         2 => Lookup::NotOwner,
-        value => return Err(DecodeError::Unknown { what: "look-up", value: value.into() }),
+        value => return Err(DecodeError::Unknown { what: "lookup result", value: value.into() }),
     })
 }

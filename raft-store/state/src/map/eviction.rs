@@ -1,15 +1,15 @@
-//! Removal of entries to make room, and what there is to choose from.
+//! Eviction: enumerating candidates and removing victims.
 
 use quorate_base::mutant;
-use super::{At, EventClass, FoundRecord, Position, RemovalCause, TtlMap, hash_of};
+use super::{KeyLocation, EventClass, FoundRecord, Position, RemovalCause, TtlMap, hash_of};
 use crate::command::Victim;
-use quorate_base::key::{ANSWERS, NamespaceId};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_base::slot::{SLOTS, Slot};
 
-/// What is known of an entry that could be removed to make room.
+/// An entry that could be evicted, with the attributes that eviction policies use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Resident {
-    /// The entry, as [`crate::command::Evict`] names it.
+pub struct EvictionCandidate {
+    /// The entry's identity in [`crate::command::Evict`].
     pub victim: Victim,
     /// The namespace of its key.
     pub namespace: NamespaceId,
@@ -17,72 +17,72 @@ pub struct Resident {
     pub bytes: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
     pub deadline: Option<u64>,
-    /// Whether the entry is probably somebody's lock: it was written only because the key was absent, and it
-    /// has a deadline.
+    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has a
+    /// deadline.
     pub is_lock: bool,
-    /// Whether the entry is probably somebody's queue: a collection without a deadline.
+    /// Whether the entry is probably a queue: a collection without a deadline.
     pub is_queue: bool,
     /// The group time when the value last changed, ms.
     pub modified_ms: u64,
 }
 
 impl TtlMap {
-    /// Removes an entry, unless it has changed since it was chosen, a transaction holds its key, or the group does not
-    /// own its slot any more.
+    /// Evicts an entry, unless it has changed since it was chosen, its key is locked by a transaction, or the
+    /// group no longer owns its slot.
     pub(crate) fn evict(&mut self, Victim { position, version }: Victim) {
         let Position { slot, hash } = position;
-        if !self.state.head.owned.contains(slot) {
+        if !self.state.header.owned.contains(slot) {
             return;
         }
-        let here = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter_from(hash));
-        let mut here = here.take_while(|found| hash_of(found.record.key) == hash);
-        let found = here.find(|found| found.record.stamp.version == version || mutant!(EvictChanged));
+        let bucket = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter_from(hash));
+        let mut bucket = bucket.take_while(|found| hash_of(found.record.key) == hash);
+        let found = bucket.find(|found| found.record.stamp.version == version || mutant!(EvictChanged));
         let found = found.map(|found| (found.record.key.to_key(), self.is_invalidated(&found)));
-        drop(here);
+        drop(bucket);
         if let Some((key, is_invalidated)) = found
-            && self.held(At::of(&key)).is_none()
+            && self.key_lock(KeyLocation::of(&key)).is_none()
         {
-            self.remove(At::of(&key));
+            self.remove(KeyLocation::of(&key));
             if is_invalidated {
-                // It was gone before, and only gives its memory back.
-                return self.note_removal(At::of(&key), RemovalCause::Delete);
+                // The entry was already invisible, so this only frees memory and is not an eviction.
+                return self.record_removal(KeyLocation::of(&key), RemovalCause::Delete);
             }
-            self.state.head.evicted_total += 1;
-            self.note_removal(At::of(&key), RemovalCause::Evict);
-            self.happened(At::of(&key), EventClass::Evicted, "evicted");
+            self.state.header.evicted_total += 1;
+            self.record_removal(KeyLocation::of(&key), RemovalCause::Evict);
+            self.emit_event(KeyLocation::of(&key), EventClass::Evicted, "evicted");
         }
     }
 
-    /// Returns the entries that could be removed, from a position on and then from the first slot again. With
-    /// a `namespace`, returns only those in it. Entries that transactions hold are left out.
-    pub fn residents(
+    /// Iterates over eviction candidates, starting at `from` and wrapping around to the first slot.
+    /// `namespace` restricts them to one namespace. Locked keys are skipped.
+    pub fn eviction_candidates(
         &self,
         from: Position,
         namespace: Option<NamespaceId>,
-    ) -> impl Iterator<Item = Resident> + '_ {
+    ) -> impl Iterator<Item = EvictionCandidate> + '_ {
         let slots =
-            (from.slot..SLOTS).chain(0..from.slot).filter(|slot| self.state.head.owned.contains(*slot));
-        let is_wanted = move |other: NamespaceId| namespace.is_none_or(|namespace| namespace == other);
+            (from.slot..SLOTS).chain(0..from.slot).filter(|slot| self.state.header.owned.contains(*slot));
+        let is_selected = move |other: NamespaceId| namespace.is_none_or(|namespace| namespace == other);
         let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
         let tables =
-            tables.filter(move |(_, table)| namespace.is_none_or(|wanted| table.tally().of(wanted).keys > 0));
+            tables.filter(move |(_, table)| namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0));
         tables
             .flat_map(move |(slot, table)| {
                 let hash = if slot == from.slot { from.hash } else { 0 };
                 table.iter_from(hash).map(move |found| (slot, found))
             })
-            .filter(move |(_, found)| is_wanted(found.record.key.namespace))
-            // Answers to requests are kept for their time. They have a bound of their own.
-            .filter(|(_, found)| found.record.key.namespace & ANSWERS == 0)
-            .filter(|(_, found)| !self.holds_keys() || self.held(found.record.key.into()).is_none())
-            .map(|(slot, found)| resident(slot, &found))
+            .filter(move |(_, found)| is_selected(found.record.key.namespace))
+            // Idempotency records must last for their full TTL. They have their own size limit.
+            .filter(|(_, found)| found.record.key.namespace & IDEMPOTENCY_RECORDS == 0)
+            .filter(|(_, found)| !self.has_locked_keys() || self.key_lock(found.record.key.into()).is_none())
+            .map(|(slot, found)| candidate(slot, &found))
     }
 }
 
-fn resident(slot: Slot, found: &FoundRecord<'_>) -> Resident {
+fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
     let record = found.record;
     let position = Position { slot, hash: hash_of(record.key) };
-    Resident {
+    EvictionCandidate {
         victim: Victim { position, version: record.stamp.version },
         namespace: record.key.namespace,
         bytes: super::cost::of(&record),
@@ -109,32 +109,32 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_changed_since_stays() {
+    fn entry_changed_since_selection_is_not_evicted() {
         let keys = ["a", "b", "c"].map(|name| Key::new(0, name.as_bytes()).unwrap());
         let mut map = TtlMap::owning_all();
         let all: Vec<_> = keys.iter().map(|key| set(key, Expiry::Never, Condition::None)).collect();
         map.apply(&packed(1, 0, &all)).unwrap();
-        let victims: Vec<_> = map.residents(Position::default(), None).map(|found| found.victim).collect();
+        let victims: Vec<_> = map.eviction_candidates(Position::default(), None).map(|found| found.victim).collect();
         assert_eq!(victims.len(), 3);
         let evict = Command::Evict(Evict { victims });
         map.apply(&packed(2, 0, &[all[1].clone(), evict])).unwrap();
-        let is_there = keys.each_ref().map(|key| matches!(map.get(key), Lookup::Hit(_)));
-        assert_eq!((is_there, map.stats().evicted_total), ([false, true, false], 2));
+        let exists = keys.each_ref().map(|key| matches!(map.get(key), Lookup::Hit(_)));
+        assert_eq!((exists, map.stats().evicted_total), ([false, true, false], 2));
         assert_eq!(map.validate(), Ok(()));
     }
 
     #[test]
-    fn residents_come_from_all_slots_once_and_locks_are_known() {
+    fn candidates_cover_all_slots_once_and_flag_locks() {
         let mut map = TtlMap::owning_all();
         let keys: Vec<_> = (0..50).map(|n| Key::new(n % 2, format!("k{n}").as_bytes()).unwrap()).collect();
         let lock = |key: &Key| set(key, Expiry::AfterMs(50), Condition::Absent);
         map.apply(&packed(1, 0, &keys.iter().map(lock).collect::<Vec<_>>())).unwrap();
         let from = Position::start_of(9_000);
-        let found: Vec<_> = map.residents(from, Some(1)).collect();
+        let found: Vec<_> = map.eviction_candidates(from, Some(1)).collect();
         assert!(found.len() == 25 && found.iter().all(|one| one.namespace == 1 && one.is_lock));
         assert!(found[0].victim.position >= from && found[24].victim.position < from);
         let again = set(&keys[1], Expiry::AfterMs(50), Condition::None);
         map.apply(&packed(2, 0, &[again])).unwrap();
-        assert_eq!(map.residents(from, Some(1)).filter(|one| one.is_lock).count(), 24);
+        assert_eq!(map.eviction_candidates(from, Some(1)).filter(|one| one.is_lock).count(), 24);
     }
 }

@@ -1,73 +1,72 @@
-//! Removal of expired entries: how many are removed with one applied log entry, and which ones.
+//! Active expiry: how many expired entries each applied log entry removes, and which.
 //!
-//! Expired entries are invisible at once, but they are removed little by little, so that no log entry takes
-//! long to apply. The number and the choice both follow from the replicated state alone. The entries with the
-//! earliest deadlines go first, in the order (deadline, slot, hash, key). It does not matter when a replica
-//! gets round to it.
+//! Expired entries are invisible immediately but are removed incrementally, so that no log entry is slow to
+//! apply. Both the number and the choice depend only on the replicated state, not on when a replica applies
+//! the entry. Entries are removed in the order (deadline, slot, hash, key).
 //!
-//! While `p` keys are expired, a log entry of `c` commands removes this many of them:
+//! With a backlog of `p` expired keys, a log entry of `c` commands removes:
 //!
 //! ```text
 //! EXPIRED_REMOVED_PER_ENTRY + c × EXPIRED_REMOVED_PER_COMMAND
 //!     + min(p / EXPIRED_PENDING_SHARE, EXPIRED_PENDING_REMOVED_MAX)
 //! ```
 //!
-//! So commands can never create keys faster than expired ones are removed. The number of pending keys also
-//! shrinks by a fixed share with each log entry: 500,000 keys that expire at once are gone after some 320 log
-//! entries, including ticks.
+//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks by a
+//! fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 entries,
+//! including ticks.
 
-use super::expiry_index::Due;
-use super::prefetch::WARMED_AT_ONCE;
-use super::{At, EventClass, KeyRef, Record, RemovalCause, TtlMap, hash_of};
+use super::expiry_index::ExpiryItem;
+use super::prefetch::PREFETCH_BATCH;
+use super::{KeyLocation, EventClass, KeyRef, Record, RemovalCause, TtlMap, hash_of};
 use quorate_base::limits::{EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND, EXPIRED_REMOVED_PER_ENTRY};
 
 impl TtlMap {
     /// Removes expired entries after `commands` commands were applied.
     pub(super) fn remove_expired(&mut self, commands: usize) {
-        let pending = self.due.count_due(self.time_ms());
+        let pending = self.expiry_index.count_expired(self.time_ms());
         if pending > 0 {
-            let due = self.due.take_due(self.time_ms(), removed_by_one_entry(pending, commands));
-            self.state.head.expired_total += due.len() as u64;
-            due.chunks(WARMED_AT_ONCE).for_each(|some| self.remove_some(some));
+            let expired = self.expiry_index.take_expired(self.time_ms(), expiry_budget(pending, commands));
+            self.state.header.expired_total += expired.len() as u64;
+            expired.chunks(PREFETCH_BATCH).for_each(|chunk| self.remove_expired_chunk(chunk));
         }
     }
 
-    /// Removes the entries of some items that were taken out of the expiry index, at most [`WARMED_AT_ONCE`].
-    fn remove_some(&mut self, some: &[Due]) {
+    /// Removes the entries for up to [`PREFETCH_BATCH`] items taken from the expiry index.
+    fn remove_expired_chunk(&mut self, chunk: &[ExpiryItem]) {
         // The leaf of an entry can be found without its key.
-        let place = |due: &Due| Some(At { slot: due.slot(), hash: due.hash(), key: KeyRef::FIRST });
-        self.state.slots.warm(&some.iter().map(place).collect::<Vec<_>>());
-        some.iter().for_each(|due| self.remove_due(*due));
+        let locate = |item: &ExpiryItem| Some(KeyLocation { slot: item.slot(), hash: item.hash(), key: KeyRef::FIRST });
+        self.state.slots.prefetch(&chunk.iter().map(locate).collect::<Vec<_>>());
+        chunk.iter().for_each(|item| self.remove_expired_item(*item));
     }
 
     /// Removes the entry of an item that was taken out of the expiry index.
-    fn remove_due(&mut self, due: Due) {
-        let (slot, hash) = (due.slot(), due.hash());
+    fn remove_expired_item(&mut self, item: ExpiryItem) {
+        let (slot, hash) = (item.slot(), item.hash());
         let key = self.state.slots.table(slot).and_then(|table| {
-            let is_free = |key: &KeyRef<'_>| self.held(At { slot, hash, key: *key }).is_none();
-            table.key_due(hash, due.deadline_ms()).filter(is_free).or_else(|| {
-                // A held key has the same hash and deadline.
+            let is_unlocked = |key: &KeyRef<'_>| self.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
+            table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
+                // A locked key has the same hash and deadline, so look for the unlocked one.
                 let same = table.iter_from(hash).map(|found| found.record);
                 let mut same = same.take_while(|record| hash_of(record.key) == hash);
-                let is_due = |record: &Record<'_>| record.stamp.deadline == Some(due.deadline_ms());
-                same.find(|record| is_due(record) && is_free(&record.key)).map(|record| record.key)
+                let has_same_deadline = |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
+                same.find(|record| has_same_deadline(record) && is_unlocked(&record.key)).map(|record| record.key)
             })
         });
-        let KeyRef { namespace, user_key } = key.expect("the expiry index holds nothing but entries");
+        let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");
         let user_key = &user_key.to_vec()[..];
         let key = KeyRef { namespace, user_key };
-        self.note_change(At { slot, hash, key });
+        self.mark_dirty(KeyLocation { slot, hash, key });
         self.state.slots.remove(slot, hash, key);
-        self.note_removal(At { slot, hash, key }, RemovalCause::Expire);
-        if self.state.head.owned.contains(slot) {
-            self.happened(At { slot, hash, key }, EventClass::Expired, "expired");
+        self.record_removal(KeyLocation { slot, hash, key }, RemovalCause::Expire);
+        if self.state.header.owned.contains(slot) {
+            self.emit_event(KeyLocation { slot, hash, key }, EventClass::Expired, "expired");
         }
     }
 }
 
 /// Returns how many expired entries one applied log entry of `commands` commands removes while `pending` are
 /// expired.
-pub(super) fn removed_by_one_entry(pending: usize, commands: usize) -> usize {
+pub(super) fn expiry_budget(pending: usize, commands: usize) -> usize {
     let share = (pending / EXPIRED_PENDING_SHARE).min(EXPIRED_PENDING_REMOVED_MAX);
     EXPIRED_REMOVED_PER_ENTRY + commands * EXPIRED_REMOVED_PER_COMMAND + share
 }

@@ -1,21 +1,22 @@
-//! Turns to fetch a missing key from where it comes from.
+//! Fill leases for read-through caching, which prevent stale sets.
 //!
-//! Whoever has the turn of a key has an entry under the same key in a namespace of its own, with a deadline. Every write and every
-//! delete of the key removes that entry, also a delete of a key that is absent. So whoever fetched the value before that cannot
-//! write it any more: its write compares the entry. (R. Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, section 3.2.1.)
+//! A lease is an entry with a deadline, stored under the same key in an internal namespace. Every write or
+//! delete of the key revokes it, even a delete of an absent key. A client that loaded the value earlier can
+//! then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
+//! Memcache at Facebook", NSDI 2013, section 3.2.1).
 
 use quorate_base::mutant;
-use super::{At, KeyRef, TtlMap};
-use quorate_base::key::FILL_TURNS;
+use super::{KeyLocation, KeyRef, TtlMap};
+use quorate_base::key::FILL_LEASES;
 
 impl TtlMap {
-    /// Ends the turn of a key, if somebody has it.
-    pub(crate) fn end_fill_turn(&mut self, at: At<'_>) {
-        let has_turns = self.state.slots.tally().has_from(FILL_TURNS) && !mutant!(KeepTurns);
-        if !has_turns || at.key.namespace >= FILL_TURNS {
+    /// Revokes a key's fill lease, if there is one.
+    pub(crate) fn revoke_fill_lease(&mut self, at: KeyLocation<'_>) {
+        let has_leases = self.state.slots.usage().has_from(FILL_LEASES) && !mutant!(KeepFillLease);
+        if !has_leases || at.key.namespace >= FILL_LEASES {
             return;
         }
-        self.remove_free(At::from(KeyRef { namespace: at.key.namespace | FILL_TURNS, ..at.key }));
+        self.remove_unlocked(KeyLocation::from(KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key }));
     }
 }
 
@@ -36,34 +37,34 @@ mod tests {
         Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::None })
     }
 
-    /// Returns whether a turn is there after these commands.
-    fn is_left(commands: &[Command]) -> bool {
+    /// Returns whether a fill lease survives these commands.
+    fn lease_survives(commands: &[Command]) -> bool {
         let (mut map, key) = (TtlMap::owning_all(), Key::new(7, b"{a}b").unwrap());
-        assert_eq!(key.fill_turn().slot(), key.slot());
-        map.apply(&packed(1, 0, &[set(&key.fill_turn())])).unwrap();
+        assert_eq!(key.fill_lease().slot(), key.slot());
+        map.apply(&packed(1, 0, &[set(&key.fill_lease())])).unwrap();
         let replies = map.apply(&packed(2, 0, commands)).unwrap().replies;
         assert!(!replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))), "{replies:?}");
-        matches!(map.get(&key.fill_turn()), Lookup::Hit(_))
+        matches!(map.get(&key.fill_lease()), Lookup::Hit(_))
     }
 
     #[test]
-    fn every_change_of_a_key_ends_its_turn() {
+    fn every_change_revokes_fill_lease() {
         let (key, other) = (Key::new(7, b"{a}b").unwrap(), Key::new(0, b"{a}b").unwrap());
         let condition = Condition::None;
         let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition });
-        assert!(is_left(&[]));
-        assert!(is_left(&[set(&other), delete(&other), Command::Flush(Flush::all_of(Some(0)))]));
-        assert!(!is_left(&[delete(&key)]), "the key was absent, and still its value has changed somewhere");
-        assert!(!is_left(&[set(&key)]));
-        assert!(!is_left(&[Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition })]));
-        assert!(!is_left(&[Command::Flush(Flush::all_of(Some(7)))]));
-        assert!(!is_left(&[Command::Flush(Flush::all_of(None))]));
-        let across = |commits| {
+        assert!(lease_survives(&[]));
+        assert!(lease_survives(&[set(&other), delete(&other), Command::Flush(Flush::all_slots(Some(0)))]));
+        assert!(!lease_survives(&[delete(&key)]), "deleting an absent key signals that the origin has changed");
+        assert!(!lease_survives(&[set(&key)]));
+        assert!(!lease_survives(&[Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition })]));
+        assert!(!lease_survives(&[Command::Flush(Flush::all_slots(Some(7)))]));
+        assert!(!lease_survives(&[Command::Flush(Flush::all_slots(None))]));
+        let two_phase = |commits| {
             let txn = Txn { watched: Vec::new(), commands: vec![delete(&key)] };
-            let prepare = Prepare { id: TxnId(1), decider: 2, in_order: false, txn };
+            let prepare = Prepare { id: TxnId(1), coordinator: 2, in_order: false, txn };
             [Command::Prepare(prepare), Command::Finish(Finish { id: TxnId(1), commits })]
         };
-        assert!(is_left(&across(false)));
-        assert!(!is_left(&across(true)));
+        assert!(lease_survives(&two_phase(false)));
+        assert!(!lease_survives(&two_phase(true)));
     }
 }

@@ -1,43 +1,43 @@
-//! Removal of a whole namespace at once, or of all of them.
+//! Flushing one namespace or all of them.
 //!
-//! If a slot holds nothing else, its table is taken out, and freed outside the map's lock
-//! ([`TtlMap::take_dropped`]). So a flush of millions of keys takes one step for each slot. Only in slots
-//! that several namespaces share are entries removed one by one.
+//! If a slot contains nothing else, its table is detached and freed outside the map's lock
+//! ([`TtlMap::take_dropped`]), so flushing millions of keys takes one step per slot. Entries are removed
+//! individually only in slots that several namespaces share.
 
-use super::{At, KeyRef, SlotSet, Tally, TtlMap, WhatChanged};
+use super::{KeyLocation, KeyRef, SlotSet, UsageByNamespace, TtlMap, ChangeKind};
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 
 impl TtlMap {
-    /// Removes every entry of a namespace, or of all, from these slots, including expired ones. The version grows if there were any, so
-    /// that no watched key and no ETag of an older state matches again.
+    /// Removes all entries of a namespace (or of all namespaces) from these slots, including expired ones.
+    /// The version increases if there were any, so that no earlier watch or ETag can match again.
     pub(crate) fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet) {
-        self.flush_held(namespace, slots);
-        let tallies = self.state.slots.tables().map(|(slot, table)| (slot, table.tally()));
-        let keys = |tally: &Tally| namespace.map_or(tally.all(), |namespace| tally.of(namespace)).keys;
-        let (whole, shared): (Vec<_>, Vec<_>) = tallies
-            .filter(|(slot, tally)| slots.contains(*slot) && keys(tally) > 0)
-            .map(|(slot, tally)| (slot, keys(tally) == tally.all().keys && !self.holds_in(slot)))
-            .partition(|(_, whole)| *whole);
-        if whole.is_empty() && shared.is_empty() {
+        self.flush_locked(namespace, slots);
+        let usages = self.state.slots.tables().map(|(slot, table)| (slot, table.usage()));
+        let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
+        let (exclusive, shared): (Vec<_>, Vec<_>) = usages
+            .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
+            .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !self.has_locks_in(slot)))
+            .partition(|(_, exclusive)| *exclusive);
+        if exclusive.is_empty() && shared.is_empty() {
             return;
         }
         let newest = self.version();
         self.next_version();
         let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();
-        self.drop_slots(&whole.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
+        self.drop_slots(&exclusive.into_iter().map(|(slot, _)| slot).collect::<SlotSet>(), newest);
         shared.into_iter().for_each(|slot| self.flush_shared(slot, namespace));
-        self.note_many(WhatChanged::Flushed(namespace, slots.clone()), self.version());
+        self.record_bulk_change(ChangeKind::Flushed(namespace, slots.clone()), self.version());
     }
 
-    /// Removes the entries of one namespace from a slot, except those that transactions hold.
+    /// Removes a namespace's entries from a slot, except locked keys.
     fn flush_shared(&mut self, slot: Slot, namespace: Option<NamespaceId>) {
         let entries = self.state.slots.table(slot).into_iter().flat_map(|table| table.iter());
         let keys = entries.map(|found| found.record.key);
-        let gone = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
-        let free = gone.filter(|key| self.held(At::from(*key)).is_none());
-        for key in free.map(KeyRef::to_key).collect::<Vec<_>>() {
-            self.remove(At::of(&key));
+        let flushed = keys.filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
+        let unlocked = flushed.filter(|key| self.key_lock(KeyLocation::from(*key)).is_none());
+        for key in unlocked.map(KeyRef::to_key).collect::<Vec<_>>() {
+            self.remove(KeyLocation::of(&key));
         }
     }
 }
@@ -81,11 +81,11 @@ mod tests {
     }
 
     fn flush(namespace: u16) -> [Command; 1] {
-        [Command::Flush(Flush::all_of(Some(namespace)))]
+        [Command::Flush(Flush::all_slots(Some(namespace)))]
     }
 
     #[test]
-    fn one_namespace_goes_and_the_others_stay() {
+    fn flush_keeps_other_namespaces() {
         for namespace in [0, 7] {
             let mut map = filled(0..KEYS);
             let version = map.version();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_namespace_goes_in_whole_slots() {
+    fn flush_of_only_namespace_drops_whole_tables() {
         let mut map = filled((0..KEYS).filter(|number| !number.is_multiple_of(3)));
         let frozen = map.freeze();
         let before: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
@@ -111,20 +111,20 @@ mod tests {
         assert_eq!((map.stats().items, map.stats().bytes, map.next_deadline()), (0, 0, None));
         assert_eq!(map.dropped.len(), slots, "nothing is freed under the map's lock");
         assert!(map.take_dropped().is_some());
-        assert!(ChunkWriter::new(frozen).eq(before), "a snapshot that was begun is what it was");
+        assert!(ChunkWriter::new(frozen).eq(before), "a snapshot in progress is unaffected");
         apply(&mut map, 1_000, &[set(1)]);
         assert!(matches!(map.get(&key(1)), Lookup::Hit(entry) if entry.version == map.version()));
     }
 
     #[test]
-    fn all_namespaces_go_together() {
+    fn flush_all_removes_every_namespace() {
         let mut map = filled(0..KEYS);
-        assert_eq!(apply(&mut map, 1_000, &[Command::Flush(Flush::all_of(None))]), [Reply::Done]);
+        assert_eq!(apply(&mut map, 1_000, &[Command::Flush(Flush::all_slots(None))]), [Reply::Done]);
         assert_eq!((map.stats().items, map.next_deadline()), (0, None));
     }
 
     #[test]
-    fn a_flush_of_nothing_changes_nothing() {
+    fn flush_of_empty_namespace_changes_nothing() {
         let mut map = filled(0..KEYS);
         let digest = map.digest();
         assert_eq!(apply(&mut map, 1_000, &flush(9)), [Reply::Done]);

@@ -1,19 +1,17 @@
-//! The fixed hash that orders the entries of a slot: the upper half of SipHash-1-3 with the namespace as its
-//! key (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012, with one and three rounds as Rust's
-//! and Ruby's hash tables use it).
+//! The fixed key hash that orders the entries of a slot: the upper half of SipHash-1-3, keyed by the
+//! namespace (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012, with the round counts that
+//! Rust's and Ruby's hash tables use).
 //!
-//! The hash is part of the snapshot format, because snapshots hold entries in its order. A checksum would be
-//! good enough against chance, but not against a client that chooses its keys. Whole families of keys with
-//! the same CRC can be written down in a moment. Here, each further key with the same 32-bit hash costs some
-//! 2³² tries.
+//! The hash is part of the snapshot format, because snapshots store entries in hash order. A CRC would do for
+//! random keys, but not against hash flooding: a client can trivially generate many keys with the same CRC.
+//! Here each additional 32-bit collision costs about 2³² attempts.
 
 use bytes::BytesMut;
 
 use quorate_base::key::{Key, KeyError, NamespaceId, check_user_key};
 use quorate_base::slot::{Slot, slot_of};
 
-/// The hash of a key, which decides its place in its slot. Keys with equal hashes are in order of the keys
-/// themselves.
+/// The hash of a key, which determines its position in its slot. Keys with equal hashes are ordered by key.
 pub(crate) type KeyHash = u32;
 
 /// A borrowed key, ordered as [`Key`] is.
@@ -36,7 +34,7 @@ impl<'a> KeyRef<'a> {
         Ok(Self { namespace, user_key })
     }
 
-    /// Stands for a name within a collection, which is no key. It may be empty, or longer than a key.
+    /// Wraps a field or member name of a collection for hashing. Unlike a key, it may have any length.
     pub(crate) fn of_name(name: &'a [u8]) -> Self {
         Self { namespace: 0, user_key: name }
     }
@@ -58,33 +56,33 @@ impl<'a> KeyRef<'a> {
 
     /// Returns the key in an allocation of its own.
     pub(crate) fn to_key(self) -> Key {
-        Key::new(self.namespace, self.user_key).expect("a stored key is within its bounds")
+        Key::new(self.namespace, self.user_key).expect("a stored key has a valid length")
     }
 
-    /// Returns the key in `room`, which many keys share. The room must hold nothing yet.
-    pub(crate) fn to_key_in(self, room: &mut BytesMut) -> Key {
-        room.extend_from_slice(&self.namespace.to_be_bytes());
-        room.extend_from_slice(self.user_key);
-        Key::from_stored(room.split().freeze()).expect("a stored key is within its bounds")
+    /// Copies the key into `buffer`, which many keys share. The buffer must be empty.
+    pub(crate) fn to_key_in(self, buffer: &mut BytesMut) -> Key {
+        buffer.extend_from_slice(&self.namespace.to_be_bytes());
+        buffer.extend_from_slice(self.user_key);
+        Key::from_stored(buffer.split().freeze()).expect("a stored key has a valid length")
     }
 }
 
-/// The place of a key in a map.
+/// The location of a key in a map: its slot and hash.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct At<'a> {
+pub(crate) struct KeyLocation<'a> {
     pub(crate) slot: Slot,
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
 }
 
-impl<'a> At<'a> {
-    /// Returns the place of `key`.
+impl<'a> KeyLocation<'a> {
+    /// Computes the location of `key`.
     pub(crate) fn of(key: &'a Key) -> Self {
         KeyRef::from(key).into()
     }
 }
 
-impl<'a> From<KeyRef<'a>> for At<'a> {
+impl<'a> From<KeyRef<'a>> for KeyLocation<'a> {
     fn from(key: KeyRef<'a>) -> Self {
         Self { slot: key.slot(), hash: hash_of(key), key }
     }
@@ -99,7 +97,7 @@ impl<'a> From<&'a Key> for KeyRef<'a> {
 /// Returns the hash of a key.
 pub(crate) fn hash_of(key: KeyRef<'_>) -> KeyHash {
     let hash = (siphash13(key.namespace.into(), key.user_key) >> 32) as u32;
-    // Tests have few keys, but should still meet equal hashes and equal tags.
+    // Tests have few keys, so weaken the hash to provoke hash and tag collisions.
     if cfg!(test) { hash & 0xc000_0003 } else { hash }
 }
 
@@ -157,9 +155,9 @@ mod tests {
         }
     }
 
-    /// Snapshots are in the order of this hash: another hash needs a new format number.
+    /// Snapshots are ordered by this hash, so changing it requires a new format version.
     #[test]
-    fn never_changes() {
+    fn hash_values_are_stable() {
         let hashes = [(0, &b"k"[..]), (0, b"user:1000"), (7, b"a key longer than eight bytes")];
         let hashes = hashes.map(|(namespace, key)| siphash13(namespace, key));
         assert_eq!(hashes, [0x3420_63e1_1d6c_3cad, 0x887d_7c14_b4f1_2be0, 0x724d_2ce1_0d16_5eb8]);

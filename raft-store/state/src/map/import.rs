@@ -1,48 +1,49 @@
-//! Takes over entries from a backup or from another store.
+//! Imports entries from a backup or another store.
 
 use quorate_base::mutant;
 use super::builder::BulkLoad;
-use super::prefetch::WARMED_AT_ONCE;
-use super::{At, CopiedKey, Entry, EventClass, Stamp, TtlMap};
+use super::prefetch::PREFETCH_BATCH;
+use super::{KeyLocation, CopiedKey, Entry, EventClass, Stamp, TtlMap};
 use crate::command::{DEADLINE_MS_MAX, Import, Rejection, Reply};
 use quorate_base::limits::IMPORTED_VERSION_MAX;
 
 impl TtlMap {
-    /// Carries out an [`Import`]. It changes nothing if the group does not own all slots, or if a transaction holds a key.
+    /// Applies an [`Import`]. Nothing changes if the group does not own all slots, or if a key is locked.
     pub(crate) fn import(&mut self, Import { replaces, keys }: &Import) -> Result<Reply, Rejection> {
-        let places: Vec<At<'_>> = keys.iter().map(|copied| At::of(&copied.key)).collect();
-        let newest = self.may_import(keys, &places)?;
+        let locations: Vec<KeyLocation<'_>> = keys.iter().map(|copied| KeyLocation::of(&copied.key)).collect();
+        let newest = self.check_import(keys, &locations)?;
         if !mutant!(VersionsGoBack) {
-            self.state.head.version = newest;
+            self.state.header.version = newest;
         }
-        let (mut load, mut written, mut kept) = (BulkLoad::of(&places), 0, 0);
-        for (keys, places) in keys.chunks(WARMED_AT_ONCE).zip(places.chunks(WARMED_AT_ONCE)) {
-            self.state.slots.warm(&places.iter().copied().map(Some).collect::<Vec<_>>());
-            for (copied, &at) in keys.iter().zip(places) {
-                let is_there = self.visible(at).is_some();
-                if is_there && !replaces {
-                    kept += 1;
+        let (mut load, mut written, mut skipped) = (BulkLoad::new(&locations), 0, 0);
+        for (keys, locations) in keys.chunks(PREFETCH_BATCH).zip(locations.chunks(PREFETCH_BATCH)) {
+            self.state.slots.prefetch(&locations.iter().copied().map(Some).collect::<Vec<_>>());
+            for (copied, &at) in keys.iter().zip(locations) {
+                let exists = self.visible(at).is_some();
+                if exists && !replaces {
+                    skipped += 1;
                 } else {
-                    written += u64::from(self.import_one(&mut load, at, copied, is_there));
+                    written += u64::from(self.import_one(&mut load, at, copied, exists));
                 }
             }
         }
         load.finish(self);
-        Ok(Reply::Imported { written, kept })
+        Ok(Reply::Imported { written, skipped })
     }
 
-    /// Checks whether these entries may be stored. Returns the largest version among them and those that are here.
-    fn may_import(&self, keys: &[CopiedKey], places: &[At<'_>]) -> Result<u64, Rejection> {
+    /// Checks that these entries can be stored. Returns the highest of their versions and the group's
+    /// version.
+    fn check_import(&self, keys: &[CopiedKey], locations: &[KeyLocation<'_>]) -> Result<u64, Rejection> {
         let mut newest = self.version();
-        for (copied, at) in keys.iter().zip(places) {
+        for (copied, at) in keys.iter().zip(locations) {
             let version = copied.entry.as_ref().map_or(0, |entry| entry.version);
-            if !self.state.head.owned.contains(at.slot) {
+            if !self.state.header.owned.contains(at.slot) {
                 return Err(Rejection::NotOwner);
             }
-            if self.held(*at).is_some() {
-                return Err(Rejection::Held);
+            if self.key_lock(*at).is_some() {
+                return Err(Rejection::Locked);
             }
-            if !copied.fits() {
+            if !copied.is_valid() {
                 return Err(Rejection::WrongContent);
             }
             newest = newest.max(version.min(IMPORTED_VERSION_MAX));
@@ -50,35 +51,36 @@ impl TtlMap {
         Ok(newest)
     }
 
-    /// Stores one entry, or removes the key if there is none. Returns whether that changed anything but an entry that had expired.
-    fn import_one(&mut self, load: &mut BulkLoad, at: At<'_>, copied: &CopiedKey, is_there: bool) -> bool {
+    /// Stores one entry, or deletes the key if there is no entry. Returns whether this counts as a write; an
+    /// expired entry does not.
+    fn import_one(&mut self, load: &mut BulkLoad, at: KeyLocation<'_>, copied: &CopiedKey, exists: bool) -> bool {
         if let Some(entry) = &copied.entry
             && let Some(stamp) = self.stamp_imported(at, entry, copied.is_lock)
         {
-            self.end_fill_turn(at);
-            if !is_there {
-                self.happened(at, EventClass::New, "new");
+            self.revoke_fill_lease(at);
+            if !exists {
+                self.emit_event(at, EventClass::New, "new");
             }
-            load.put(self, at, &stamp, entry, !is_there);
+            load.put(self, at, &stamp, entry, !exists);
             return true;
         }
-        if is_there {
+        if exists {
             self.delete(at);
         }
-        is_there && copied.entry.is_none()
+        exists && copied.entry.is_none()
     }
 
-    /// Gives an entry its version and its times in this group. Returns `None` if its deadline has passed.
-    fn stamp_imported(&mut self, at: At<'_>, entry: &Entry, is_lock: bool) -> Option<Stamp> {
+    /// Assigns an entry its version and converts its times to group time. Returns `None` if it has expired.
+    fn stamp_imported(&mut self, at: KeyLocation<'_>, entry: &Entry, is_lock: bool) -> Option<Stamp> {
         let now_ms = self.time_ms();
         let ahead_ms = now_ms.wrapping_sub(self.wall_ms()) as i64;
-        let here = |time_ms: u64| time_ms.saturating_add_signed(ahead_ms);
-        let deadline = entry.deadline.map(|deadline| here(deadline).min(DEADLINE_MS_MAX));
+        let to_group_time = |time_ms: u64| time_ms.saturating_add_signed(ahead_ms);
+        let deadline = entry.deadline.map(|deadline| to_group_time(deadline).min(DEADLINE_MS_MAX));
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return None;
         }
-        let (deadline, modified_ms) = (self.bounded(at, deadline), here(entry.modified_ms).min(now_ms));
-        let (created_ms, is_lock) = (here(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
+        let (deadline, modified_ms) = (self.cap_deadline(at, deadline), to_group_time(entry.modified_ms).min(now_ms));
+        let (created_ms, is_lock) = (to_group_time(entry.created_ms).min(modified_ms), is_lock && deadline.is_some());
         Some(Stamp { version: self.next_version(), deadline, created_ms, modified_ms, is_lock })
     }
 }

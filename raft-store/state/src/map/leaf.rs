@@ -1,4 +1,4 @@
-//! A page, and the large values of its records, which are stored outside it.
+//! A leaf of a slot's table: a page of records, and their large values, which are stored out of line.
 //!
 //! ```text
 //! Leaf ── page    record, record, …       in order of (hash, key); their lengths say which values are large
@@ -10,18 +10,18 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::expiry_index::Due;
+use super::expiry_index::ExpiryItem;
 use super::hash::{KeyHash, KeyRef, hash_of};
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
 use super::record::{LargeValue, Record};
 use super::{Entry, ValuePart, cost};
 use crate::budget::ReplyBudget;
 use crate::collection::{Collection, CollectionReply};
-use crate::command::{Content, Rejection, decompress, plain_len};
+use crate::command::{Content, Rejection, decompress, uncompressed_len};
 use quorate_base::key::NamespaceId;
 use quorate_base::slot::Slot;
 
-/// Some entries of a slot. Cloning shares them.
+/// A sorted run of a slot's entries. Clones share the data.
 #[derive(Debug, Clone)]
 pub(crate) struct Leaf {
     page: RecordPage,
@@ -29,125 +29,125 @@ pub(crate) struct Leaf {
     large: Option<Arc<Vec<LargeValue>>>,
 }
 
-/// An entry ready to be put into a leaf.
+/// An encoded entry that is ready to be inserted into a leaf.
 #[derive(Debug)]
-pub(crate) struct Draft<'a> {
+pub(crate) struct NewEntry<'a> {
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
     pub(crate) deadline: Option<u64>,
     pub(crate) is_lock: bool,
-    /// The record as it stands in a page.
+    /// The record as it is stored in a page.
     pub(crate) record: &'a [u8],
     pub(crate) large: Option<LargeValue>,
 }
 
-/// An entry that was found.
+/// A borrowed entry: its record, and its out-of-line value if it has one.
 #[derive(Debug, Clone, Copy)]
 pub struct FoundRecord<'a> {
     pub(crate) record: Record<'a>,
     large: Option<&'a LargeValue>,
 }
 
-/// What the map still needs to know about an entry that was replaced or removed.
+/// A summary of a replaced or removed entry, for updating the usage and the expiry index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Gone {
+pub(crate) struct EntrySummary {
     pub(crate) deadline: Option<u64>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
     pub(crate) is_lock: bool,
 }
 
-impl Draft<'_> {
-    /// Returns what is counted of an entry that takes this many bytes.
-    pub(super) fn size(&self, bytes: u64) -> Gone {
-        Gone { deadline: self.deadline, bytes, is_lock: self.is_lock }
+impl NewEntry<'_> {
+    /// Returns the summary of this entry, given its cost in bytes.
+    pub(super) fn summary(&self, bytes: u64) -> EntrySummary {
+        EntrySummary { deadline: self.deadline, bytes, is_lock: self.is_lock }
     }
 }
 
 impl FoundRecord<'_> {
     /// Returns the entry's item in the expiry index, if it has a deadline.
-    pub(crate) fn due(&self, slot: Slot) -> Option<Due> {
+    pub(crate) fn expiry_item(&self, slot: Slot) -> Option<ExpiryItem> {
         let deadline = self.record.stamp.deadline?;
-        Some(Due::new(deadline, slot, hash_of(self.record.key)))
+        Some(ExpiryItem::new(deadline, slot, hash_of(self.record.key)))
     }
 
     /// Returns the entry in the form in which reads return it.
     pub(crate) fn to_entry(self) -> Entry {
-        self.to_part(&ValuePart::Whole, &mut ReplyBudget::default())
+        self.to_part(&ValuePart::Full, &mut ReplyBudget::default())
     }
 
-    /// Does the same as [`Self::to_entry`], but copies a small value into `room`, which many entries share.
-    pub(crate) fn to_entry_in(self, room: &mut BytesMut) -> Entry {
+    /// Like [`Self::to_entry`], but copies a small value into `buffer`, which many entries share.
+    pub(crate) fn to_entry_in(self, buffer: &mut BytesMut) -> Entry {
         if self.large.is_some() || self.record.is_collection {
             return self.to_entry();
         }
-        room.extend_from_slice(self.value());
-        self.record.to_entry(room.split().freeze(), self.plain_len(), self.record.content())
+        buffer.extend_from_slice(self.value());
+        self.record.to_entry(buffer.split().freeze(), self.uncompressed_len(), self.record.content())
     }
 
-    /// Returns the entry with a part of its value. A large value is shared if all of it is requested.
-    /// Everything else is copied. A compressed value stays so only as a whole.
+    /// Returns the entry with the requested part of its value. A large value is shared if it is requested in
+    /// full; anything else is copied. Only a full value stays compressed.
     pub(crate) fn to_part(self, part: &ValuePart, budget: &mut ReplyBudget) -> Entry {
         if let Some(collection) = self.collection() {
-            return self.to_part_of(collection, part, budget);
+            return self.collection_part(collection, part, budget);
         }
-        let is_whole = *part == ValuePart::Whole;
+        let is_full = *part == ValuePart::Full;
         let shared = match self.large {
-            Some(LargeValue::Bytes(bytes)) if is_whole => Some(bytes.clone()),
+            Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
             _ => None,
         };
-        let is_plain = !is_whole && self.record.is_compressed;
-        // Only the length is needed of a value that is left out.
+        let should_decompress = !is_full && self.record.is_compressed;
+        // A metadata read needs only the length, so skip the decompression.
         let stored =
-            if is_plain && *part != ValuePart::Head { self.plain() } else { Ok(self.value().into()) };
-        // Nobody can read a part of a damaged value. The reader gets all of it, and finds out.
+            if should_decompress && *part != ValuePart::Metadata { self.uncompressed() } else { Ok(self.value().into()) };
+        // A corrupt value cannot be sliced. Return all of it, so that the reader detects the corruption.
         let Ok(stored) = stored else { return self.to_entry() };
         let value = match (shared, part) {
             (Some(shared), _) => shared,
-            (None, ValuePart::Answer(_)) => CollectionReply::Rejected(Rejection::WrongType).encode(),
+            (None, ValuePart::Call(_)) => CollectionReply::Rejected(Rejection::WrongType).encode(),
             (None, part) => Bytes::copy_from_slice(part.of(&stored)),
         };
-        let content = if is_plain { self.record.plain_content() } else { self.record.content() };
-        self.record.to_entry(value, self.plain_len(), content)
+        let content = if should_decompress { self.record.uncompressed_content() } else { self.record.content() };
+        self.record.to_entry(value, self.uncompressed_len(), content)
     }
 
     /// Does the same as [`Self::to_part`] for an entry that holds this collection.
-    fn to_part_of(
+    fn collection_part(
         self,
         collection: Cow<'_, Collection>,
         part: &ValuePart,
         budget: &mut ReplyBudget,
     ) -> Entry {
         let value = match part {
-            ValuePart::Answer(call) => {
-                call.look(Some(&collection), budget).unwrap_or_else(CollectionReply::Rejected).encode()
+            ValuePart::Call(call) => {
+                call.execute_read(Some(&collection), budget).unwrap_or_else(CollectionReply::Rejected).encode()
             }
             _ => Bytes::new(),
         };
         let included =
-            if *part == ValuePart::Whole { collection.into_owned() } else { collection.kind().empty() };
+            if *part == ValuePart::Full { collection.into_owned() } else { collection.kind().empty() };
         self.record.to_entry(value, self.record.value_len as u64, Content::Collection(included))
     }
 
-    /// Returns the collection that the entry holds, unless it holds another value.
+    /// Returns the entry's collection, or `None` if it is a string.
     pub(crate) fn collection(&self) -> Option<Cow<'_, Collection>> {
         match self.large {
-            Some(LargeValue::Parts(collection)) => Some(Cow::Borrowed(collection)),
-            _ if self.record.is_collection => Some(Cow::Owned(Collection::checked(self.value()))),
+            Some(LargeValue::Collection(collection)) => Some(Cow::Borrowed(collection)),
+            _ if self.record.is_collection => Some(Cow::Owned(Collection::from_validated_bytes(self.value()))),
             _ => None,
         }
     }
 
-    /// Returns what the entry holds.
+    /// Returns the entry's content, including a collection.
     #[cfg(feature = "mutants")]
     pub(crate) fn content(&self) -> Content {
-        self.collection().map_or_else(|| self.record.content(), |held| Content::Collection(held.into_owned()))
+        self.collection().map_or_else(|| self.record.content(), |collection| Content::Collection(collection.into_owned()))
     }
 
-    /// Appends the value as a snapshot holds it.
+    /// Appends the value in snapshot format.
     pub(crate) fn put_value(&self, out: &mut Vec<u8>) {
         match self.large {
-            Some(LargeValue::Parts(collection)) => collection.put(out),
+            Some(LargeValue::Collection(collection)) => collection.encode(out),
             _ => out.extend_from_slice(self.value()),
         }
     }
@@ -162,11 +162,11 @@ impl FoundRecord<'_> {
         self.record.stamp.deadline
     }
 
-    /// Returns the value as the client wrote it.
+    /// Returns the uncompressed value.
     ///
     /// # Errors
-    /// If the entry holds a collection, or if a compressed value is damaged.
-    pub fn plain(&self) -> Result<Cow<'_, [u8]>, Rejection> {
+    /// If the entry is a collection, or if a compressed value is corrupt.
+    pub fn uncompressed(&self) -> Result<Cow<'_, [u8]>, Rejection> {
         match (self.record.is_compressed, self.record.is_collection) {
             (true, _) => decompress(self.value()).map(Cow::Owned).map_err(|_| Rejection::WrongContent),
             (false, true) => Err(Rejection::WrongType),
@@ -174,9 +174,9 @@ impl FoundRecord<'_> {
         }
     }
 
-    /// Returns the length of the plain value in bytes.
-    pub(crate) fn plain_len(&self) -> u64 {
-        let len = self.record.is_compressed.then(|| plain_len(self.value()).ok()).flatten();
+    /// Returns the uncompressed length of the value in bytes.
+    pub(crate) fn uncompressed_len(&self) -> u64 {
+        let len = self.record.is_compressed.then(|| uncompressed_len(self.value()).ok()).flatten();
         len.unwrap_or(self.record.value_len) as u64
     }
 
@@ -184,7 +184,7 @@ impl FoundRecord<'_> {
     pub(crate) fn value(&self) -> &[u8] {
         match self.large {
             Some(LargeValue::Bytes(value)) => value,
-            Some(LargeValue::Parts(_)) => &[],
+            Some(LargeValue::Collection(_)) => &[],
             None => &self.record.after[..self.record.value_len],
         }
     }
@@ -196,8 +196,8 @@ impl Leaf {
     }
 
     /// Creates a leaf with one entry.
-    pub(super) fn of(draft: Draft<'_>) -> Self {
-        Self::new(RecordPage::of(&[Piece::One(draft.hash, draft.record)]), draft.large.into_iter().collect())
+    pub(super) fn of(entry: NewEntry<'_>) -> Self {
+        Self::new(RecordPage::of(&[Piece::Single(entry.hash, entry.record)]), entry.large.into_iter().collect())
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -218,12 +218,12 @@ impl Leaf {
         self.page.find(hash, key).ok().map(|at| self.at(at))
     }
 
-    /// Returns the collection of a key, if it stands outside the page.
+    /// Returns a key's collection if it is stored out of line.
     pub(super) fn large_collection(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<&mut Collection> {
         let at = self.page.find(hash, key).ok().filter(|at| self.page.record(*at).is_large())?;
         let rank = self.rank(at);
         match &mut Arc::make_mut(self.large.as_mut()?)[rank] {
-            LargeValue::Parts(collection) => Some(collection),
+            LargeValue::Collection(collection) => Some(collection),
             LargeValue::Bytes(_) => None,
         }
     }
@@ -259,7 +259,7 @@ impl Leaf {
     }
 
     /// Returns the first key with this hash whose entry expires exactly at `deadline`.
-    pub(super) fn key_due(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
+    pub(super) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
         (self.lower_bound(hash)..self.count())
             .map(|at| self.page.record(at))
             .take_while(|record| hash_of(record.key) == hash)
@@ -268,37 +268,37 @@ impl Leaf {
     }
 
     /// Stores an entry. Returns information about the entry that it replaced, if any.
-    pub(super) fn put(&mut self, draft: Draft<'_>) -> Option<Gone> {
-        let found = self.page.find(draft.hash, draft.key);
+    pub(super) fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
+        let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;
         let old = found.is_ok().then(|| self.page.record(at));
-        let (gone, had_large) = (old.as_ref().map(cost::gone), old.is_some_and(|old| old.is_large()));
-        self.put_large(at, had_large, draft.large);
-        let one = Piece::One(draft.hash, draft.record);
-        if gone.is_none() {
+        let (removed, had_large) = (old.as_ref().map(cost::removed_entry), old.is_some_and(|old| old.is_large()));
+        self.put_large(at, had_large, entry.large);
+        let one = Piece::Single(entry.hash, entry.record);
+        if removed.is_none() {
             self.page = RecordPage::of(&[self.piece(0, at), one, self.piece(at, self.count())]);
-        } else if !self.page.overwrite(at, draft.record) {
-            let grown = draft.record.len().checked_sub(self.page.bytes_of(at).len());
+        } else if !self.page.overwrite(at, entry.record) {
+            let grown = entry.record.len().checked_sub(self.page.bytes_of(at).len());
             self.page = RecordPage::grown(&[self.piece(0, at), one, self.piece(at + 1, self.count())], grown);
         }
-        gone
+        removed
     }
 
-    pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<Gone> {
+    pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let at = self.page.find(hash, key).ok()?;
         let old = self.page.record(at);
-        let (gone, had_large) = (cost::gone(&old), old.is_large());
+        let (removed, had_large) = (cost::removed_entry(&old), old.is_large());
         self.put_large(at, had_large, None);
         self.page = RecordPage::of(&[self.piece(0, at), self.piece(at + 1, self.count())]);
-        Some(gone)
+        Some(removed)
     }
 
     pub(super) fn is_too_long(&self) -> bool {
         self.page.len() > PAGE_BYTES_MAX && self.count() > 1
     }
 
-    /// Returns whether this leaf and the next one together fill at most half a page.
-    pub(super) fn fits_with(&self, next: &Self) -> bool {
+    /// Returns whether this leaf and the next would fill at most half a page when merged.
+    pub(super) fn can_merge_with(&self, next: &Self) -> bool {
         self.page.len() + next.page.len() <= PAGE_BYTES_MAX / 2
     }
 
@@ -337,18 +337,18 @@ impl Leaf {
     }
 
     fn piece(&self, from: usize, to: usize) -> Piece<'_> {
-        Piece::Of(&self.page, from..to)
+        Piece::Range(&self.page, from..to)
     }
 
-    /// Checks the rules in the drawing above, and that the records are in order.
+    /// Checks that the records are in order and match the large values.
     pub(super) fn validate(&self) -> Result<(), &'static str> {
-        let place = |at| (hash_of(self.page.key(at)), self.page.key(at));
+        let sort_key = |at| (hash_of(self.page.key(at)), self.page.key(at));
         let large = || self.large.iter().flat_map(|large| large.iter());
         let records = || (0..self.count()).map(|at| self.page.record(at));
         let rules = [
             (self.count() > 0, "a leaf is empty"),
             (!self.is_too_long(), "a leaf is too long"),
-            ((1..self.count()).all(|at| place(at - 1) < place(at)), "records are out of order"),
+            ((1..self.count()).all(|at| sort_key(at - 1) < sort_key(at)), "records are out of order"),
             (
                 large().map(LargeValue::len).eq(records().filter(Record::is_large).map(|r| r.value_len)),
                 "large values and their records differ",
@@ -358,6 +358,6 @@ impl Leaf {
                 "a record does not end with its value",
             ),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, what)| Err(what))
+        rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, message)| Err(message))
     }
 }

@@ -1,11 +1,11 @@
-//! Seeded bugs of snapshots: frozen maps that differ from the map that was frozen.
+//! Snapshot mutants: seeded bugs that make a snapshot differ from the map.
 
 use quorate_base::mutant;
-use super::frozen::Frozen;
+use super::frozen::FrozenMap;
 use super::record::{Record, RecordValue, Stamp, put_head};
 use super::{KeyRef, SlotsBuilder, hash_of};
 
-impl Frozen {
+impl FrozenMap {
     /// Returns the map that a snapshot holds instead of this one when one of these bugs is active.
     pub fn mutated(mut self) -> Self {
         mutant!(SnapshotMissesLast => self.forget_newest());
@@ -16,7 +16,7 @@ impl Frozen {
     /// Removes the entry that the last write left, if it left one.
     fn forget_newest(&mut self) {
         let newest = self.slots.tables().find_map(|(slot, table)| {
-            let found = table.iter().find(|found| found.record.stamp.version == self.head.version)?;
+            let found = table.iter().find(|found| found.record.stamp.version == self.header.version)?;
             Some((slot, found.record.key.namespace, found.record.key.user_key.to_vec()))
         });
         if let Some((slot, namespace, user_key)) = newest {
@@ -26,7 +26,7 @@ impl Frozen {
     }
 
     fn forget_deadlines(&mut self) {
-        let mut kept = SlotsBuilder::default();
+        let mut builder = SlotsBuilder::default();
         for (slot, table) in self.slots.tables() {
             for found in table.iter() {
                 let record = found.record;
@@ -36,12 +36,12 @@ impl Frozen {
                 let mut value = Vec::new();
                 found.put_value(&mut value);
                 let value = match found.collection() {
-                    Some(collection) => RecordValue::Parts(collection.into_owned()),
-                    None => RecordValue::Foreign(&value),
+                    Some(collection) => RecordValue::Collection(collection.into_owned()),
+                    None => RecordValue::Borrowed(&value),
                 };
-                kept.push(slot, hash_of(record.key), &Record::checked(&head), value);
+                builder.push(slot, hash_of(record.key), &Record::from_validated(&head), value);
             }
         }
-        self.slots = kept.finish();
+        self.slots = builder.finish();
     }
 }

@@ -1,18 +1,17 @@
-//! Some entries of a slot, packed into one allocation that is little larger than they are.
+//! A page: sorted records of one slot, packed into a single allocation with little overhead.
 //!
 //! ```text
 //! count u16 │ tags u16 × count │ ends u16 × count │ records │ spare
 //! ```
 //!
-//! A tag is the upper half of a key's hash. An end is the position where a record ends among the records.
-//! Records are in order of (hash, key), so the tags are in order too. A search bisects the tags, which takes
-//! only a cache line or two. Then it looks at the few records whose tags are equal.
+//! A tag is the upper half of a key's hash, and an end is the offset at which a record ends. Records are
+//! sorted by (hash, key), so the tags are sorted too. A lookup binary-searches the tags, which touches only
+//! one or two cache lines, and then compares the few records with an equal tag.
 //!
-//! Spare bytes let a record that is replaced grow a little without a new page. Their number depends on how
-//! the page was made:
-//! - Every page has the rest of what the allocator rounds up to, which costs nothing.
-//! - A page that was made because a record grew a little has [`SPARE_BYTES`] more.
-//! - A page that was loaded has one more byte for each record, up to [`SPARE_BYTES`].
+//! Spare bytes let a replaced record grow slightly without reallocating the page:
+//! - Every page has the bytes that the allocator rounds up to, which are free.
+//! - A page that was reallocated because a record grew slightly has [`SPARE_BYTES`] more.
+//! - A bulk-loaded page has one more byte per record, up to [`SPARE_BYTES`].
 
 use std::iter::repeat_n;
 use std::ops::Range;
@@ -21,8 +20,8 @@ use std::sync::Arc;
 use super::hash::{KeyHash, KeyRef, hash_of};
 use super::record::{PAGED_RECORD_BYTES_MAX, Record, key_of};
 
-/// A page longer than this is split. A write copies at most this much. The larger the bound, the smaller is
-/// each entry's share of a page's overhead.
+/// A page longer than this is split, so a write copies at most this much. A larger limit lowers the page
+/// overhead per entry.
 pub(super) const PAGE_BYTES_MAX: usize = if cfg!(test) { 160 } else { 4096 };
 
 /// The spare bytes of a page that was made because a record grew by no more than this. Other records of the
@@ -30,32 +29,32 @@ pub(super) const PAGE_BYTES_MAX: usize = if cfg!(test) { 160 } else { 4096 };
 const SPARE_BYTES: usize = 24;
 /// The most spare bytes that may be left when a record shrinks. If there would be more, a new page is made.
 const SPARE_BYTES_MAX: usize = 48;
-/// The allocator hands out multiples of this.
+/// The allocator's size granularity.
 const ALLOCATED_BYTES_STEP: usize = 16;
 /// The part of an allocation that the page cannot use: the allocator's own word, and the two reference
 /// counts.
 const ALLOCATION_HEAD_BYTES: usize = 3 * size_of::<usize>();
 
 const COUNT_BYTES: usize = size_of::<u16>();
-/// The bytes that a record takes in a page besides its own: its tag and its end.
-const PLACE_BYTES: usize = 2 * size_of::<u16>();
+/// The size of a record's directory entry in a page: its tag and its end offset.
+const DIRECTORY_ENTRY_BYTES: usize = 2 * size_of::<u16>();
 // The largest page exists only for a moment: a full page and one more record.
-const _: () = assert!(PAGE_BYTES_MAX + PAGED_RECORD_BYTES_MAX + PLACE_BYTES <= u16::MAX as usize);
+const _: () = assert!(PAGE_BYTES_MAX + PAGED_RECORD_BYTES_MAX + DIRECTORY_ENTRY_BYTES <= u16::MAX as usize);
 const _: () = assert!(SPARE_BYTES + ALLOCATED_BYTES_STEP <= SPARE_BYTES_MAX);
 /// The most bytes that a loaded page may have beyond those counted when its last record was added: the tag
 /// and end of that record, and the spare bytes.
-pub(super) const LOADED_EXTRA_BYTES_MAX: usize = PLACE_BYTES + SPARE_BYTES + ALLOCATED_BYTES_STEP;
+pub(super) const LOADED_EXTRA_BYTES_MAX: usize = DIRECTORY_ENTRY_BYTES + SPARE_BYTES + ALLOCATED_BYTES_STEP;
 
 /// A page. Cloning shares it.
 #[derive(Debug, Clone)]
 pub(super) struct RecordPage(Arc<[u8]>);
 
-/// A piece of a new page.
+/// A source of records for a new page.
 pub(super) enum Piece<'a> {
     /// Records of an existing page.
-    Of(&'a RecordPage, Range<usize>),
+    Range(&'a RecordPage, Range<usize>),
     /// One record, and the hash of its key.
-    One(KeyHash, &'a [u8]),
+    Single(KeyHash, &'a [u8]),
 }
 
 impl RecordPage {
@@ -64,8 +63,8 @@ impl RecordPage {
         Self::with_spare(pieces, 0)
     }
 
-    /// Makes a page in which one record was replaced. `by` is the number of bytes by which the record grew,
-    /// or `None` if it shrank. If it grew only a little, the page gets room to grow.
+    /// Builds a page in which one record was replaced. `by` is the record's growth in bytes, or `None` if it
+    /// shrank. After a small growth, the page gets spare bytes.
     pub(super) fn grown(pieces: &[Piece<'_>], by: Option<usize>) -> Self {
         let little = by.is_some_and(|by| by <= SPARE_BYTES);
         Self::with_spare(pieces, if little { SPARE_BYTES } else { 0 })
@@ -76,7 +75,7 @@ impl RecordPage {
         let count: usize = pieces.iter().map(Piece::count).sum();
         let records: usize = pieces.iter().map(|piece| piece.records().len()).sum();
         let mut page: Arc<[u8]> = repeat_n(0, page_bytes(count, records, spare)).collect();
-        let bytes = Arc::get_mut(&mut page).expect("nobody else has a new page yet");
+        let bytes = Arc::get_mut(&mut page).expect("a new page is not shared yet");
         let (head, bytes) = bytes.split_at_mut(COUNT_BYTES);
         let (mut tags, bytes) = bytes.split_at_mut(count * 2);
         let (mut ends, mut records) = bytes.split_at_mut(count * 2);
@@ -104,15 +103,15 @@ impl RecordPage {
 
     /// Returns the bytes of the record at index `at`.
     pub(super) fn bytes_of(&self, at: usize) -> &[u8] {
-        let (places, bytes) = self.0.split_at(COUNT_BYTES + self.count() * PLACE_BYTES);
-        let ends = &places[COUNT_BYTES + self.count() * 2..].as_chunks().0[..=at];
+        let (directory, bytes) = self.0.split_at(COUNT_BYTES + self.count() * DIRECTORY_ENTRY_BYTES);
+        let ends = &directory[COUNT_BYTES + self.count() * 2..].as_chunks().0[..=at];
         let start = if let [.., before, _] = ends { u16::from_le_bytes(*before) } else { 0 };
         &bytes[start.into()..u16::from_le_bytes(ends[at]).into()]
     }
 
     /// Returns the record at index `at`.
     pub(super) fn record(&self, at: usize) -> Record<'_> {
-        Record::checked(self.bytes_of(at))
+        Record::from_validated(self.bytes_of(at))
     }
 
     /// Returns the key of the record at index `at`.
@@ -165,27 +164,27 @@ impl RecordPage {
         if at < self.count() && self.key(at) == key { Ok(at) } else { Err(at) }
     }
 
-    /// Replaces a record with another one of the same key, in place. Returns `false` and changes nothing if
-    /// the page is shared, if there is no room, or if too many bytes would be left spare.
+    /// Replaces a record in place with another for the same key. Returns `false` and changes nothing if the
+    /// page is shared, if the record does not fit, or if too many bytes would be left spare.
     pub(super) fn overwrite(&mut self, at: usize, record: &[u8]) -> bool {
-        let (place, end) = (self.start(at)..self.start(at + 1), self.start(self.count()));
-        let new_end = end - place.len() + record.len();
+        let (range, end) = (self.start(at)..self.start(at + 1), self.start(self.count()));
+        let new_end = end - range.len() + record.len();
         let fits = new_end <= self.0.len() && self.0.len() <= new_end + SPARE_BYTES_MAX;
         // A record of the same length always fits.
-        if place.len() != record.len() && !fits {
+        if range.len() != record.len() && !fits {
             return false;
         }
         let count = self.count();
         let Some(bytes) = Arc::get_mut(&mut self.0) else { return false };
         if end != new_end {
-            bytes.copy_within(place.end..end, place.start + record.len());
-            let moved = (record.len() as u16).wrapping_sub(place.len() as u16);
+            bytes.copy_within(range.end..end, range.start + record.len());
+            let moved = (record.len() as u16).wrapping_sub(range.len() as u16);
             let ends = &mut bytes[COUNT_BYTES + 2 * (count + at)..COUNT_BYTES + 2 * (count + count)];
             for end in ends.as_chunks_mut().0 {
                 *end = u16::from_le_bytes(*end).wrapping_add(moved).to_le_bytes();
             }
         }
-        bytes[place.start..][..record.len()].copy_from_slice(record);
+        bytes[range.start..][..record.len()].copy_from_slice(record);
         true
     }
 
@@ -201,7 +200,7 @@ impl RecordPage {
     /// last one ends.
     pub(super) fn start(&self, at: usize) -> usize {
         let count = self.count();
-        let records = COUNT_BYTES + count * PLACE_BYTES;
+        let records = COUNT_BYTES + count * DIRECTORY_ENTRY_BYTES;
         if at == 0 { records } else { records + usize::from(self.u16_at(1 + count + at - 1)) }
     }
 
@@ -213,31 +212,31 @@ impl RecordPage {
 impl Piece<'_> {
     fn count(&self) -> usize {
         match self {
-            Self::Of(_, range) => range.len(),
-            Self::One(..) => 1,
+            Self::Range(_, range) => range.len(),
+            Self::Single(..) => 1,
         }
     }
 
     fn records(&self) -> &[u8] {
         match self {
-            Self::Of(page, range) => &page.0[page.start(range.start)..page.start(range.end)],
-            Self::One(_, record) => record,
+            Self::Range(page, range) => &page.0[page.start(range.start)..page.start(range.end)],
+            Self::Single(_, record) => record,
         }
     }
 
     fn put_tags(&self, out: &mut [u8]) {
         match self {
-            Self::Of(page, range) => {
+            Self::Range(page, range) => {
                 out.copy_from_slice(&page.0[COUNT_BYTES..][2 * range.start..2 * range.end])
             }
-            Self::One(hash, _) => out.copy_from_slice(&tag_of(*hash).to_le_bytes()),
+            Self::Single(hash, _) => out.copy_from_slice(&tag_of(*hash).to_le_bytes()),
         }
     }
 
     /// Writes where each record ends if the first one starts at `start`.
     fn put_ends(&self, out: &mut [u8], start: u16) {
         match self {
-            Self::Of(page, range) => {
+            Self::Range(page, range) => {
                 let ends = &page.0[COUNT_BYTES + 2 * page.count()..][2 * range.start..2 * range.end];
                 let first = page.start(range.start) - page.start(0);
                 let moved = start.wrapping_sub(first as u16);
@@ -245,7 +244,7 @@ impl Piece<'_> {
                     *to = u16::from_le_bytes(*from).wrapping_add(moved).to_le_bytes();
                 }
             }
-            Self::One(_, record) => out.copy_from_slice(&(start + record.len() as u16).to_le_bytes()),
+            Self::Single(_, record) => out.copy_from_slice(&(start + record.len() as u16).to_le_bytes()),
         }
     }
 }
@@ -257,7 +256,7 @@ fn tag_of(hash: KeyHash) -> u16 {
 /// Returns the length of a page of `count` records that take `records` bytes, with `spare` spare bytes or a
 /// few more.
 fn page_bytes(count: usize, records: usize, spare: usize) -> usize {
-    let bytes = COUNT_BYTES + count * PLACE_BYTES + records + spare;
+    let bytes = COUNT_BYTES + count * DIRECTORY_ENTRY_BYTES + records + spare;
     (bytes + ALLOCATION_HEAD_BYTES).next_multiple_of(ALLOCATED_BYTES_STEP) - ALLOCATION_HEAD_BYTES
 }
 
@@ -269,7 +268,7 @@ const _: () = assert!(PAGE_BYTES_MAX <= HEAD_BYTES_MAX);
 #[derive(Debug)]
 pub(super) struct PageBuilder {
     /// The tag and the end of each record.
-    places: Vec<([u8; 2], [u8; 2])>,
+    directory: Vec<([u8; 2], [u8; 2])>,
     /// The hash of the first record's key.
     first: KeyHash,
     /// The page that is being built: [`HEAD_BYTES_MAX`] bytes, then the records. The page's head takes the
@@ -279,30 +278,30 @@ pub(super) struct PageBuilder {
 
 impl Default for PageBuilder {
     fn default() -> Self {
-        Self { places: Vec::new(), first: 0, bytes: vec![0; HEAD_BYTES_MAX] }
+        Self { directory: Vec::new(), first: 0, bytes: vec![0; HEAD_BYTES_MAX] }
     }
 }
 
 impl PageBuilder {
     /// Returns the length of the page so far, in bytes.
     pub(super) fn len(&self) -> usize {
-        COUNT_BYTES + self.places.len() * PLACE_BYTES + self.bytes.len() - HEAD_BYTES_MAX
+        COUNT_BYTES + self.directory.len() * DIRECTORY_ENTRY_BYTES + self.bytes.len() - HEAD_BYTES_MAX
     }
 
-    /// Adds a record, which is given in parts.
+    /// Adds a record, given as slices to concatenate.
     pub(super) fn push(&mut self, hash: KeyHash, parts: &[&[u8]]) {
-        if self.places.is_empty() {
+        if self.directory.is_empty() {
             self.first = hash;
         }
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
         let end = (self.bytes.len() - HEAD_BYTES_MAX) as u16;
-        self.places.push((tag_of(hash).to_le_bytes(), end.to_le_bytes()));
+        self.directory.push((tag_of(hash).to_le_bytes(), end.to_le_bytes()));
     }
 
     /// Returns the page of all records added since the last page, with the hash of its first key. Returns
     /// `None` if there are none.
     pub(super) fn finish(&mut self) -> Option<(KeyHash, RecordPage)> {
-        let count = self.places.len();
+        let count = self.directory.len();
         if count == 0 {
             return None;
         }
@@ -310,13 +309,13 @@ impl PageBuilder {
         // modified. Without it, the first writes to a loaded map would replace nearly every page with a
         // slightly larger one, and each old page would leave a hole in memory.
         let bytes = page_bytes(count, self.bytes.len() - HEAD_BYTES_MAX, count.min(SPARE_BYTES));
-        let start = HEAD_BYTES_MAX - COUNT_BYTES - count * PLACE_BYTES;
+        let start = HEAD_BYTES_MAX - COUNT_BYTES - count * DIRECTORY_ENTRY_BYTES;
         self.bytes.resize(start + bytes, 0);
-        let (number, places) = self.bytes[start..HEAD_BYTES_MAX].split_at_mut(COUNT_BYTES);
+        let (number, directory) = self.bytes[start..HEAD_BYTES_MAX].split_at_mut(COUNT_BYTES);
         number.copy_from_slice(&(count as u16).to_le_bytes());
-        let (tags, ends) = places.as_chunks_mut().0.split_at_mut(count);
-        for ((place, tag), end) in self.places.drain(..).zip(tags).zip(ends) {
-            (*tag, *end) = place;
+        let (tags, ends) = directory.as_chunks_mut().0.split_at_mut(count);
+        for ((entry, tag), end) in self.directory.drain(..).zip(tags).zip(ends) {
+            (*tag, *end) = entry;
         }
         let page = RecordPage(Arc::from(&self.bytes[start..]));
         self.bytes.truncate(HEAD_BYTES_MAX);

@@ -1,32 +1,29 @@
-//! Brings the memory that some commands will read into the processor's cache, before they are applied one by
-//! one. The removal of expired entries does the same.
+//! Prefetches the memory that a batch of commands will read into the CPU cache. Active expiry does the same.
 //!
-//! In a map of gigabytes a look-up waits for memory several times, because each address is read from where
-//! the last one led. The steps of one look-up have to wait for each other, but not for those of other
-//! look-ups. So all commands take their first step, then all take their second one, and the processor waits
-//! for many of them at once (group prefetching: Chen, Ailamaki, Gibbons and Mowry, "Improving hash join
-//! performance through prefetching", 2004).
+//! In a map of several gigabytes, a lookup is a chain of dependent cache misses. Different lookups are
+//! independent, so all take their first step, then all take their second, and the CPU overlaps the misses
+//! (group prefetching: Chen, Ailamaki, Gibbons and Mowry, "Improving hash join performance through
+//! prefetching", 2004).
 //!
-//! No step makes a decision based on what it reads, above all not on keys. After a wrong guess the processor
-//! would drop the work that it has begun for the next commands. Nothing is changed, and no result depends on
-//! this.
+//! No step branches on what it reads, least of all on keys, because a misprediction would discard the loads
+//! already started for later commands. Prefetching changes nothing and affects no result.
 
-use super::{At, Slots};
+use super::{KeyLocation, Slots};
 
-/// The number of commands whose steps are taken together. This is more than the processor can wait for at
-/// once. But it is small enough that everything is still in the cache when the last command is applied.
-pub(super) const WARMED_AT_ONCE: usize = 32;
-/// Fewer commands than this are applied without these steps.
-pub(super) const WARMED_MIN: usize = 4;
+/// The number of commands prefetched as a group. It exceeds the cache misses that a CPU can overlap, but is
+/// small enough that everything is still cached when the last command is applied.
+pub(super) const PREFETCH_BATCH: usize = 32;
+/// Fewer commands than this are applied without prefetching.
+pub(super) const PREFETCH_MIN: usize = 4;
 
 impl Slots {
-    /// Takes each step of the look-ups at these places, at most [`WARMED_AT_ONCE`] of them.
-    pub(super) fn warm(&self, places: &[Option<At<'_>>]) {
-        if places.len() < WARMED_MIN {
+    /// Prefetches the lookups at up to [`PREFETCH_BATCH`] locations.
+    pub(super) fn prefetch(&self, locations: &[Option<KeyLocation<'_>>]) {
+        if locations.len() < PREFETCH_MIN {
             return;
         }
-        let places = places.iter().flatten();
-        let tables: Vec<_> = places.filter_map(|at| Some((at, self.table(at.slot)?))).collect();
+        let locations = locations.iter().flatten();
+        let tables: Vec<_> = locations.filter_map(|at| Some((at, self.table(at.slot)?))).collect();
         let roots = tables.iter().fold(0, |all, (_, table)| all ^ table.root_hashes());
         let leaves = tables.iter().filter_map(|(at, table)| Some((at.hash, table.near(at.hash)?)));
         let leaves: Vec<_> = leaves.collect();

@@ -1,25 +1,25 @@
-//! Ranges within a value. Both ends are included, and negative ones count from the end of the value.
+//! Inclusive byte ranges within a value. Negative indexes count from the end.
 
 use std::ops::Range;
 
-/// The first and the last position of a range, as a client gives them.
+/// An inclusive range as a client specifies it, for example in `GETRANGE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ends {
+pub struct IndexRange {
     /// The first position.
     pub start: i64,
     /// The last position.
     pub end: i64,
 }
 
-impl Ends {
-    /// Returns the positions in a value of length `len`, or `None` if there are none.
+impl IndexRange {
+    /// Resolves the range for a value of length `len`. Returns `None` if it is empty.
     pub fn within(self, len: usize) -> Option<Range<usize>> {
         let backwards = self.start < 0 && self.end < 0 && self.start > self.end;
         if backwards { None } else { self.clamped(len) }
     }
 
-    /// Does the same as [`Self::within`], with one exception. If both ends are before the start of the value
-    /// and in the wrong order, they mean its first position. Only `BITPOS` reads its ends in this way.
+    /// Like [`Self::within`], except that a reversed range with both ends before the start of the value
+    /// selects its first position. Only `BITPOS` behaves this way.
     pub fn clamped(self, len: usize) -> Option<Range<usize>> {
         let (start, end) = (from_front(self.start, len), from_front(self.end, len).min(len.checked_sub(1)?));
         (start <= end).then_some(start..end + 1)
@@ -27,9 +27,9 @@ impl Ends {
 }
 
 /// Returns the position counted from the start of the value. A position before the start becomes 0.
-fn from_front(place: i64, len: usize) -> usize {
-    let from_end = usize::try_from(place.unsigned_abs()).unwrap_or(usize::MAX);
-    if place < 0 { len.saturating_sub(from_end) } else { from_end }
+fn from_front(index: i64, len: usize) -> usize {
+    let from_end = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+    if index < 0 { len.saturating_sub(from_end) } else { from_end }
 }
 
 #[cfg(test)]
@@ -37,11 +37,11 @@ mod tests {
     use super::*;
 
     fn within(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
-        Ends { start, end }.within(len)
+        IndexRange { start, end }.within(len)
     }
 
     #[test]
-    fn both_ends_count_in() {
+    fn both_ends_are_inclusive() {
         assert_eq!(within(0, 3, 11), Some(0..4));
         assert_eq!(within(0, -1, 11), Some(0..11));
         assert_eq!(within(-4, -1, 11), Some(7..11));
@@ -53,15 +53,15 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_value_has_no_range() {
+    fn empty_value_has_no_range() {
         assert_eq!(within(0, -1, 0), None);
         assert_eq!(within(0, 0, 0), None);
     }
 
     #[test]
-    fn ends_before_the_front_and_backwards_are_a_range_for_one_command_only() {
+    fn reversed_range_before_start_is_empty_unless_clamped() {
         assert_eq!(within(-10, -20, 5), None);
         assert_eq!(within(-20, -10, 5), Some(0..1));
-        assert_eq!(Ends { start: -10, end: -20 }.clamped(5), Some(0..1));
+        assert_eq!(IndexRange { start: -10, end: -20 }.clamped(5), Some(0..1));
     }
 }

@@ -1,4 +1,4 @@
-//! A stored entry as bytes. A page of the map and a chunk of a snapshot use the same form.
+//! The record format: the encoding of one entry, shared by map pages and snapshot chunks.
 //!
 //! ```text
 //! flags           u8      bits 0-1 content, 2 there is a deadline, 3 modified after it was created,
@@ -16,9 +16,8 @@
 //! value           as many bytes; in a page only if they are at most INLINE_VALUE_BYTES_MAX
 //! ```
 //!
-//! Each entry has exactly one encoding: varints have the shortest form, and nothing is written that a flag
-//! can say. [`Record::read`] refuses everything else. So the records in a page were checked when they came
-//! in.
+//! The encoding is canonical: varints have their shortest form, and nothing is written that a flag can
+//! express. [`Record::read`] rejects anything else, so the records in a page are known to be valid.
 
 use bytes::Bytes;
 
@@ -60,19 +59,19 @@ pub(crate) struct Stamp {
     pub(crate) deadline: Option<u64>,
     pub(crate) created_ms: u64,
     pub(crate) modified_ms: u64,
-    /// Whether the entry is probably somebody's lock: it was written only because the key was absent, and it
-    /// has a deadline.
+    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has a
+    /// deadline.
     pub(crate) is_lock: bool,
 }
 
 impl Stamp {
     /// Returns whether the entry is expired at group time `now_ms`.
-    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now_ms)
     }
 }
 
-/// A decoded record. Its parts point into the bytes that it was read from.
+/// A decoded record that borrows from its encoded bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Record<'a> {
     pub(crate) key: KeyRef<'a>,
@@ -81,16 +80,16 @@ pub(crate) struct Record<'a> {
     pub(crate) value_len: usize,
     pub(crate) is_compressed: bool,
     pub(crate) is_collection: bool,
-    described: Described<'a>,
+    content_info: ContentInfo<'a>,
     /// Everything before the value.
     pub(crate) head: &'a [u8],
     /// The bytes after the head. They begin with the value, if the value is stored here at all.
     pub(crate) after: &'a [u8],
 }
 
-/// The content type and the tags of a value, as a record holds them.
+/// The content type and tags of a value, as stored in a record.
 #[derive(Debug, Clone, Copy)]
-struct Described<'a> {
+struct ContentInfo<'a> {
     content: u8,
     media: &'a [u8],
     tags: &'a [u8],
@@ -155,20 +154,20 @@ impl<'a> Record<'a> {
         let key = input.key(flags)?;
         let stamp = input.stamp(flags)?;
         let content = flags & CONTENT_BITS;
-        let plain = Described { content, media: &[], tags: &[] };
-        let described = if content == MEDIA { input.described()? } else { plain };
+        let base = ContentInfo { content, media: &[], tags: &[] };
+        let content_info = if content == MEDIA { input.content_info()? } else { base };
         let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
         if value_len > VALUE_BYTES_CEILING {
             return Err(DecodeError::Invalid("value length"));
         }
         let (head, after) = bytes.split_at(bytes.len() - input.0.len());
         let is_compressed = flags & IS_COMPRESSED != 0;
-        Ok(Self { key, stamp, value_len, is_compressed, is_collection, described, head, after })
+        Ok(Self { key, stamp, value_len, is_compressed, is_collection, content_info, head, after })
     }
 
-    /// Reads a record of a page, which was checked before.
-    pub(crate) fn checked(bytes: &'a [u8]) -> Self {
-        Self::read(bytes).expect("a record is checked before it comes into a page")
+    /// Decodes a record of a page, which has already been validated.
+    pub(crate) fn from_validated(bytes: &'a [u8]) -> Self {
+        Self::read(bytes).expect("records are validated before they are stored in a page")
     }
 
     /// Returns whether the value is stored outside the page.
@@ -176,27 +175,27 @@ impl<'a> Record<'a> {
         self.value_len > INLINE_VALUE_BYTES_MAX
     }
 
-    /// Returns the content type of a value that is no collection.
+    /// Returns the content type of a string value.
     pub(crate) fn content(&self) -> Content {
-        let plain = self.plain_content();
-        if self.is_compressed { Content::Compressed(Box::new(plain)) } else { plain }
+        let base = self.uncompressed_content();
+        if self.is_compressed { Content::Compressed(Box::new(base)) } else { base }
     }
 
-    /// Returns the content type of the plain value, with its tags.
-    pub(crate) fn plain_content(&self) -> Content {
-        let Described { content, media, tags } = self.described;
-        let plain = match content {
+    /// Returns the content type of the uncompressed value, with its tags.
+    pub(crate) fn uncompressed_content(&self) -> Content {
+        let ContentInfo { content, media, tags } = self.content_info;
+        let base = match content {
             0 => Content::Octets,
             1 => Content::Json,
             2 => Content::Text,
             _ => Content::Media(Bytes::copy_from_slice(media)),
         };
-        plain.tagged(Tags::from_bytes(tags))
+        base.tagged(Tags::from_bytes(tags))
     }
 
     /// Returns the tags of the value.
     pub(crate) fn tags(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
-        tags_in(self.described.tags)
+        tags_in(self.content_info.tags)
     }
 
     /// Returns the entry. `value` is its value or a part of it, and `len` is the length of the whole value.
@@ -208,54 +207,54 @@ impl<'a> Record<'a> {
 
 /// Returns the key of a record of a page, without reading the rest.
 pub(super) fn key_of(bytes: &[u8]) -> KeyRef<'_> {
-    Input(&bytes[1..]).key(bytes[0]).expect("a record is checked before it comes into a page")
+    Input(&bytes[1..]).key(bytes[0]).expect("records are validated before they are stored in a page")
 }
 
-/// A value on its way into the map.
+/// A value to be stored in the map.
 #[derive(Debug)]
 pub(crate) enum RecordValue<'a> {
     /// Bytes that belong to another buffer. They are copied, so that they do not keep a larger buffer alive.
-    Foreign(&'a [u8]),
+    Borrowed(&'a [u8]),
     /// Bytes in an allocation of exactly their size. The map shares it if the value is large.
-    Own(Bytes),
+    Owned(Bytes),
     /// A collection, which is shared if it is large.
-    Parts(Collection),
+    Collection(Collection),
 }
 
 /// A value that is stored outside its page.
 #[derive(Debug, Clone)]
 pub(crate) enum LargeValue {
     Bytes(Bytes),
-    Parts(Collection),
+    Collection(Collection),
 }
 
 impl RecordValue<'_> {
     /// No bytes: the content is the value.
-    pub(crate) const NONE: Self = Self::Foreign(&[]);
+    pub(crate) const NONE: Self = Self::Borrowed(&[]);
 
-    /// Returns the collection that `content` is, or else this value.
+    /// Returns the collection in `content` if there is one, or else this value.
     pub(super) fn of_content(self, content: &Content) -> Self {
-        if let Content::Collection(collection) = content { Self::Parts(collection.clone()) } else { self }
+        if let Content::Collection(collection) = content { Self::Collection(collection.clone()) } else { self }
     }
 
-    /// Returns the bytes of a value that is no collection.
+    /// Returns the bytes of a string value.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::Foreign(bytes) => bytes,
-            Self::Own(bytes) => bytes,
-            Self::Parts(_) => &[],
+            Self::Borrowed(bytes) => bytes,
+            Self::Owned(bytes) => bytes,
+            Self::Collection(_) => &[],
         }
     }
 
     /// Returns the length of the value as a record holds it.
     pub(super) fn len(&self) -> usize {
-        if let Self::Parts(collection) = self { collection.put_len() } else { self.as_bytes().len() }
+        if let Self::Collection(collection) = self { collection.encoded_len() } else { self.as_bytes().len() }
     }
 
     /// Appends the value as a record holds it.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Parts(collection) => collection.put(out),
+            Self::Collection(collection) => collection.encode(out),
             bytes => out.extend_from_slice(bytes.as_bytes()),
         }
     }
@@ -264,9 +263,9 @@ impl RecordValue<'_> {
     pub(super) fn into_large(self) -> Option<LargeValue> {
         match self {
             _ if self.len() <= INLINE_VALUE_BYTES_MAX => None,
-            Self::Foreign(bytes) => Some(LargeValue::Bytes(Bytes::copy_from_slice(bytes))),
-            Self::Own(bytes) => Some(LargeValue::Bytes(bytes)),
-            Self::Parts(collection) => Some(LargeValue::Parts(collection)),
+            Self::Borrowed(bytes) => Some(LargeValue::Bytes(Bytes::copy_from_slice(bytes))),
+            Self::Owned(bytes) => Some(LargeValue::Bytes(bytes)),
+            Self::Collection(collection) => Some(LargeValue::Collection(collection)),
         }
     }
 }
@@ -276,14 +275,14 @@ impl LargeValue {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),
-            Self::Parts(collection) => collection.put_len(),
+            Self::Collection(collection) => collection.encoded_len(),
         }
     }
 }
 
-/// Returns the varint at the start of eight bytes, and its length. Returns `None` if it does not end within
-/// them, or does not have the shortest form. Its groups of seven bits are moved together in pairs. So the
-/// work does not depend on its length, which no processor could predict.
+/// Decodes the varint at the start of eight bytes, and returns it with its length. Returns `None` if it is
+/// longer or not in shortest form. The 7-bit groups are compacted pairwise without branching on the length,
+/// which the CPU could not predict.
 fn varint_in(word: u64) -> Option<(u64, usize)> {
     let ends = !word & 0x8080_8080_8080_8080;
     let bits_behind = 63_u32.checked_sub(ends.trailing_zeros())?;
@@ -303,7 +302,7 @@ struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
-        let short = DecodeError::Short { need: len, have: self.0.len() };
+        let short = DecodeError::UnexpectedEnd { need: len, have: self.0.len() };
         let (taken, rest) = self.0.split_at_checked(len).ok_or(short)?;
         self.0 = rest;
         Ok(taken)
@@ -350,20 +349,20 @@ impl<'a> Input<'a> {
             }
         }
         Err(if self.0.len() < 10 {
-            DecodeError::Short { need: 1, have: 0 }
+            DecodeError::UnexpectedEnd { need: 1, have: 0 }
         } else {
             DecodeError::Invalid("varint")
         })
     }
 
     fn key(&mut self, flags: u8) -> Result<KeyRef<'a>, DecodeError> {
-        let (mut namespace, said) = (0, flags & HAS_NAMESPACE != 0);
-        if said {
+        let (mut namespace, has_namespace) = (0, flags & HAS_NAMESPACE != 0);
+        if has_namespace {
             let bytes = self.take(size_of::<NamespaceId>())?;
             namespace = NamespaceId::from_le_bytes([bytes[0], bytes[1]]);
         }
         let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
-        if said != (namespace != 0) || len == 0 || len > KEY_BYTES_MAX {
+        if has_namespace != (namespace != 0) || len == 0 || len > KEY_BYTES_MAX {
             return Err(DecodeError::Invalid("key"));
         }
         Ok(KeyRef { namespace, user_key: self.take(len)? })
@@ -390,10 +389,10 @@ impl<'a> Input<'a> {
         Ok(Stamp { version, deadline, created_ms, modified_ms, is_lock })
     }
 
-    /// Reads what stands in a record whose flags say that there is a media type.
-    fn described(&mut self) -> Result<Described<'a>, DecodeError> {
+    /// Reads the media type and tags of a record whose flags indicate a media type.
+    fn content_info(&mut self) -> Result<ContentInfo<'a>, DecodeError> {
         if self.0.first() != Some(&0) {
-            return Ok(Described { content: MEDIA, media: self.media()?, tags: &[] });
+            return Ok(ContentInfo { content: MEDIA, media: self.media()?, tags: &[] });
         }
         let [_, content] = [self.byte()?, self.byte()?];
         let media = match content {
@@ -404,7 +403,7 @@ impl<'a> Input<'a> {
         let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
         let tags = self.take(len)?;
         if are_tags(tags) {
-            Ok(Described { content, media, tags })
+            Ok(ContentInfo { content, media, tags })
         } else {
             Err(DecodeError::Invalid("tags"))
         }

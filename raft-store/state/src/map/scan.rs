@@ -1,38 +1,37 @@
-//! Walks over a map's keys, page by page. The order is by slot, then by the fixed hash of the key, and no
-//! change to the map alters it.
+//! Cursor-based scans over a map's keys. The order is by slot and then by the fixed key hash, so it is stable
+//! under modification.
 //!
-//! A walk keeps no state between two pages. It continues from a position, on any replica. A key that exists
-//! from the first page to the last is returned exactly once, whatever is written, deleted or expires
-//! meanwhile. A key that is added or removed meanwhile is returned at most once. A key that never existed is
-//! not returned.
+//! A scan keeps no state between pages and can resume from a position on any replica. A key that exists from
+//! the first page to the last is returned exactly once, whatever is written, deleted or expires meanwhile. A
+//! key that is added or removed meanwhile is returned at most once. A key that never existed is not returned.
 //!
-//! This rests on two rules. A key's position never changes. And keys that share a position are returned in
-//! one page, however small the page was meant to be.
+//! This relies on two rules: a key's position never changes, and keys that share a position are returned in
+//! the same page, even if that exceeds the requested size.
 
 use std::collections::BTreeMap;
 
 use super::leaf::FoundRecord;
-use super::{Count, Entry, KeyHash, SlotKeys, TtlMap, hash_of};
-use quorate_base::key::{ANSWERS, Key, NamespaceId};
+use super::{Usage, Entry, KeyHash, SlotTable, TtlMap, hash_of};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISITED_MAX};
 use quorate_base::slot::{SLOTS, Slot};
 
 /// A range of slots: the first and the last one.
 pub type SlotSpan = (Slot, Slot);
 
-/// The position of a walk: before the keys of `slot` with this hash, and after all keys with smaller hashes.
+/// A scan position: before the keys of `slot` with this hash, and after all keys with smaller hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
     pub(super) slot: Slot,
     pub(super) hash: KeyHash,
 }
 
-/// The request for one page of a walk.
+/// The request for one page of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Walk {
+pub struct ScanRequest {
     /// The namespace whose keys are returned.
     pub namespace: NamespaceId,
-    /// The slots to walk over, in order and without overlap. The group has to own them all.
+    /// The slots to scan, in order and without overlap. The group must own them all.
     pub slots: Vec<SlotSpan>,
     /// The position to continue from. Everything before it is left out.
     pub from: Position,
@@ -47,15 +46,15 @@ pub struct Walk {
     pub values: bool,
 }
 
-/// One page of a walk.
+/// One page of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Page {
+pub struct KeyPage {
     /// The keys that are present and not expired, in order of position. An entry is missing if it was not
     /// requested. It is also missing if it would make the page too large and its key shares a position with
     /// an earlier one.
     pub found: Vec<(Key, Option<Entry>)>,
-    /// The position to continue from, or `None` at the end of the slots. A page may be empty although the
-    /// walk has not ended.
+    /// The position to resume from, or `None` at the end of the slots. A page may be empty before the scan
+    /// has ended.
     pub next: Option<Position>,
     /// The earliest deadline of the returned keys.
     pub deadline: Option<u64>,
@@ -103,52 +102,52 @@ impl Position {
 }
 
 impl TtlMap {
-    /// Returns the next page of a walk, as of group time. Returns `None` if the group does not own all of its
+    /// Returns the next page of a scan, as of group time. Returns `None` if the group does not own all of its
     /// slots.
-    pub fn scan(&self, walk: &Walk) -> Option<Page> {
-        if !self.owns(&walk.slots) {
+    pub fn scan(&self, request: &ScanRequest) -> Option<KeyPage> {
+        if !self.owns(&request.slots) {
             return None;
         }
-        let mut sheet = Sheet::default();
-        let places = self.entries_of(&walk.slots, walk.from);
-        for (position, found) in places {
-            if sheet.is_full_before(position, walk, &found) {
-                sheet.page.next = Some(position);
+        let mut builder = ScanPageBuilder::default();
+        let entries = self.entries_of(&request.slots, request.from);
+        for (position, found) in entries {
+            if builder.is_full_before(position, request, &found) {
+                builder.page.next = Some(position);
                 break;
             }
-            sheet.visit(position);
-            if walk.shows(&found) && self.is_alive(&found) {
-                sheet.show(walk, found);
+            builder.visit(position);
+            if request.matches(&found) && self.is_alive(&found) {
+                builder.push(request, found);
             }
         }
-        Some(sheet.page)
+        Some(builder.page)
     }
 
     /// Counts the entries of each namespace in these slots. Returns `None` if the group does not own all of
     /// them. This reads one count for each slot, not the keys.
-    pub fn count(&self, slots: &[SlotSpan]) -> Option<BTreeMap<NamespaceId, Count>> {
+    pub fn count(&self, slots: &[SlotSpan]) -> Option<BTreeMap<NamespaceId, Usage>> {
         if !self.owns(slots) {
             return None;
         }
         let (mut counts, slots) = (BTreeMap::new(), slots.iter().flat_map(|&(first, last)| first..=last));
         for table in slots.filter_map(|slot| self.state.slots.table(slot)) {
-            for (namespace, count) in table.tally().iter() {
-                let all: &mut Count = counts.entry(namespace).or_default();
+            for (namespace, count) in table.usage().iter() {
+                let all: &mut Usage = counts.entry(namespace).or_default();
                 *all = *all + count;
             }
         }
         Some(counts)
     }
 
-    /// Returns the entries of clients from a position on, up to the end of the slot `last`, in order and each with its position. Slots
-    /// that the group does not own are left out.
+    /// Iterates over the live client entries from a position through slot `last`, in order, with their
+    /// positions. Slots that the group does not own are skipped.
     pub(crate) fn client_entries(
         &self,
         from: Position,
         last: Slot,
     ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
         let is_clients =
-            |found: &FoundRecord<'_>| found.record.key.namespace < ANSWERS && self.is_alive(found);
+            |found: &FoundRecord<'_>| found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found);
         let slots = (from.slot..=last).filter(|slot| self.owned().1.contains(*slot));
         let tables = slots.filter_map(|slot| Some((slot, self.state.slots.table(slot)?)));
         tables
@@ -176,15 +175,15 @@ impl TtlMap {
 /// Returns the entries of a slot from a position on, each with its own one.
 fn entries_from(
     slot: Slot,
-    table: &SlotKeys,
+    table: &SlotTable,
     from: Position,
 ) -> impl Iterator<Item = (Position, FoundRecord<'_>)> {
     let hash = if slot == from.slot { from.hash } else { 0 };
     table.iter_from(hash).map(move |found| (Position { slot, hash: hash_of(found.record.key) }, found))
 }
 
-impl Walk {
-    fn shows(&self, found: &FoundRecord<'_>) -> bool {
+impl ScanRequest {
+    fn matches(&self, found: &FoundRecord<'_>) -> bool {
         let key = found.record.key;
         key.namespace == self.namespace && key.user_key.starts_with(&self.prefix)
     }
@@ -192,28 +191,28 @@ impl Walk {
 
 /// A page that is being filled.
 #[derive(Debug, Default)]
-struct Sheet {
-    page: Page,
+struct ScanPageBuilder {
+    page: KeyPage,
     /// The position of the last entry that was visited.
     last: Option<Position>,
     visited: usize,
     bytes: usize,
 }
 
-impl Sheet {
+impl ScanPageBuilder {
     /// Returns whether the page ends before this entry. It does if it is full, and the last visited entry has
     /// another position.
-    fn is_full_before(&self, position: Position, walk: &Walk, next: &FoundRecord<'_>) -> bool {
-        let full = self.page.found.len() >= walk.limit.clamp(1, SCAN_KEYS_MAX)
+    fn is_full_before(&self, position: Position, request: &ScanRequest, next: &FoundRecord<'_>) -> bool {
+        let full = self.page.found.len() >= request.limit.clamp(1, SCAN_KEYS_MAX)
             || self.visited >= SCAN_VISITED_MAX
-            || !self.has_room(walk, next);
+            || !self.has_capacity(request, next);
         full && self.last.is_some_and(|last| last != position)
     }
 
-    fn has_room(&self, walk: &Walk, found: &FoundRecord<'_>) -> bool {
-        let value = if walk.values { found.plain_len() as usize } else { 0 };
+    fn has_capacity(&self, request: &ScanRequest, found: &FoundRecord<'_>) -> bool {
+        let value = if request.values { found.uncompressed_len() as usize } else { 0 };
         let bytes = found.record.key.user_key.len() + value;
-        self.bytes == 0 || self.bytes + bytes <= walk.bytes.min(SCAN_BYTES_MAX)
+        self.bytes == 0 || self.bytes + bytes <= request.bytes.min(SCAN_BYTES_MAX)
     }
 
     fn visit(&mut self, position: Position) {
@@ -221,10 +220,10 @@ impl Sheet {
         self.visited += 1;
     }
 
-    fn show(&mut self, walk: &Walk, found: FoundRecord<'_>) {
-        let entry = (walk.values && self.has_room(walk, &found)).then(|| found.to_entry());
+    fn push(&mut self, request: &ScanRequest, found: FoundRecord<'_>) {
+        let entry = (request.values && self.has_capacity(request, &found)).then(|| found.to_entry());
         let key = found.record.key;
-        self.bytes += key.user_key.len() + entry.as_ref().map_or(0, Entry::plain_bytes);
+        self.bytes += key.user_key.len() + entry.as_ref().map_or(0, Entry::uncompressed_bytes);
         self.page.deadline = self.page.deadline.into_iter().chain(found.record.stamp.deadline).min();
         self.page.found.push((key.to_key(), entry));
     }

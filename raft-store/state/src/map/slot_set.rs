@@ -37,13 +37,13 @@ impl SlotSet {
         Arc::make_mut(&mut self.0)[usize::from(slot) / 64] |= 1 << (slot % 64);
     }
 
-    /// Returns the set together with another one.
-    pub fn with(&self, others: &Self) -> Self {
+    /// Returns the union with another set.
+    pub fn union(&self, others: &Self) -> Self {
         Self(Arc::new(std::array::from_fn(|word| self.0[word] | others.0[word])))
     }
 
-    /// Returns the slots that are in another set too.
-    pub fn within(&self, others: &Self) -> Self {
+    /// Returns the intersection with another set.
+    pub fn intersection(&self, others: &Self) -> Self {
         Self(Arc::new(std::array::from_fn(|word| self.0[word] & others.0[word])))
     }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_its_slots_and_survives_its_encoding() {
+    fn slot_set_round_trips() {
         let slots = [0, 63, 64, 8191, SLOTS - 1];
         let set: SlotSet = slots.into_iter().collect();
         let mut out = Vec::new();
@@ -119,8 +119,8 @@ mod tests {
         assert_eq!(read.iter().collect::<Vec<_>>(), slots);
         assert_eq!(read, set);
         assert_eq!(SlotSet::all().len(), usize::from(SLOTS));
-        assert_eq!(SlotSet::all().without(&set).with(&set), SlotSet::all());
-        assert!(set.without(&SlotSet::all()).is_empty() && SlotSet::all().within(&set) == set);
+        assert_eq!(SlotSet::all().without(&set).union(&set), SlotSet::all());
+        assert!(set.without(&SlotSet::all()).is_empty() && SlotSet::all().intersection(&set) == set);
         assert!(SlotSet::none().is_empty());
     }
 }

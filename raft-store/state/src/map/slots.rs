@@ -1,18 +1,18 @@
-//! All slot tables of a map, with their sums.
+//! All slot tables of a map, with their usage totals.
 //!
-//! The tables are in pages of 64 slots. A page is created with its first entry, so an idle group takes almost
-//! no memory. A look-up still finds its table in two steps. Pages and tables are shared with frozen copies:
-//! cloning copies at most 256 addresses, and the first write to a page after that copies 64. When a key is
-//! removed, its slot remembers the version (`removed.rs`), even if the slot has no entries left.
+//! Tables are grouped in pages of 64 slots. A page is allocated with its first entry, so an idle group uses
+//! almost no memory, and a lookup still finds its table in two steps. Pages and tables are shared with frozen
+//! copies: a clone copies at most 256 pointers, and the first write to a page afterwards copies 64. A slot
+//! keeps its tombstone version even if it has no entries left.
 
 use std::sync::Arc;
 
 use super::cost::SLOT_OVERHEAD_BYTES;
 use super::hash::{KeyHash, KeyRef};
-use super::leaf::{Draft, FoundRecord, Gone};
-use super::tombstone_versions::Removed;
-use super::table::SlotKeys;
-use super::usage::Tally;
+use super::leaf::{NewEntry, FoundRecord, EntrySummary};
+use super::tombstone_versions::TombstoneVersions;
+use super::table::SlotTable;
+use super::usage::UsageByNamespace;
 use quorate_base::slot::{SLOTS, Slot};
 
 pub(super) const PAGE_SLOTS: usize = 64;
@@ -22,8 +22,8 @@ const _: () = assert!(PAGES * PAGE_SLOTS == SLOTS as usize);
 /// The tables of [`PAGE_SLOTS`] consecutive slots.
 #[derive(Debug, Clone)]
 struct SlotPage {
-    tables: [Option<Arc<SlotKeys>>; PAGE_SLOTS],
-    removed: Removed,
+    tables: [Option<Arc<SlotTable>>; PAGE_SLOTS],
+    tombstones: TombstoneVersions,
 }
 
 /// All entries of a map.
@@ -31,13 +31,13 @@ struct SlotPage {
 pub(crate) struct Slots {
     /// Empty until the first entry comes, then [`PAGES`] long.
     pages: Vec<Option<Arc<SlotPage>>>,
-    sums: Sums,
+    totals: Totals,
 }
 
-/// The sums of all entries.
+/// The totals over all entries.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sums {
-    tally: Tally,
+pub(super) struct Totals {
+    usage: UsageByNamespace,
     /// The number of slots that have entries.
     used: u64,
 }
@@ -45,46 +45,45 @@ pub(super) struct Sums {
 impl Slots {
     /// Returns the number of entries.
     pub(crate) fn items(&self) -> u64 {
-        self.tally().all().keys
+        self.usage().all().keys
     }
 
-    /// Returns the sums of each namespace.
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.sums.tally
+    /// Returns the usage by namespace.
+    pub(crate) fn usage(&self) -> &UsageByNamespace {
+        &self.totals.usage
     }
 
-    pub(super) fn sums(&self) -> &Sums {
-        &self.sums
+    pub(super) fn totals(&self) -> &Totals {
+        &self.totals
     }
 
     /// Returns the bytes of all entries and of the slots that have any, by the map's accounting.
     pub(crate) fn bytes(&self) -> u64 {
-        self.tally().all().bytes + self.sums.used * SLOT_OVERHEAD_BYTES
+        self.usage().all().bytes + self.totals.used * SLOT_OVERHEAD_BYTES
     }
 
     /// Returns the entries of `slot`, or `None` if it has none.
-    pub(crate) fn table(&self, slot: Slot) -> Option<&SlotKeys> {
-        let (page, place) = address(slot);
-        self.pages.get(page)?.as_ref()?.tables[place].as_deref()
+    pub(crate) fn table(&self, slot: Slot) -> Option<&SlotTable> {
+        let (page, index) = address(slot);
+        self.pages.get(page)?.as_ref()?.tables[index].as_deref()
     }
 
-    /// Returns the largest version among the keys that were removed from `slot`, or 0 if none was removed.
-    pub(crate) fn removed(&self, slot: Slot) -> u64 {
-        let (page, place) = address(slot);
-        self.pages.get(page).and_then(Option::as_ref).map_or(0, |page| page.removed.of(place))
+    /// Returns the tombstone version of `slot`: the highest version of a key removed from it, or 0.
+    pub(crate) fn tombstone_version(&self, slot: Slot) -> u64 {
+        let (page, index) = address(slot);
+        self.pages.get(page).and_then(Option::as_ref).map_or(0, |page| page.tombstones.get(index))
     }
 
     /// Records that keys were removed from `slot`, none of them newer than `version`.
-    pub(crate) fn note_removed(&mut self, slot: Slot, version: u64) {
-        self.page_of(slot).removed.raise(address(slot).1, version);
+    pub(crate) fn record_tombstone(&mut self, slot: Slot, version: u64) {
+        self.page_of(slot).tombstones.raise(address(slot).1, version);
     }
 
-    /// Returns the slots from which keys were removed, in order, each with the version that [`Self::removed`]
-    /// returns.
-    pub(crate) fn all_removed(&self) -> impl Iterator<Item = (Slot, u64)> {
+    /// Iterates over the slots that have a tombstone version, in order.
+    pub(crate) fn tombstone_versions(&self) -> impl Iterator<Item = (Slot, u64)> {
         let pages = self.pages.iter().zip(0..).filter_map(|(page, number)| Some((page.as_deref()?, number)));
         pages.flat_map(|(page, number)| {
-            page.removed.iter().map(move |(place, version)| ((number * PAGE_SLOTS + place) as Slot, version))
+            page.tombstones.iter().map(move |(index, version)| ((number * PAGE_SLOTS + index) as Slot, version))
         })
     }
 
@@ -92,73 +91,72 @@ impl Slots {
         self.table(slot)?.get(hash, key)
     }
 
-    /// Returns the table of a slot, for changes that leave its sums as they are.
-    pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotKeys> {
-        self.place_of(slot).as_mut().map(Arc::make_mut)
+    /// Returns the table of a slot, for changes that do not affect its usage.
+    pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
+        self.table_cell(slot).as_mut().map(Arc::make_mut)
     }
 
     /// Stores an entry, which takes `bytes`. Returns information about the entry that it replaced, if any.
-    pub(crate) fn put(&mut self, slot: Slot, draft: Draft<'_>, bytes: u64) -> Option<Gone> {
+    pub(crate) fn put(&mut self, slot: Slot, entry: NewEntry<'_>, bytes: u64) -> Option<EntrySummary> {
         if self.table(slot).is_none() {
-            self.put_table(slot, SlotKeys::default());
+            self.put_table(slot, SlotTable::default());
         }
-        let (namespace, size) = (draft.key.namespace, draft.size(bytes));
-        self.sums.tally.add(namespace, size);
-        let gone = self.place_of(slot).as_mut().and_then(|table| Arc::make_mut(table).put(draft, bytes));
-        gone.into_iter().for_each(|gone| self.sums.tally.remove(namespace, gone));
-        gone
+        let (namespace, size) = (entry.key.namespace, entry.summary(bytes));
+        self.totals.usage.add(namespace, size);
+        let old = self.table_cell(slot).as_mut().and_then(|table| Arc::make_mut(table).put(entry, bytes));
+        old.into_iter().for_each(|old| self.totals.usage.remove(namespace, old));
+        old
     }
 
-    pub(crate) fn remove(&mut self, slot: Slot, hash: KeyHash, key: KeyRef<'_>) -> Option<Gone> {
+    pub(crate) fn remove(&mut self, slot: Slot, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let version = self.get(slot, hash, key)?.record.stamp.version;
-        self.note_removed(slot, version);
-        let table = Arc::make_mut(self.place_of(slot).as_mut()?);
-        let gone = table.remove(hash, key);
+        self.record_tombstone(slot, version);
+        let table = Arc::make_mut(self.table_cell(slot).as_mut()?);
+        let old = table.remove(hash, key);
         let is_empty = table.items() == 0;
-        gone.into_iter().for_each(|gone| self.sums.tally.remove(key.namespace, gone));
+        old.into_iter().for_each(|old| self.totals.usage.remove(key.namespace, old));
         if is_empty {
             drop(self.take(slot));
         }
-        gone
+        old
     }
 
     /// Stores a whole table for a slot that has no entries.
-    pub(crate) fn put_table(&mut self, slot: Slot, table: SlotKeys) {
-        self.sums.tally.add_all(table.tally());
-        self.sums.used += 1;
-        *self.place_of(slot) = Some(Arc::new(table));
+    pub(crate) fn put_table(&mut self, slot: Slot, table: SlotTable) {
+        self.totals.usage.add_all(table.usage());
+        self.totals.used += 1;
+        *self.table_cell(slot) = Some(Arc::new(table));
     }
 
     /// Removes and returns all entries of `slot`.
-    pub(crate) fn take(&mut self, slot: Slot) -> Option<Arc<SlotKeys>> {
+    pub(crate) fn take(&mut self, slot: Slot) -> Option<Arc<SlotTable>> {
         self.table(slot)?;
-        let table = self.place_of(slot).take()?;
-        self.sums.tally.subtract_all(table.tally());
-        self.sums.used -= 1;
+        let table = self.table_cell(slot).take()?;
+        self.totals.usage.subtract_all(table.usage());
+        self.totals.used -= 1;
         Some(table)
     }
 
-    /// Takes over all entries of `other`. No slot may have entries in both.
+    /// Moves in all entries of `other`. No slot may have entries in both.
     pub(crate) fn extend(&mut self, other: Self) {
-        self.sums.tally.add_all(&other.sums.tally);
-        self.sums.used += other.sums.used;
+        self.totals.usage.add_all(&other.totals.usage);
+        self.totals.used += other.totals.used;
         for (page, theirs) in other.pages.into_iter().enumerate() {
             let tables = theirs.into_iter().flat_map(|page| Arc::unwrap_or_clone(page).tables).enumerate();
-            for (place, table) in tables.filter(|(_, table)| table.is_some()) {
-                *self.place_of((page * PAGE_SLOTS + place) as Slot) = table;
+            for (index, table) in tables.filter(|(_, table)| table.is_some()) {
+                *self.table_cell((page * PAGE_SLOTS + index) as Slot) = table;
             }
         }
     }
 
-    /// Splits everything into `parts` parts; [`Self::part_of`] returns the part of a slot. Each part can be
-    /// changed by itself. Its sums start as those of the whole, and [`Self::join`] computes the new sums of
-    /// the whole from them.
+    /// Splits the slots into `parts` partitions that can be modified independently; see [`Self::partition_of`].
+    /// Each starts with the overall totals, and [`Self::join`] sums up their differences.
     pub(super) fn split(&mut self, parts: usize) -> Vec<Self> {
-        let Self { pages, sums } = std::mem::take(self);
+        let Self { pages, totals } = std::mem::take(self);
         if parts == 1 {
-            return vec![Self { pages, sums }];
+            return vec![Self { pages, totals }];
         }
-        let none = || Self { pages: pages.iter().map(|_| None).collect(), sums: sums.clone() };
+        let none = || Self { pages: pages.iter().map(|_| None).collect(), totals: totals.clone() };
         let mut split: Vec<Self> = (0..parts).map(|_| none()).collect();
         for (number, page) in pages.into_iter().enumerate() {
             split[number % parts].pages[number] = page;
@@ -166,32 +164,33 @@ impl Slots {
         split
     }
 
-    /// Returns which of `parts` parts holds the entries of `slot`.
-    pub(super) fn part_of(slot: Slot, parts: usize) -> usize {
+    /// Returns the partition of `slot`, out of `parts`.
+    pub(super) fn partition_of(slot: Slot, parts: usize) -> usize {
         address(slot).0 % parts
     }
 
-    /// Joins the parts that [`Self::split`] made. `before` are the sums of the whole at that time.
-    pub(super) fn join(parts: Vec<Self>, before: &Sums) -> Self {
-        let mut whole = Self { pages: Vec::new(), sums: before.clone() };
+    /// Joins the partitions that [`Self::split`] made. `before` are the overall totals at the time of the
+    /// split.
+    pub(super) fn join(parts: Vec<Self>, before: &Totals) -> Self {
+        let mut joined = Self { pages: Vec::new(), totals: before.clone() };
         for part in parts {
-            whole.sums.tally.add_all(&part.sums.tally);
-            whole.sums.tally.subtract_all(&before.tally);
-            whole.sums.used = whole.sums.used + part.sums.used - before.used;
-            if whole.pages.is_empty() {
-                whole.pages = part.pages;
+            joined.totals.usage.add_all(&part.totals.usage);
+            joined.totals.usage.subtract_all(&before.usage);
+            joined.totals.used = joined.totals.used + part.totals.used - before.used;
+            if joined.pages.is_empty() {
+                joined.pages = part.pages;
                 continue;
             }
-            let pages = whole.pages.iter_mut().zip(part.pages);
+            let pages = joined.pages.iter_mut().zip(part.pages);
             pages.filter(|(_, theirs)| theirs.is_some()).for_each(|(page, theirs)| *page = theirs);
         }
-        whole
+        joined
     }
 
     /// Returns all tables with entries, in order of their slots.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = (Slot, &SlotKeys)> {
-        let places = self.pages.iter().zip(0..).filter_map(|(page, number)| Some((page.as_deref()?, number)));
-        places.flat_map(|(page, number)| {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (Slot, &SlotTable)> {
+        let pages = self.pages.iter().zip(0..).filter_map(|(page, number)| Some((page.as_deref()?, number)));
+        pages.flat_map(|(page, number)| {
             let first = number * PAGE_SLOTS as Slot;
             page.tables.iter().zip(first..).filter_map(|(table, slot)| Some((slot, table.as_deref()?)))
         })
@@ -199,11 +198,11 @@ impl Slots {
 
     /// Returns the same tables one by one, and keeps none of them. So tables that the map has copied since
     /// the freeze are freed on the way.
-    pub(crate) fn into_tables(self) -> impl Iterator<Item = Arc<SlotKeys>> + Send + use<> {
+    pub(crate) fn into_tables(self) -> impl Iterator<Item = Arc<SlotTable>> + Send + use<> {
         self.pages.into_iter().flatten().flat_map(|page| Arc::unwrap_or_clone(page).tables).flatten()
     }
 
-    fn place_of(&mut self, slot: Slot) -> &mut Option<Arc<SlotKeys>> {
+    fn table_cell(&mut self, slot: Slot) -> &mut Option<Arc<SlotTable>> {
         &mut self.page_of(slot).tables[address(slot).1]
     }
 
@@ -212,7 +211,7 @@ impl Slots {
             self.pages.resize_with(PAGES, || None);
         }
         let empty =
-            || Arc::new(SlotPage { tables: [const { None }; PAGE_SLOTS], removed: Removed::default() });
+            || Arc::new(SlotPage { tables: [const { None }; PAGE_SLOTS], tombstones: TombstoneVersions::default() });
         Arc::make_mut(self.pages[address(slot).0].get_or_insert_with(empty))
     }
 }

@@ -1,9 +1,10 @@
-//! The map against the model, and the rules the model cannot show with its few keys.
+//! Differential tests of the map against the reference model, and tests of rules that need more keys than the
+//! model uses.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::expire::removed_by_one_entry;
+use super::expire::expiry_budget;
 use super::model::Model;
 use super::*;
 use crate::command::arbitrary::{cases, commands, keys, packed};
@@ -15,7 +16,7 @@ use crate::snapshot::{ChunkWriter, read_all};
 enum Step {
     /// Apply an entry whose time differs from the last one's by this much.
     Apply(i64, Vec<Command>),
-    /// Go on with a map restored from a snapshot.
+    /// Continue with a map restored from a snapshot.
     Restore,
 }
 
@@ -39,7 +40,7 @@ fn check_against(model: &Model, map: &TtlMap) -> Result<(), TestCaseError> {
     prop_assert_eq!(map.next_deadline(), model.next_deadline());
     for key in keys() {
         let removed = model.removed.get(&key.slot()).copied();
-        prop_assert_eq!(map.state.slots.removed(key.slot()), removed.unwrap_or(0));
+        prop_assert_eq!(map.state.slots.tombstone_version(key.slot()), removed.unwrap_or(0));
         prop_assert_eq!(map.get(&key), model.get(&key));
     }
     Ok(())
@@ -48,10 +49,10 @@ fn check_against(model: &Model, map: &TtlMap) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(cases(192))]
 
-    /// One map lives through the whole log, one is restored from snapshots on the way: both agree with the
-    /// model in every reply and every read, and with each other to the byte.
+    /// One map applies the entire log, and another is periodically restored from snapshots. Both must match
+    /// the model in every reply and read, and each other byte for byte.
     #[test]
-    fn does_what_the_model_does(steps in steps()) {
+    fn map_matches_reference_model(steps in steps()) {
         let mut model = Model::owning_all();
         let (mut steady, mut restoring) = (TtlMap::owning_all(), TtlMap::owning_all());
         let mut time_ms = 1_000u64;
@@ -73,10 +74,10 @@ proptest! {
         prop_assert!(ChunkWriter::new(steady.freeze()).eq(ChunkWriter::new(restoring.freeze())));
     }
 
-    /// A frozen copy is not touched by what is applied later, and a snapshot of it with the log behind it is
-    /// the whole log, wherever it was taken.
+    /// A frozen copy is unaffected by later entries, and a snapshot at any point plus the log tail equals the
+    /// full log.
     #[test]
-    fn a_snapshot_and_the_tail_are_the_whole_log(before in entries(), after in entries()) {
+    fn snapshot_plus_log_tail_equals_full_log(before in entries(), after in entries()) {
         let mut map = TtlMap::owning_all();
         before.iter().for_each(|entry| drop(map.apply(entry).unwrap()));
         let (frozen, digest) = (map.freeze(), map.digest());
@@ -96,7 +97,7 @@ proptest! {
     }
 }
 
-fn entries() -> impl Strategy<Value = Vec<PackedEntry>> {
+fn entries() -> impl Strategy<Value = Vec<CommandBatch>> {
     prop::collection::vec((0..2_000u64, commands()), 0..40)
         .prop_map(|entries| entries.iter().map(|(time_ms, commands)| packed(*time_ms, 0, commands)).collect())
 }
@@ -117,7 +118,7 @@ fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<Reply> {
 }
 
 #[test]
-fn expired_keys_go_a_bounded_number_at_a_time() {
+fn expiry_removes_limited_number_per_entry() {
     let mut map = TtlMap::owning_all();
     let many: Vec<Command> = (0..300).map(|n| set(numbered(n), 10 + n as u64 % 2)).collect();
     apply(&mut map, 100, &many);
@@ -128,10 +129,10 @@ fn expired_keys_go_a_bounded_number_at_a_time() {
     assert_eq!(stats.expired_pending_bytes, stats.bytes, "all of them are pending");
     assert!(
         (0..300).all(|n| map.get(&numbered(n)) == Lookup::Miss),
-        "due keys are invisible, removed or not"
+        "expired keys are invisible, whether or not they are removed"
     );
 
-    // The earliest deadlines go first, and each command adds two removals to the bound.
+    // The earliest deadlines go first, and each command adds two removals to the budget.
     apply(&mut map, 200, &[set(numbered(1000), 50), set(numbered(1001), 50)]);
     assert_eq!(map.stats().items, 227 - (64 + 2 * 2 + 227 / 32) + 2);
     assert_eq!(map.next_deadline(), Some(110));
@@ -140,7 +141,7 @@ fn expired_keys_go_a_bounded_number_at_a_time() {
 }
 
 #[test]
-fn keys_due_at_one_time_go_in_order_of_slot_hash_and_key() {
+fn equal_deadlines_expire_in_slot_hash_key_order() {
     let mut map = TtlMap::owning_all();
     let mut keys: Vec<Key> = (0..300).map(numbered).collect();
     keys.extend((0..20).map(|n| Key::new(9, format!("{{key 7}}{n}").as_bytes()).unwrap()));
@@ -149,14 +150,14 @@ fn keys_due_at_one_time_go_in_order_of_slot_hash_and_key() {
     keys.sort_by_key(|key| (key.slot(), hash_of(key.into()), key.clone()));
     while !keys.is_empty() {
         apply(&mut map, 200, &[]);
-        keys.drain(..keys.len().min(removed_by_one_entry(keys.len(), 0)));
+        keys.drain(..keys.len().min(expiry_budget(keys.len(), 0)));
         let left = map.state.slots.tables().flat_map(|(_, table)| table.iter());
         assert!(left.map(|found| found.record.key).eq(keys.iter().map(KeyRef::from)));
     }
 }
 
 #[test]
-fn which_expired_keys_go_first_does_not_depend_on_a_restore() {
+fn expiry_order_is_unchanged_by_restore() {
     let mut map = TtlMap::owning_all();
     let many: Vec<Command> = (0..300).map(|n| set(numbered(n), 10)).collect();
     apply(&mut map, 100, &many);
@@ -166,17 +167,17 @@ fn which_expired_keys_go_first_does_not_depend_on_a_restore() {
         apply(&mut map, 200, &[]);
         apply(&mut other, 200, &[]);
         assert_eq!(map.digest(), other.digest());
-        left -= removed_by_one_entry(left, 0);
+        left -= expiry_budget(left, 0);
     }
     assert_eq!(map.stats().expired_pending, left as u64);
 }
 
-/// The bound the documents state: how long an entry takes, and how soon what expired is gone.
+/// Checks the documented limits on the work per entry and on how fast the backlog clears.
 #[test]
-fn half_a_million_expired_keys_are_gone_after_a_few_hundred_entries() {
+fn large_expiry_backlog_clears_within_320_entries() {
     let (mut pending, mut entries) = (500_000, 0);
     while pending > 0 {
-        let removed = removed_by_one_entry(pending, 0);
+        let removed = expiry_budget(pending, 0);
         assert!(removed <= EXPIRED_REMOVED_PER_ENTRY + EXPIRED_PENDING_REMOVED_MAX);
         (pending, entries) = (pending.saturating_sub(removed), entries + 1);
     }
@@ -184,7 +185,7 @@ fn half_a_million_expired_keys_are_gone_after_a_few_hundred_entries() {
 }
 
 #[test]
-fn only_due_keys_count_for_how_many_go() {
+fn expiry_budget_counts_only_expired_keys() {
     let mut map = TtlMap::owning_all();
     let many: Vec<Command> = (0..1200).map(|n| set(numbered(n), if n < 200 { 10 } else { 9_000 })).collect();
     apply(&mut map, 100, &many);
@@ -193,32 +194,32 @@ fn only_due_keys_count_for_how_many_go() {
 }
 
 #[test]
-fn more_is_removed_than_commands_can_create() {
+fn expiry_keeps_up_with_key_creation() {
     let mut map = TtlMap::owning_all();
     for round in 0..20u64 {
         let many: Vec<Command> = (0..200).map(|n| set(numbered(round as usize * 200 + n), 1)).collect();
         map.apply(&packed(100 + 2 * round, 0, &many)).unwrap();
-        let bound = 200 + EXPIRED_PENDING_SHARE as u64;
-        assert!(map.stats().expired_pending <= bound, "{:?}", map.stats());
+        let limit = 200 + EXPIRED_PENDING_SHARE as u64;
+        assert!(map.stats().expired_pending <= limit, "{:?}", map.stats());
     }
     const { assert!(EXPIRED_REMOVED_PER_COMMAND > 1) }
 }
 
 #[test]
-fn an_entry_that_does_not_decode_changes_nothing() {
+fn undecodable_entry_changes_nothing() {
     let mut map = TtlMap::owning_all();
     apply(&mut map, 100, &[set(numbered(1), 1000)]);
     let digest = map.digest();
     let good = packed(200, 200, &[set(numbered(2), 1000), set(numbered(3), 1000)]);
-    let cut = good.as_bytes().slice(..good.as_bytes().len() - 1);
-    assert!(map.apply(&PackedEntry::from_bytes(cut).unwrap()).is_err());
+    let truncated = good.as_bytes().slice(..good.as_bytes().len() - 1);
+    assert!(map.apply(&CommandBatch::from_bytes(truncated).unwrap()).is_err());
     let long = [&good.as_bytes()[..], b"!"].concat();
-    assert!(map.apply(&PackedEntry::from_bytes(long.into()).unwrap()).is_err());
+    assert!(map.apply(&CommandBatch::from_bytes(long.into()).unwrap()).is_err());
     assert_eq!(map.digest(), digest);
 }
 
 #[test]
-fn a_late_leader_does_not_turn_time_or_wall_clock_back() {
+fn late_entry_does_not_rewind_clocks() {
     let mut map = TtlMap::owning_all();
     map.apply(&packed(100, 9_000, &[])).unwrap();
     map.apply(&packed(99, 9_500, &[])).unwrap();
@@ -228,7 +229,7 @@ fn a_late_leader_does_not_turn_time_or_wall_clock_back() {
 }
 
 #[test]
-fn lost_slots_take_their_entries_along() {
+fn unassigned_slots_drop_their_entries() {
     let mut map = TtlMap::owning_all();
     let all: Vec<Command> = (0..100).map(|n| set(numbered(n), 1000)).collect();
     apply(&mut map, 100, &all);
@@ -241,18 +242,18 @@ fn lost_slots_take_their_entries_along() {
     assert_eq!(map.get(&numbered(6)), Lookup::NotOwner);
     assert_eq!(apply(&mut map, 100, &[set(numbered(6), 1)]), [Reply::Rejected(Rejection::NotOwner)]);
 
-    assert!(map.take_dropped().is_some(), "what was lost waits to be freed");
+    assert!(map.take_dropped().is_some(), "dropped entries await freeing");
     assert!(map.take_dropped().is_none());
 
     apply(&mut map, 100, &[assign(1, &SlotSet::all())]);
-    assert_eq!(map.owned(), (1, &slots), "an epoch counts once");
+    assert_eq!(map.owned(), (1, &slots), "a repeated epoch is ignored");
     apply(&mut map, 100, &[assign(2, &SlotSet::all())]);
     assert_eq!(map.get(&numbered(6)), Lookup::Miss, "regained empty");
-    assert_eq!(map.version(), 101, "a loss counts once");
+    assert_eq!(map.version(), 101, "losing slots increments the version once");
 }
 
 #[test]
-fn stored_bytes_do_not_keep_the_entry_alive() {
+fn stored_value_does_not_retain_log_buffer() {
     let entry = packed(1, 1, &[set(numbered(1), 1000)]);
     let mut map = TtlMap::owning_all();
     map.apply(&entry).unwrap();
@@ -262,7 +263,7 @@ fn stored_bytes_do_not_keep_the_entry_alive() {
 }
 
 #[test]
-fn a_large_value_is_shared_with_reads_and_outlives_a_new_deadline() {
+fn large_value_is_shared_by_reads_and_ttl_updates() {
     let large = Bytes::from(vec![7; record::INLINE_VALUE_BYTES_MAX + 1]);
     let Command::Set(command) = set(numbered(1), 1000) else { unreachable!() };
     let entry = packed(1, 1, &[Command::Set(Set { value: large, ..command })]);
@@ -279,7 +280,7 @@ fn a_large_value_is_shared_with_reads_and_outlives_a_new_deadline() {
 }
 
 #[test]
-fn a_new_map_takes_little_memory_and_owns_nothing() {
+fn new_map_is_empty_and_owns_no_slots() {
     let map = TtlMap::new();
     assert_eq!(map.get(&numbered(1)), Lookup::NotOwner);
     assert_eq!((map.stats(), map.next_deadline()), (MapStats::default(), None));

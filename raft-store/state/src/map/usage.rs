@@ -1,23 +1,23 @@
-//! Counts the entries of each namespace, their bytes, and those that have a deadline.
+//! Usage per namespace: the number of entries, their bytes, and their deadlines.
 //!
-//! The count of the default namespace is the total without the other namespaces. So nothing is allocated if
-//! only the default one is used.
+//! The default namespace's usage is the total minus the other namespaces, so nothing is allocated if only the
+//! default one is used.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use super::leaf::Gone;
+use super::leaf::EntrySummary;
 use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 
-/// The number of entries, their size, and when those with a deadline expire.
+/// The usage of a set of entries: their number, size and deadlines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct Usage {
     /// The number of entries, including expired ones that are not removed yet.
     pub keys: u64,
     /// The bytes of these entries by the map's own accounting.
     pub bytes: u64,
-    /// The part of these bytes that entries take which are probably locks.
+    /// The bytes used by entries that are probably distributed locks.
     pub lock_bytes: u64,
     /// The number of these entries that have a deadline.
     pub expiring: u64,
@@ -25,15 +25,15 @@ pub struct Count {
     pub deadlines_ms: u128,
 }
 
-impl Count {
-    fn one(Gone { deadline, bytes, is_lock }: Gone) -> Self {
+impl Usage {
+    fn one(EntrySummary { deadline, bytes, is_lock }: EntrySummary) -> Self {
         let deadlines_ms = deadline.map_or(0, u128::from);
         let lock_bytes = if is_lock { bytes } else { 0 };
         Self { keys: 1, bytes, lock_bytes, expiring: deadline.is_some().into(), deadlines_ms }
     }
 }
 
-impl Add for Count {
+impl Add for Usage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -47,7 +47,7 @@ impl Add for Count {
     }
 }
 
-impl Sub for Count {
+impl Sub for Usage {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
@@ -61,67 +61,67 @@ impl Sub for Count {
     }
 }
 
-impl Sum for Count {
+impl Sum for Usage {
     fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
         counts.fold(Self::default(), Add::add)
     }
 }
 
-/// Entries, counted by namespace.
+/// Usage by namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
-    all: Count,
+pub(crate) struct UsageByNamespace {
+    all: Usage,
     /// The counts of all namespaces except the default one. Each of them has entries.
-    others: BTreeMap<NamespaceId, Count>,
+    others: BTreeMap<NamespaceId, Usage>,
 }
 
-impl Tally {
-    /// Returns the count of all namespaces together.
-    pub(crate) fn all(&self) -> Count {
+impl UsageByNamespace {
+    /// Returns the usage of all namespaces combined.
+    pub(crate) fn all(&self) -> Usage {
         self.all
     }
 
-    /// Returns the count of one namespace.
-    pub(crate) fn of(&self, namespace: NamespaceId) -> Count {
+    /// Returns the usage of one namespace.
+    pub(crate) fn of(&self, namespace: NamespaceId) -> Usage {
         match namespace {
             DEFAULT_NAMESPACE => self.all - self.others.values().copied().sum(),
             other => self.others.get(&other).copied().unwrap_or_default(),
         }
     }
 
-    /// Returns whether any namespace from this number on has entries.
+    /// Returns whether any namespace with this ID or a higher one has entries.
     pub(crate) fn has_from(&self, namespace: NamespaceId) -> bool {
         self.others.last_key_value().is_some_and(|(last, _)| *last >= namespace)
     }
 
     /// Returns the namespaces that have entries, each with its count.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, Count)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
         let default =
             Some((DEFAULT_NAMESPACE, self.of(DEFAULT_NAMESPACE))).filter(|(_, count)| count.keys > 0);
         default.into_iter().chain(self.others.iter().map(|(namespace, count)| (*namespace, *count)))
     }
 
-    /// Counts an entry that was added. `size` is what the map will need to know once it is gone.
-    pub(super) fn add(&mut self, namespace: NamespaceId, size: Gone) {
-        self.add_count(namespace, Count::one(size));
+    /// Adds the usage of a new entry.
+    pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
+        self.add_count(namespace, Usage::one(size));
     }
 
     /// Subtracts an entry that was removed.
-    pub(super) fn remove(&mut self, namespace: NamespaceId, gone: Gone) {
-        self.subtract_count(namespace, Count::one(gone));
+    pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
+        self.subtract_count(namespace, Usage::one(old));
     }
 
-    /// Counts everything that `other` counts.
+    /// Adds all of `other`'s usage.
     pub(super) fn add_all(&mut self, other: &Self) {
         other.iter().for_each(|(namespace, count)| self.add_count(namespace, count));
     }
 
-    /// Subtracts everything that `other` counts.
+    /// Subtracts all of `other`'s usage.
     pub(super) fn subtract_all(&mut self, other: &Self) {
         other.iter().for_each(|(namespace, count)| self.subtract_count(namespace, count));
     }
 
-    fn add_count(&mut self, namespace: NamespaceId, more: Count) {
+    fn add_count(&mut self, namespace: NamespaceId, more: Usage) {
         self.all = self.all + more;
         if namespace != DEFAULT_NAMESPACE {
             let count = self.others.entry(namespace).or_default();
@@ -129,7 +129,7 @@ impl Tally {
         }
     }
 
-    fn subtract_count(&mut self, namespace: NamespaceId, less: Count) {
+    fn subtract_count(&mut self, namespace: NamespaceId, less: Usage) {
         self.all = self.all - less;
         if let Some(count) = self.others.get_mut(&namespace) {
             *count = *count - less;
@@ -145,13 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_namespace_has_what_the_others_leave() {
+    fn default_namespace_usage_is_total_minus_others() {
         let entries = [(0, None), (7, Some(5)), (0, Some(3)), (9, None), (7, Some(4))];
         let entries = entries
-            .map(|(namespace, deadline)| (namespace, Gone { deadline, bytes: 10, is_lock: namespace == 7 }));
-        let mut tally = Tally::default();
-        entries.into_iter().for_each(|(namespace, size)| tally.add(namespace, size));
-        let count = |keys, lock_bytes, expiring, deadlines_ms| Count {
+            .map(|(namespace, deadline)| (namespace, EntrySummary { deadline, bytes: 10, is_lock: namespace == 7 }));
+        let mut usage = UsageByNamespace::default();
+        entries.into_iter().for_each(|(namespace, size)| usage.add(namespace, size));
+        let count = |keys, lock_bytes, expiring, deadlines_ms| Usage {
             keys,
             bytes: 10 * keys,
             lock_bytes,
@@ -159,12 +159,12 @@ mod tests {
             deadlines_ms,
         };
         let expected = [count(2, 0, 1, 3), count(2, 20, 2, 9), count(0, 0, 0, 0), count(1, 0, 0, 0)];
-        assert_eq!((tally.all().keys, [0, 7, 8, 9].map(|namespace| tally.of(namespace))), (5, expected));
-        let mut twice = tally.clone();
-        twice.add_all(&tally);
-        twice.subtract_all(&tally);
-        assert_eq!(twice, tally);
-        entries.into_iter().for_each(|(namespace, gone)| tally.remove(namespace, gone));
-        assert_eq!(tally, Tally::default());
+        assert_eq!((usage.all().keys, [0, 7, 8, 9].map(|namespace| usage.of(namespace))), (5, expected));
+        let mut twice = usage.clone();
+        twice.add_all(&usage);
+        twice.subtract_all(&usage);
+        assert_eq!(twice, usage);
+        entries.into_iter().for_each(|(namespace, old)| usage.remove(namespace, old));
+        assert_eq!(usage, UsageByNamespace::default());
     }
 }

@@ -1,48 +1,49 @@
-//! Checks everything that must hold of a map between two log entries. This is for tests, which call it after
-//! every step: it visits every entry of the map.
+//! Checks all invariants of a map between two log entries. It visits every entry, so only tests call it,
+//! after each step.
 
 use super::cost::{self, SLOT_OVERHEAD_BYTES};
-use super::expiry_index::Due;
+use super::expiry_index::ExpiryItem;
 use super::leaf::FoundRecord;
-use super::{SlotKeys, Tally, TtlMap, hash_of};
+use super::{SlotTable, UsageByNamespace, TtlMap, hash_of};
 use quorate_base::slot::{Slot, slot_of};
 
 impl TtlMap {
-    /// Checks that tables, expiry index, sums and head agree. Returns the first rule that is broken.
+    /// Checks that the tables, expiry index, usage totals and header are consistent. Returns the first
+    /// violation.
     pub fn validate(&self) -> Result<(), &'static str> {
         // Looking through all slots takes longer than everything else here, so it is done once.
         let (tables, used): (Vec<_>, _) = (self.state.slots.tables().collect(), self.state.used_slots());
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
-        self.due.validate()?;
-        let head = &self.state.head;
+        self.expiry_index.validate()?;
+        let head = &self.state.header;
         let entries =
             || tables.iter().flat_map(|(slot, table)| table.iter().map(move |found| (*slot, found)));
         let stamps = || entries().map(|(_, found)| found.record.stamp);
         let bytes: u64 = tables.iter().map(|(_, table)| table.bytes() + SLOT_OVERHEAD_BYTES).sum();
-        let mut tally = Tally::default();
-        tables.iter().for_each(|(_, table)| tally.add_all(table.tally()));
-        let mut due: Vec<Due> = entries()
-            .filter(|(_, found)| self.held(found.record.key.into()).is_none())
-            .filter_map(|(slot, found)| found.due(slot))
+        let mut usage = UsageByNamespace::default();
+        tables.iter().for_each(|(_, table)| usage.add_all(table.usage()));
+        let mut expiry_items: Vec<ExpiryItem> = entries()
+            .filter(|(_, found)| self.key_lock(found.record.key.into()).is_none())
+            .filter_map(|(slot, found)| found.expiry_item(slot))
             .collect();
-        due.sort_unstable();
+        expiry_items.sort_unstable();
         let rules = [
             (entries().count() as u64 == self.state.slots.items(), "items are miscounted"),
-            (bytes == self.state.slots.bytes(), "bytes are off"),
-            (tally == *self.state.slots.tally(), "a namespace is miscounted"),
+            (bytes == self.state.slots.bytes(), "bytes are miscounted"),
+            (usage == *self.state.slots.usage(), "a namespace is miscounted"),
             (stamps().all(|s| s.version <= head.version), "an entry is newer than the version counter"),
             (stamps().all(|s| s.modified_ms <= head.time_ms), "an entry is newer than group time"),
-            (self.due.len() == due.len(), "the expiry index has another number of entries"),
-            (self.due.iter().eq(due), "the expiry index holds other entries"),
+            (self.expiry_index.len() == expiry_items.len(), "the expiry index has the wrong number of items"),
+            (self.expiry_index.iter().eq(expiry_items), "the expiry index has the wrong items"),
             (
                 tables.iter().all(|(slot, _)| used.contains(*slot)),
-                "an entry stands in a slot of another group",
+                "an entry is in a slot of another group",
             ),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, broken)| Err(broken))
+        rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, broken)| Err(broken))
     }
 
-    fn validate_table(&self, slot: Slot, table: &SlotKeys) -> Result<(), &'static str> {
+    fn validate_table(&self, slot: Slot, table: &SlotTable) -> Result<(), &'static str> {
         table.validate()?;
         let in_place = |found: FoundRecord<'_>| slot_of(found.record.key.user_key) == slot;
         let found = |found: FoundRecord<'_>| {
@@ -51,16 +52,16 @@ impl TtlMap {
         };
         let rules = [
             (table.items() > 0, "an empty table was kept"),
-            (*table.tally() == tally_of(table), "a table's items are miscounted"),
-            (table.iter().all(in_place), "an entry stands in the wrong slot"),
+            (*table.usage() == usage_of(table), "a table's items are miscounted"),
+            (table.iter().all(in_place), "an entry is in the wrong slot"),
             (table.iter().all(found), "an entry cannot be found"),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, broken)| Err(broken))
+        rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, broken)| Err(broken))
     }
 }
 
-fn tally_of(table: &SlotKeys) -> Tally {
-    let mut tally = Tally::default();
-    table.iter().for_each(|found| tally.add(found.record.key.namespace, cost::gone(&found.record)));
-    tally
+fn usage_of(table: &SlotTable) -> UsageByNamespace {
+    let mut usage = UsageByNamespace::default();
+    table.iter().for_each(|found| usage.add(found.record.key.namespace, cost::removed_entry(&found.record)));
+    usage
 }

@@ -1,5 +1,6 @@
-//! Limits the memory and time that decoding one RDB value takes. A small payload can describe a huge value: strings are
-//! compressed, stream entries share their field names, and pending entries share their consumer's name.
+//! Limits the memory and time needed to decode one RDB value. A small payload can describe a huge value:
+//! strings are compressed, stream entries share their field names, and pending entries share their consumer's
+//! name.
 
 use quorate_base::codec::DecodeError;
 use quorate_base::limits::{DUMP_DECOMPRESSED_BYTES_MAX, VALUE_BYTES_CEILING};

@@ -8,27 +8,27 @@ use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};
 use quorate_base::codec::{DecodeError, Decoder};
 use crate::collection::arguments::double;
-use crate::collection::paged_list::ItemsBuilder;
+use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::{Collection, Dict, SortedSet};
 
-/// Marks a quicklist node that is one long element.
+/// Marks a quicklist node that consists of one large element.
 const PLAIN_NODE: u64 = 1;
 
 pub(super) fn read(
-    form: u8,
+    value_type: u8,
     input: &mut Decoder,
     budget: &mut DecodeBudget,
 ) -> Result<Collection, DecodeError> {
-    let encoding = match form {
+    let encoding = match value_type {
         form::HASH_ZIPMAP => PackedEncoding::Zipmap,
         form::SET_INTSET => PackedEncoding::Intset,
         form::HASH_ZIPLIST | form::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
         _ => PackedEncoding::Listpack,
     };
     let (mut dict, mut sorted) = (Dict::default(), SortedSet::default());
-    match form {
+    match value_type {
         form::LIST | form::LIST_ZIPLIST | form::LIST_OF_ZIPLISTS | form::LIST_OF_LISTPACKS => {
-            list(form, input, budget)
+            list(value_type, input, budget)
         }
         form::SET => {
             for _ in 0..count(input)? {
@@ -60,7 +60,7 @@ pub(super) fn read(
             for _ in 0..count(input)? {
                 let member = string(input, budget)?;
                 let score =
-                    if form == form::SORTED_SET { f64::from_bits(input.u64()?) } else { text_score(input)? };
+                    if value_type == form::SORTED_SET { f64::from_bits(input.u64()?) } else { text_score(input)? };
                 add_scored(&mut sorted, &member, score, budget)?;
             }
             Ok(Collection::SortedSet(sorted))
@@ -77,11 +77,11 @@ pub(super) fn read(
     }
 }
 
-fn list(form: u8, input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Collection, DecodeError> {
-    let mut list = ItemsBuilder::default();
-    let nodes = if form == form::LIST_ZIPLIST { 1 } else { count(input)? };
+fn list(value_type: u8, input: &mut Decoder, budget: &mut DecodeBudget) -> Result<Collection, DecodeError> {
+    let mut list = PagedListBuilder::default();
+    let nodes = if value_type == form::LIST_ZIPLIST { 1 } else { count(input)? };
     for _ in 0..nodes {
-        let encoding = match form {
+        let encoding = match value_type {
             form::LIST => None,
             form::LIST_OF_LISTPACKS => (number(input)? != PLAIN_NODE).then_some(PackedEncoding::Listpack),
             _ => Some(PackedEncoding::Ziplist),
@@ -108,7 +108,7 @@ pub(super) fn add_name(
     budget: &mut DecodeBudget,
 ) -> Result<(), DecodeError> {
     budget.store(1 + name.len() + value.len())?;
-    if dict.put(name, value) {
+    if dict.insert(name, value) {
         Ok(())
     } else {
         Err(DecodeError::Invalid("collection: a field or member is duplicate"))
@@ -126,7 +126,7 @@ fn add_scored(
     }
     // A sorted set of any significant size stores each member twice: in its order and in its dictionary.
     budget.store(2 * (member.len() + size_of::<f64>()))?;
-    set.put(member, score);
+    set.insert(member, score);
     Ok(())
 }
 

@@ -1,8 +1,8 @@
-//! Hashes whose fields have deadlines of their own.
+//! Decodes hashes with per-field TTLs (Redis 7.4 and Valkey).
 
 use bytes::Bytes;
 
-use super::DumpedValue;
+use super::RdbValue;
 use super::budget::DecodeBudget;
 use super::collections::add_name;
 use super::listpack::{PackedElements, PackedEncoding};
@@ -10,23 +10,23 @@ use super::strings::{count, number, string};
 use quorate_base::codec::{DecodeError, Decoder};
 use crate::collection::{Collection, Dict};
 
-/// Fields with their deadlines, ms since 1970.
+/// Hash fields with their deadlines, in Unix milliseconds.
 pub type FieldDeadlines = Vec<(Bytes, u64)>;
 
 pub(super) const VALKEY_HASH: u8 = 22;
 pub(super) const HASH: u8 = 24;
 pub(super) const HASH_LISTPACK: u8 = 25;
-/// What Valkey writes for a field without a deadline.
+/// Valkey's deadline value for a field without a TTL.
 const NEVER: u64 = u64::MAX;
 
-/// Reads such a hash, or returns `None` if the form is another one.
+/// Decodes a hash with per-field TTLs, or returns `None` for any other RDB type.
 pub(super) fn read(
-    form: u8,
+    value_type: u8,
     is_valkey: bool,
     input: &mut Decoder,
-) -> Result<Option<(DumpedValue, FieldDeadlines)>, DecodeError> {
+) -> Result<Option<(RdbValue, FieldDeadlines)>, DecodeError> {
     let (mut hash, mut deadlines, budget) = (Dict::default(), Vec::new(), &mut DecodeBudget::default());
-    match form {
+    match value_type {
         VALKEY_HASH if is_valkey => {
             for _ in 0..count(input)? {
                 let (field, value) = (string(input, budget)?, string(input, budget)?);
@@ -38,7 +38,7 @@ pub(super) fn read(
             }
         }
         HASH => {
-            // Deadlines count from just before the first one.
+            // Each deadline is stored as its offset from the earliest one, plus 1. Zero means no TTL.
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
                 let after = number(input)?;
@@ -56,7 +56,7 @@ pub(super) fn read(
                 add_name(&mut hash, &field, &triples.required_element()?, budget)?;
                 let text = triples.required_element()?;
                 let deadline_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-                let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("deadline of a field"))?;
+                let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("field deadline"))?;
                 if deadline_ms > 0 {
                     deadlines.push((field, deadline_ms));
                 }
@@ -66,5 +66,5 @@ pub(super) fn read(
     }
     let collection = Collection::Hash(hash);
     collection.check()?;
-    Ok(Some((DumpedValue::Collection(collection), deadlines)))
+    Ok(Some((RdbValue::Collection(collection), deadlines)))
 }

@@ -1,34 +1,36 @@
-//! Whole dumps of Redis and Valkey: the files that they save, and what they send to a replica. They are read in pieces, one key at a time.
+//! A streaming reader for the RDB files that Redis and Valkey save or send to a replica. It accepts chunks of
+//! any size and yields one key at a time.
 //!
-//! The form is described by the sources of Redis (`rdb.h`, `rdb.c`).
+//! The format is defined by the Redis sources (`rdb.h`, `rdb.c`).
 
 use bytes::{Buf, Bytes};
 
 use super::budget::DecodeBudget;
 use super::strings::{number, skip_string, string};
-use super::{DumpedValue, FieldDeadlines, checksum_on, field_ttl, skip};
+use super::{RdbValue, FieldDeadlines, update_checksum, field_ttl, skip};
 use quorate_base::codec::{DecodeError, Decoder};
 
-/// A key of a dump.
+/// A key in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DumpedKey {
+pub struct RdbKey {
     /// The database.
     pub database: u32,
     /// The key.
     pub key: Bytes,
     /// Its value.
-    pub value: DumpedValue,
-    /// When the key expires, ms since 1970.
+    pub value: RdbValue,
+    /// The key's deadline, in Unix milliseconds.
     pub deadline_ms: Option<u64>,
-    /// Fields of this hash that have deadlines of their own, ms since 1970. They are in the value too.
+    /// The deadlines of hash fields with their own TTL, in Unix milliseconds. `value` contains these fields
+    /// too.
     pub field_deadlines: FieldDeadlines,
 }
 
-/// What stands in a dump.
+/// An item in an RDB file.
 #[derive(Debug, Clone, PartialEq)]
-pub enum DumpItem {
+pub enum RdbItem {
     /// A key.
-    Key(Box<DumpedKey>),
+    Key(Box<RdbKey>),
     /// A key whose value is invalid or too large. The reader can continue after it.
     Invalid {
         /// The database.
@@ -38,138 +40,140 @@ pub enum DumpItem {
         /// The reason.
         error: DecodeError,
     },
-    /// Something that is no key and no use here, such as a library of functions. Contains its name.
-    LeftOut(&'static str),
-    /// The end. Nothing of the dump comes after it.
+    /// An unsupported item that was skipped, such as a function library. Contains its description.
+    Skipped(&'static str),
+    /// The end of the RDB file.
     End,
 }
 
-/// Why a dump cannot be read.
+/// An error from reading an RDB file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DumpFileError {
-    /// It is something else, or comes from a newer version.
-    #[error("this is no dump of Redis, or one of a newer version")]
+pub enum RdbFileError {
+    /// The input is not an RDB file, or comes from a newer version.
+    #[error("not a Redis RDB file, or its RDB version is too new")]
     Magic,
-    /// Something in it is not as it should be.
-    #[error("the dump is damaged near byte {at}: {why}")]
-    Damaged {
-        /// Where.
-        at: u64,
-        /// What.
-        why: DecodeError,
+    /// The file is malformed.
+    #[error("the RDB file is corrupt near byte {offset}: {reason}")]
+    Corrupt {
+        /// The byte offset of the malformed item.
+        offset: u64,
+        /// The decoding error.
+        reason: DecodeError,
     },
-    /// The bytes are not those that were written.
-    #[error("the dump is damaged: its checksum is wrong")]
+    /// The checksum does not match.
+    #[error("the RDB file is corrupt: checksum mismatch")]
     Checksum,
 }
 
-/// The newest version of Redis's dumps that is known.
+/// The newest supported RDB version of Redis.
 const REDIS_MAX: u32 = 12;
-/// The versions of Valkey's own dumps that are known.
+/// The supported RDB versions of Valkey's own format.
 const VALKEY: std::ops::RangeInclusive<u32> = 80..=80;
-/// Name and version.
+/// The size of the header: the magic string and the version.
 const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u32 = 5;
 
 mod mark {
-    pub(super) const SLOT: u8 = 0xf4;
+    pub(super) const SLOT_INFO: u8 = 0xf4;
     pub(super) const FUNCTION: u8 = 0xf5;
-    pub(super) const MODULE: u8 = 0xf7;
+    pub(super) const MODULE_AUX: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
     pub(super) const FREQUENCY: u8 = 0xf9;
-    pub(super) const ABOUT: u8 = 0xfa;
-    pub(super) const SIZES: u8 = 0xfb;
-    pub(super) const DEADLINE_MS: u8 = 0xfc;
-    pub(super) const DEADLINE_S: u8 = 0xfd;
-    pub(super) const DATABASE: u8 = 0xfe;
+    pub(super) const AUX: u8 = 0xfa;
+    pub(super) const RESIZE_DB: u8 = 0xfb;
+    pub(super) const EXPIRE_TIME_MS: u8 = 0xfc;
+    pub(super) const EXPIRE_TIME: u8 = 0xfd;
+    pub(super) const SELECT_DB: u8 = 0xfe;
     pub(super) const END: u8 = 0xff;
 }
 
-/// The type of a value that a module of Redis made.
+/// The RDB type of a value created by a Redis module.
 const MODULE_VALUE: u8 = 7;
 
-/// Reads a dump from pieces of any size.
+/// Incrementally decodes an RDB file from chunks of any size.
 #[derive(Debug, Default)]
-pub struct DumpReader {
-    /// What is read now.
+pub struct RdbReader {
+    /// The unread bytes of the current buffer.
     rest: Bytes,
-    /// What was added since.
-    pieces: Vec<Bytes>,
-    /// The bytes of these pieces.
-    pieces_len: usize,
-    /// What is read now is not tried again before there are so many bytes.
-    wanted: usize,
+    /// Chunks received since the buffer was assembled.
+    chunks: Vec<Bytes>,
+    /// The total size of these chunks.
+    chunks_len: usize,
+    /// After an incomplete item, decoding is not retried until this many bytes are available.
+    retry_at_bytes: usize,
     offset: u64,
     version: u32,
     is_valkey: bool,
     database: u32,
-    sum: u64,
+    checksum: u64,
 }
 
-impl DumpReader {
+impl RdbReader {
     /// Adds the next bytes.
     pub fn push(&mut self, bytes: Bytes) {
-        self.pieces_len += bytes.len();
-        self.pieces.push(bytes);
+        self.chunks_len += bytes.len();
+        self.chunks.push(bytes);
     }
 
-    /// Says that no more bytes may come for a while, so that those that are here are looked at in any case.
-    pub fn hurry(&mut self) {
-        self.wanted = 0;
+    /// Signals that no more input may arrive for a while, so the next read tries to decode whatever is
+    /// buffered.
+    pub fn flush(&mut self) {
+        self.retry_at_bytes = 0;
     }
 
-    /// Returns the bytes behind the end.
+    /// Returns the bytes that follow the end of the RDB file.
     pub fn into_rest(mut self) -> Bytes {
-        self.join();
+        self.merge_chunks();
         self.rest
     }
 
-    fn join(&mut self) {
-        if self.rest.is_empty() && self.pieces.len() == 1 {
-            self.rest = self.pieces.remove(0);
+    fn merge_chunks(&mut self) {
+        if self.rest.is_empty() && self.chunks.len() == 1 {
+            self.rest = self.chunks.remove(0);
         } else {
-            let pieces = std::iter::once(&self.rest).chain(&self.pieces);
-            self.rest = pieces.map(Buf::chunk).collect::<Vec<_>>().concat().into();
-            self.pieces.clear();
+            let chunks = std::iter::once(&self.rest).chain(&self.chunks);
+            self.rest = chunks.map(Buf::chunk).collect::<Vec<_>>().concat().into();
+            self.chunks.clear();
         }
-        self.pieces_len = 0;
+        self.chunks_len = 0;
     }
 
-    /// Returns what comes next, or `None` if more bytes are needed. Keys and values share the bytes that were added.
+    /// Returns the next item, or `None` if more input is needed. Keys and values share the input buffers.
     ///
     /// # Errors
-    /// If the dump is damaged, or from a newer version.
-    pub fn next_item(&mut self) -> Result<Option<DumpItem>, DumpFileError> {
+    /// If the file is corrupt or comes from a newer version.
+    pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbFileError> {
         loop {
             let mut input = Decoder::new(self.rest.clone());
-            let item = if self.version == 0 { self.begin(&mut input)? } else { self.item(&mut input) };
+            let item = if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
             match item {
                 Ok(item) => {
                     let read = self.rest.split_to(self.rest.len() - input.remaining());
                     self.offset += read.len() as u64;
-                    (self.sum, self.wanted) = (checksum_on(self.sum, &read), 0);
+                    (self.checksum, self.retry_at_bytes) = (update_checksum(self.checksum, &read), 0);
                     match item {
                         Some(item) => return Ok(Some(item)),
                         None => continue,
                     }
                 }
-                Err(DecodeError::Short { .. }) => {
-                    if self.pieces.is_empty() || self.rest.len() + self.pieces_len < self.wanted {
+                Err(DecodeError::UnexpectedEnd { .. }) => {
+                    if self.chunks.is_empty() || self.rest.len() + self.chunks_len < self.retry_at_bytes {
                         return Ok(None);
                     }
-                    self.join();
-                    // Twice as many each time, so that a long value is not tried again and again.
-                    self.wanted = 2 * self.rest.len();
+                    self.merge_chunks();
+                    // Wait for twice as many bytes, so that a large value is not parsed a quadratic number of
+                    // times.
+                    self.retry_at_bytes = 2 * self.rest.len();
                 }
-                Err(DecodeError::Invalid(CHECKSUM)) => return Err(DumpFileError::Checksum),
-                Err(why) => return Err(DumpFileError::Damaged { at: self.offset, why }),
+                Err(DecodeError::Invalid(CHECKSUM)) => return Err(RdbFileError::Checksum),
+                Err(error) => return Err(RdbFileError::Corrupt { offset: self.offset, reason: error }),
             }
         }
     }
 
-    /// Reads the name and the version.
-    fn begin(&mut self, input: &mut Decoder) -> Result<Result<Option<DumpItem>, DecodeError>, DumpFileError> {
+    /// Reads the magic string and the version.
+    fn read_header(&mut self, input: &mut Decoder) -> Result<Result<Option<RdbItem>, DecodeError>, RdbFileError> {
         let magic = match input.take(MAGIC_BYTES) {
             Ok(magic) => magic,
             Err(short) => return Ok(Err(short)),
@@ -178,21 +182,21 @@ impl DumpReader {
         let (redis, valkey) = (magic.strip_prefix(b"REDIS"), magic.strip_prefix(b"VALKEY"));
         let redis = redis.and_then(number).filter(|version| (1..=REDIS_MAX).contains(version));
         let valkey = valkey.and_then(number).filter(|version| VALKEY.contains(version));
-        self.version = redis.or(valkey).ok_or(DumpFileError::Magic)?;
+        self.version = redis.or(valkey).ok_or(RdbFileError::Magic)?;
         self.is_valkey = valkey.is_some();
         Ok(Ok(None))
     }
 
-    /// Reads one key, or something else that is no use by itself: then returns `None`.
-    fn item(&mut self, input: &mut Decoder) -> Result<Option<DumpItem>, DecodeError> {
+    /// Reads one item. Returns `None` for metadata, such as a database selector.
+    fn read_item(&mut self, input: &mut Decoder) -> Result<Option<RdbItem>, DecodeError> {
         let mut deadline_ms = None;
         loop {
-            let form = match input.u8()? {
-                mark::DEADLINE_S => {
+            let value_type = match input.u8()? {
+                mark::EXPIRE_TIME => {
                     deadline_ms = Some(u64::from(input.u32()?) * 1000);
                     continue;
                 }
-                mark::DEADLINE_MS => {
+                mark::EXPIRE_TIME_MS => {
                     deadline_ms = Some(input.u64()?);
                     continue;
                 }
@@ -204,40 +208,40 @@ impl DumpReader {
                     input.u8()?;
                     continue;
                 }
-                mark::DATABASE => {
+                mark::SELECT_DB => {
                     let database = number(input)?.try_into();
                     self.database = database.map_err(|_| DecodeError::Invalid("database"))?;
                     return Ok(None);
                 }
-                mark::SIZES => return number(input).and_then(|_| number(input)).map(|_| None),
-                mark::SLOT => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
-                mark::ABOUT => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
+                mark::RESIZE_DB => return number(input).and_then(|_| number(input)).map(|_| None),
+                mark::SLOT_INFO => return (0..3).try_for_each(|_| number(input).map(drop)).map(|()| None),
+                mark::AUX => return skip_string(input).and_then(|()| skip_string(input)).map(|()| None),
                 mark::FUNCTION => {
-                    return skip_string(input).map(|()| Some(DumpItem::LeftOut("a library of functions")));
+                    return skip_string(input).map(|()| Some(RdbItem::Skipped("a library of functions")));
                 }
-                mark::MODULE => {
-                    return skip_module(input).map(|()| Some(DumpItem::LeftOut("data of a module")));
+                mark::MODULE_AUX => {
+                    return skip_module(input).map(|()| Some(RdbItem::Skipped("data of a module")));
                 }
-                mark::END => return self.end(input).map(|()| Some(DumpItem::End)),
-                form => form,
+                mark::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
+                value_type => value_type,
             };
             let key = string(input, &mut DecodeBudget::default())?;
-            if form == MODULE_VALUE {
+            if value_type == MODULE_VALUE {
                 return skip_module(input)
-                    .map(|()| Some(DumpItem::LeftOut("a key with a value of a module")));
+                    .map(|()| Some(RdbItem::Skipped("a key with a value of a module")));
             }
             let (mut encoded, database) = (input.clone(), self.database);
-            skip::value(form, self.is_valkey, input)?;
-            let decoded = match field_ttl::read(form, self.is_valkey, &mut encoded) {
+            skip::value(value_type, self.is_valkey, input)?;
+            let decoded = match field_ttl::read(value_type, self.is_valkey, &mut encoded) {
                 Ok(Some(hash)) => Ok(hash),
-                Ok(None) => DumpedValue::read(form, &mut encoded).map(|value| (value, Vec::new())),
+                Ok(None) => RdbValue::read(value_type, &mut encoded).map(|value| (value, Vec::new())),
                 Err(error) => Err(error),
             };
             let (value, field_deadlines) = match decoded {
                 Ok(decoded) => decoded,
-                Err(error) => return Ok(Some(DumpItem::Invalid { database, key, error })),
+                Err(error) => return Ok(Some(RdbItem::Invalid { database, key, error })),
             };
-            return Ok(Some(DumpItem::Key(Box::new(DumpedKey {
+            return Ok(Some(RdbItem::Key(Box::new(RdbKey {
                 database,
                 key,
                 value,
@@ -247,19 +251,19 @@ impl DumpReader {
         }
     }
 
-    /// Compares the checksum. One that is 0 was not written.
-    fn end(&self, input: &mut Decoder) -> Result<(), DecodeError> {
+    /// Verifies the checksum. Zero means that checksums were disabled.
+    fn verify_checksum(&self, input: &mut Decoder) -> Result<(), DecodeError> {
         if self.version < VERSION_WITH_CHECKSUM {
             return Ok(());
         }
-        let (sum, written) = (checksum_on(self.sum, &[mark::END]), input.u64()?);
+        let (sum, written) = (update_checksum(self.checksum, &[mark::END]), input.u64()?);
         if written == 0 || written == sum { Ok(()) } else { Err(DecodeError::Invalid(CHECKSUM)) }
     }
 }
 
 const CHECKSUM: &str = "checksum";
 
-/// Skips what a module wrote: numbers and strings, each with its type in front.
+/// Skips module data: numbers and strings, each preceded by its opcode.
 fn skip_module(input: &mut Decoder) -> Result<(), DecodeError> {
     number(input)?;
     loop {
@@ -269,7 +273,7 @@ fn skip_module(input: &mut Decoder) -> Result<(), DecodeError> {
             3 => drop(input.take(size_of::<f32>())?),
             4 => drop(input.take(size_of::<f64>())?),
             5 => skip_string(input)?,
-            value => return Err(DecodeError::Unknown { what: "type of a module", value }),
+            value => return Err(DecodeError::Unknown { what: "module opcode", value }),
         }
     }
 }

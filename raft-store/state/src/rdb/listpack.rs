@@ -1,4 +1,5 @@
-//! Small collections, which Redis stores as one string each: lists of strings and integers.
+//! Decodes Redis's compact encodings, which store a small collection as one string: listpack, ziplist, intset
+//! and zipmap.
 
 use bytes::Bytes;
 
@@ -9,7 +10,7 @@ const END: u8 = 0xff;
 
 type NextElement = Result<Option<Bytes>, DecodeError>;
 
-/// The encodings of such a string.
+/// The compact encodings.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum PackedEncoding {
     /// Each element is followed by its length.
@@ -22,7 +23,8 @@ pub(super) enum PackedEncoding {
     Zipmap,
 }
 
-/// Reads the elements of such a string one at a time. A vector of them would take many times the size of the string.
+/// Decodes the elements of a compact encoding one at a time. Collecting them would take many times the
+/// encoded size.
 #[derive(Debug)]
 pub(super) struct PackedElements {
     input: Decoder,
@@ -46,7 +48,7 @@ impl PackedElements {
                 if ![2, 4, 8].contains(&integer_bytes)
                     || input.remaining() != count.saturating_mul(integer_bytes)
                 {
-                    return Err(DecodeError::Invalid("set of integers"));
+                    return Err(DecodeError::Invalid("intset"));
                 }
             }
         }
@@ -83,7 +85,7 @@ fn listpack_element(input: &mut Decoder) -> NextElement {
         END => return Ok(None),
         ..0x80 => text(first.into()),
         0x80..0xc0 => input.take((first & 0x3f).into())?,
-        // Thirteen bits with a sign.
+        // A 13-bit signed integer.
         0xc0..0xe0 => text((i64::from(first & 0x1f) << 8 | i64::from(input.u8()?)) << 51 >> 51),
         0xe0..0xf0 => {
             let len = usize::from(first & 0x0f) << 8 | usize::from(input.u8()?);
@@ -97,7 +99,7 @@ fn listpack_element(input: &mut Decoder) -> NextElement {
         _ => return Err(DecodeError::Invalid("listpack")),
     };
     let len = before - input.remaining();
-    let bytes_of_len = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|bound| len >= **bound).count();
+    let bytes_of_len = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|limit| len >= **limit).count();
     input.take(1 + bytes_of_len)?;
     Ok(Some(element))
 }
@@ -146,7 +148,7 @@ fn text(number: i64) -> Bytes {
     number.to_string().into()
 }
 
-/// Reads a little-endian integer with a sign of so many bytes.
+/// Reads a signed little-endian integer of `len` bytes.
 fn integer(input: &mut Decoder, len: usize) -> Result<i64, DecodeError> {
     let bytes = input.take(len)?;
     let number = bytes.iter().rev().fold(0_i64, |number, byte| number << 8 | i64::from(*byte));

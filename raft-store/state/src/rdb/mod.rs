@@ -1,7 +1,7 @@
-//! Values in the form in which Redis dumps them: what `DUMP` answers, what `RESTORE` takes, and what its files hold.
+//! The Redis RDB serialisation format, used by `DUMP`, `RESTORE` and RDB files.
 //!
-//! [`DumpedValue::load`] knows the forms of Redis 2.8 to 7.4 and of Valkey 8. [`DumpedValue::dump`] writes the plainest form of each
-//! type, which Redis 5 and newer can read; for a stream that is Redis 7.
+//! [`RdbValue::load`] reads the encodings of Redis 2.8 to 7.4 and Valkey 8. [`RdbValue::dump`] writes
+//! the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams).
 
 mod budget;
 mod collections;
@@ -13,7 +13,7 @@ mod stream;
 mod strings;
 
 pub use field_ttl::FieldDeadlines;
-pub use file::{DumpFileError, DumpItem, DumpReader, DumpedKey};
+pub use file::{RdbFileError, RdbItem, RdbReader, RdbKey};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -23,38 +23,38 @@ use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use budget::DecodeBudget;
 use strings::{put_length, put_string, string};
 
-/// A value, without its key and its deadline.
+/// An RDB value, without its key and TTL.
 #[derive(Debug, Clone, PartialEq)]
-pub enum DumpedValue {
+pub enum RdbValue {
     /// A string.
-    Plain(Bytes),
+    String(Bytes),
     /// A hash, list, set, sorted set or stream.
     Collection(Collection),
 }
 
-/// Why a dump cannot be read.
+/// An error from decoding a `DUMP` payload.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum DumpError {
-    /// The dump was damaged, or it comes from a newer version.
+    /// The checksum is wrong, or the payload comes from a newer RDB version.
     #[error("DUMP payload version or checksum are wrong")]
-    Seal,
-    /// The value is not well-formed, or Quorate has no such type.
+    VersionOrChecksum,
+    /// The value is malformed, or its type is not supported.
     #[error("Bad data format: {0}")]
     Value(#[from] DecodeError),
 }
 
-/// The newest version of the form whose values are known: that of Redis 7.4.
+/// The newest supported RDB version, that of Redis 7.4.
 const VERSION_MAX: u16 = 12;
-/// The version of Valkey's own form.
+/// The RDB version of Valkey's own format.
 const VALKEY_VERSION: u8 = 80;
-/// The version that values are written in.
+/// The RDB version used for writing.
 const VERSION: u16 = 9;
-/// The version of streams that know how many entries they ever had.
+/// The RDB version used for writing streams: the first with the entries-added counter.
 const STREAM_VERSION: u16 = 10;
-/// Behind a value stand the version and a checksum.
-const SEAL_BYTES: usize = size_of::<u16>() + size_of::<u64>();
+/// The size of the footer that follows a value: the RDB version and a checksum.
+const FOOTER_BYTES: usize = size_of::<u16>() + size_of::<u64>();
 
-/// The numbers that stand for the forms of values.
+/// RDB value type codes.
 mod form {
     pub(super) const STRING: u8 = 0;
     pub(super) const LIST: u8 = 1;
@@ -76,62 +76,63 @@ mod form {
     pub(super) const SET_LISTPACK: u8 = 20;
     pub(super) const STREAM_3: u8 = 21;
 
-    pub(super) fn unknown(form: u8) -> super::DecodeError {
-        super::DecodeError::Unknown { what: "type of a dumped value", value: form.into() }
+    pub(super) fn unknown(value_type: u8) -> super::DecodeError {
+        super::DecodeError::Unknown { what: "RDB value type", value: value_type.into() }
     }
 }
 
-impl DumpedValue {
-    /// Reads what `DUMP` answered.
+impl RdbValue {
+    /// Decodes a `DUMP` payload.
     ///
     /// # Errors
-    /// If the dump is not whole, from a newer version, or of a type that Quorate does not have.
+    /// If the payload is corrupt, comes from a newer version, or has an unsupported type.
     pub fn load(dump: &Bytes) -> Result<Self, DumpError> {
-        let mut input = unsealed(dump)?;
-        let form = input.u8()?;
-        let value = Self::read(form, &mut input)?;
+        let mut input = verify_footer(dump)?;
+        let value_type = input.u8()?;
+        let value = Self::read(value_type, &mut input)?;
         input.finish()?;
         Ok(value)
     }
 
-    /// Does the same as [`Self::load`], and also takes hashes whose fields have deadlines of their own. Returns these fields.
+    /// Like [`Self::load`], but also accepts hashes with per-field TTLs, and returns the deadlines of those
+    /// fields.
     ///
     /// # Errors
     /// As for [`Self::load`].
     pub fn load_with_fields(dump: &Bytes) -> Result<(Self, FieldDeadlines), DumpError> {
-        let mut input = unsealed(dump)?;
-        let form = input.u8()?;
-        let found = match field_ttl::read(form, dump[dump.len() - SEAL_BYTES] >= VALKEY_VERSION, &mut input)? {
+        let mut input = verify_footer(dump)?;
+        let value_type = input.u8()?;
+        let found = match field_ttl::read(value_type, dump[dump.len() - FOOTER_BYTES] >= VALKEY_VERSION, &mut input)? {
             Some(found) => found,
-            None => (Self::read(form, &mut input)?, FieldDeadlines::new()),
+            None => (Self::read(value_type, &mut input)?, FieldDeadlines::new()),
         };
         input.finish()?;
         Ok(found)
     }
 
-    /// Reads a value of one of the forms.
+    /// Decodes a value of the given RDB type.
     ///
     /// # Errors
-    /// If the value is invalid, if its form is not known, or if it expands beyond the limit for a value.
-    pub fn read(form: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
+    /// If the value is invalid, if its type is unknown, or if it expands beyond the value size limit.
+    pub fn read(value_type: u8, input: &mut Decoder) -> Result<Self, DecodeError> {
         let budget = &mut DecodeBudget::default();
-        let collection = match form {
-            form::STRING => return string(input, budget).map(Self::Plain),
+        let collection = match value_type {
+            form::STRING => return string(input, budget).map(Self::String),
             form::STREAM | form::STREAM_2 | form::STREAM_3 => {
-                Collection::Stream(Box::new(stream::read(form, input, budget)?))
+                Collection::Stream(Box::new(stream::read(value_type, input, budget)?))
             }
-            _ => collections::read(form, input, budget)?,
+            _ => collections::read(value_type, input, budget)?,
         };
-        // What the value is made of comes from outside.
+        // The input is untrusted, so validate the collection's invariants.
         collection.check().map(|()| Self::Collection(collection))
     }
 
-    /// Returns what `DUMP` answers.
+    /// Encodes the value as a `DUMP` payload.
     pub fn dump(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut version = VERSION;
         match self {
-            Self::Plain(value) => {
+            Self::String(value) => {
                 out.push(form::STRING);
                 put_string(&mut out, value);
             }
@@ -166,32 +167,32 @@ impl DumpedValue {
     }
 }
 
-/// Returns the value of a dump that is as it was written.
-fn unsealed(dump: &Bytes) -> Result<Decoder, DumpError> {
-    let value = dump.len().checked_sub(SEAL_BYTES).ok_or(DumpError::Seal)?;
-    let mut seal = Decoder::new(dump.slice(value..));
-    let version = u16::from_le_bytes([seal.u8()?, seal.u8()?]);
+/// Verifies the version and checksum of a payload, and returns a decoder for its value.
+fn verify_footer(dump: &Bytes) -> Result<Decoder, DumpError> {
+    let value = dump.len().checked_sub(FOOTER_BYTES).ok_or(DumpError::VersionOrChecksum)?;
+    let mut footer = Decoder::new(dump.slice(value..));
+    let version = u16::from_le_bytes([footer.u8()?, footer.u8()?]);
     let is_known = version <= VERSION_MAX || version == VALKEY_VERSION.into();
-    if !is_known || seal.u64()? != checksum(&dump[..value + size_of::<u16>()]) {
-        return Err(DumpError::Seal);
+    if !is_known || footer.u64()? != checksum(&dump[..value + size_of::<u16>()]) {
+        return Err(DumpError::VersionOrChecksum);
     }
     Ok(Decoder::new(dump.slice(..value)))
 }
 
-fn put_all<'a>(out: &mut Vec<u8>, form: u8, count: usize, strings: impl Iterator<Item = &'a [u8]>) {
-    out.push(form);
+fn put_all<'a>(out: &mut Vec<u8>, value_type: u8, count: usize, strings: impl Iterator<Item = &'a [u8]>) {
+    out.push(value_type);
     put_length(out, count as u64);
     strings.for_each(|string| put_string(out, string));
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    checksum_on(0, bytes)
+    update_checksum(0, bytes)
 }
 
-/// Returns the CRC-64 that Redis has for this (Jones's polynomial, reflected), of what has this sum and these bytes behind it.
-fn checksum_on(sum: u64, bytes: &[u8]) -> u64 {
+/// Extends the checksum `sum` with `bytes`, using Redis's CRC-64 (Jones polynomial, reflected).
+fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
     static CRC: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>::new(&crc::CRC_64_REDIS);
-    // The library reflects the value that it begins with.
+    // The `crc` crate reflects the initial value, so reverse it first.
     let mut digest = CRC.digest_with_initial(sum.reverse_bits());
     digest.update(bytes);
     digest.finalize()

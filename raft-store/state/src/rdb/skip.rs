@@ -1,5 +1,5 @@
-//! Finds the end of a value in an RDB file without decoding it. So the reader can continue after a value that is invalid or
-//! too large, and decodes a value only once, when all its bytes have arrived.
+//! Finds the end of a value in an RDB file without decoding it. This lets the reader continue after an
+//! invalid or oversized value, and decode each value only once, when all its bytes have arrived.
 
 use super::strings::{count, number, skip_string};
 use super::{field_ttl, form};
@@ -8,9 +8,9 @@ use crate::collection::stream::ID_BYTES;
 
 type Skipped = Result<(), DecodeError>;
 
-/// Advances `input` to the end of a value of this form.
-pub(super) fn value(form: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
-    match form {
+/// Advances `input` to the end of a value of the given RDB type.
+pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
+    match value_type {
         form::STRING
         | form::HASH_ZIPMAP
         | form::HASH_ZIPLIST
@@ -36,7 +36,7 @@ pub(super) fn value(form: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
             number(input)?;
             skip_string(input)
         }),
-        form::STREAM | form::STREAM_2 | form::STREAM_3 => stream(form, input),
+        form::STREAM | form::STREAM_2 | form::STREAM_3 => stream(value_type, input),
         field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
             pair(input)?;
             time_or_score(input)
@@ -57,8 +57,8 @@ pub(super) fn value(form: u8, is_valkey: bool, input: &mut Decoder) -> Skipped {
 }
 
 /// Follows the layout that `stream::read` decodes.
-fn stream(form: u8, input: &mut Decoder) -> Skipped {
-    let (stream_counters, group_counters) = if form == form::STREAM { (3, 2) } else { (8, 3) };
+fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
+    let (stream_counters, group_counters) = if value_type == form::STREAM { (3, 2) } else { (8, 3) };
     each(input, pair)?;
     numbers(input, stream_counters)?;
     each(input, |input| {
@@ -72,7 +72,7 @@ fn stream(form: u8, input: &mut Decoder) -> Skipped {
         each(input, |input| {
             skip_string(input)?;
             time_or_score(input)?;
-            if form == form::STREAM_3 {
+            if value_type == form::STREAM_3 {
                 time_or_score(input)?;
             }
             each(input, |input| input.take(ID_BYTES).map(drop))
@@ -80,7 +80,7 @@ fn stream(form: u8, input: &mut Decoder) -> Skipped {
     })
 }
 
-/// Skips a count and as many items.
+/// Skips a count followed by that many items.
 fn each(input: &mut Decoder, item: impl Fn(&mut Decoder) -> Skipped) -> Skipped {
     (0..count(input)?).try_for_each(|_| item(input))
 }

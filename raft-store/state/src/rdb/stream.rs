@@ -1,4 +1,5 @@
-//! Streams with their groups. Entries are in listpacks, each with the differences of their ids from a first one.
+//! RDB encoding of streams and their consumer groups. Entries are stored in listpacks, with IDs relative to a
+//! master entry.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::form;
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use crate::collection::paged_list::ItemsBuilder;
+use crate::collection::paged_list::PagedListBuilder;
 use crate::collection::stream::{ConsumerGroup, EntryStream, ID_BYTES, PendingEntry, StreamId};
 use crate::collection::validation::PENDING_HEAD_BYTES;
 use crate::command::parse_integer;
@@ -17,34 +18,34 @@ use crate::command::parse_integer;
 const INVALID: DecodeError = DecodeError::Invalid("stream");
 /// Marks an entry that was deleted.
 const IS_DELETED: i64 = 1;
-/// Marks an entry that has the fields of the first one.
-const HAS_FIRST_FIELDS: i64 = 2;
+/// Marks an entry that has the same field names as the master entry.
+const HAS_MASTER_FIELDS: i64 = 2;
 /// The most entries that are written into one listpack.
 const ENTRIES_MAX: usize = 100;
-/// Stands for the unknown number of entries that a group has read. Redis works it out.
+/// The entries-read value of a group that means "unknown". Redis then computes it.
 const READ_UNKNOWN: u64 = u64::MAX;
 
 pub(super) fn read(
-    form: u8,
+    value_type: u8,
     input: &mut Decoder,
     budget: &mut DecodeBudget,
 ) -> Result<EntryStream, DecodeError> {
     let mut stream = EntryStream::default();
     for _ in 0..count(input)? {
-        let first = StreamId::of_item(&string(input, budget)?);
+        let first = StreamId::from_item(&string(input, budget)?);
         let node = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
         read_entries(&mut stream, first, node, budget)?;
     }
-    number(input)?; // The length follows from the entries.
-    stream.last = id(input)?;
-    stream.added = stream.len() as u64;
-    if form != form::STREAM {
-        id(input)?; // So does the first id.
-        stream.deleted = id(input)?;
-        stream.added = number(input)?;
+    number(input)?; // The length, which is derived from the entries.
+    stream.last_id = id(input)?;
+    stream.entries_added = stream.len() as u64;
+    if value_type != form::STREAM {
+        id(input)?; // The first ID, which is derived from the entries.
+        stream.max_deleted_id = id(input)?;
+        stream.entries_added = number(input)?;
     }
     for _ in 0..count(input)? {
-        stream.groups.push(read_group(form, input, budget)?);
+        stream.groups.push(read_group(value_type, input, budget)?);
     }
     stream.groups.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(stream)
@@ -55,10 +56,11 @@ fn id(input: &mut Decoder) -> Result<StreamId, DecodeError> {
 }
 
 fn raw_id(input: &mut Decoder) -> Result<StreamId, DecodeError> {
-    Ok(StreamId::of_item(&input.take(ID_BYTES)?))
+    Ok(StreamId::from_item(&input.take(ID_BYTES)?))
 }
 
-/// Adds the entries of a listpack. It begins with the numbers of entries and of deleted ones, and the fields of the first.
+/// Adds the entries of one listpack. It starts with the counts of live and deleted entries and the master
+/// entry's field names.
 fn read_entries(
     stream: &mut EntryStream,
     first: StreamId,
@@ -68,7 +70,7 @@ fn read_entries(
     let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
     let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
     // The node itself limits the size of these names. They are charged for each entry that stores them.
-    let mut names = ItemsBuilder::default();
+    let mut names = PagedListBuilder::default();
     for _ in 0..integer(&mut node)? {
         names.push(&node.required_element()?);
     }
@@ -78,12 +80,12 @@ fn read_entries(
         let flags = integer(&mut node)?;
         let (ms, seq) = (integer(&mut node)?, integer(&mut node)?);
         let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
-        let (is_live, mut fields) = (flags & IS_DELETED == 0, ItemsBuilder::default());
+        let (is_live, mut fields) = (flags & IS_DELETED == 0, PagedListBuilder::default());
         let mut push = |element: &[u8]| match is_live {
             true => budget.store(element.len()).map(|()| fields.push(element)),
             false => Ok(()),
         };
-        if flags & HAS_FIRST_FIELDS != 0 {
+        if flags & HAS_MASTER_FIELDS != 0 {
             for name in names.iter() {
                 push(name)?;
                 push(&node.required_element()?)?;
@@ -103,16 +105,16 @@ fn read_entries(
 }
 
 fn read_group(
-    form: u8,
+    value_type: u8,
     input: &mut Decoder,
     budget: &mut DecodeBudget,
 ) -> Result<ConsumerGroup, DecodeError> {
     let name = string(input, budget)?;
     budget.store(size_of::<ConsumerGroup>() + name.len())?;
     let name = Bytes::copy_from_slice(&name);
-    let mut group = ConsumerGroup { name, last: id(input)?, ..ConsumerGroup::default() };
-    if form != form::STREAM {
-        number(input)?; // How many entries were read follows from the last one.
+    let mut group = ConsumerGroup { name, last_delivered: id(input)?, ..ConsumerGroup::default() };
+    if value_type != form::STREAM {
+        number(input)?; // Entries read, which is derived from the last delivered ID.
     }
     let mut delivered = BTreeMap::new();
     for _ in 0..count(input)? {
@@ -123,11 +125,11 @@ fn read_group(
     }
     for _ in 0..count(input)? {
         let (consumer, seen_ms) = (string(input, budget)?, input.u64()?);
-        if form == form::STREAM_3 {
-            input.u64()?; // When it last got an entry.
+        if value_type == form::STREAM_3 {
+            input.u64()?; // The consumer's active time.
         }
         budget.store(consumer.len() + size_of::<u64>())?;
-        if !group.see(&consumer, seen_ms) {
+        if !group.touch_consumer(&consumer, seen_ms) {
             return Err(DecodeError::Invalid("stream: a consumer is duplicate"));
         }
         for _ in 0..count(input)? {
@@ -135,39 +137,39 @@ fn read_group(
             budget.store(consumer.len())?;
             let id = raw_id(input)?;
             let (delivered_ms, times) = delivered.remove(&id).ok_or(INVALID)?;
-            group.put(&PendingEntry { id, delivered_ms, times, consumer: consumer.clone() });
+            group.insert(&PendingEntry { id, delivered_ms, delivery_count: times, consumer: consumer.clone() });
         }
     }
-    // Somebody must have got each of them.
+    // Every pending entry must belong to a consumer.
     if delivered.is_empty() { Ok(group) } else { Err(INVALID) }
 }
 
 pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
     let entries: Vec<_> = stream.iter().collect();
     put_length(out, entries.len().div_ceil(ENTRIES_MAX) as u64);
-    for some in entries.chunks(ENTRIES_MAX) {
-        let first = some[0].0;
+    for chunk in entries.chunks(ENTRIES_MAX) {
+        let first = chunk[0].0;
         put_string(out, &first.to_bytes());
-        let mut pack = EntryPack::default();
-        // No entry shares its fields with the first one, so that has none here.
-        [some.len() as i64, 0, 0, 0].into_iter().for_each(|number| pack.put_integer(number));
-        for (id, fields) in some {
+        let mut listpack = ListpackWriter::default();
+        // No entry uses the master entry's field names, so it has none.
+        [chunk.len() as i64, 0, 0, 0].into_iter().for_each(|number| listpack.put_integer(number));
+        for (id, fields) in chunk {
             let differences =
                 [id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq)].map(u64::cast_signed);
             let count = fields.len() as i64;
             [0, differences[0], differences[1], count / 2]
                 .into_iter()
-                .for_each(|number| pack.put_integer(number));
-            fields.iter().for_each(|part| pack.put_string(part));
-            pack.put_integer(count + 4);
+                .for_each(|number| listpack.put_integer(number));
+            fields.iter().for_each(|element| listpack.put_string(element));
+            listpack.put_integer(count + 4);
         }
-        put_string(out, &pack.finish());
+        put_string(out, &listpack.finish());
     }
     put_length(out, entries.len() as u64);
-    put_id(out, stream.last);
+    put_id(out, stream.last_id);
     put_id(out, entries.first().map_or(StreamId::ZERO, |(id, _)| *id));
-    put_id(out, stream.deleted);
-    put_length(out, stream.added);
+    put_id(out, stream.max_deleted_id);
+    put_length(out, stream.entries_added);
     put_length(out, stream.groups.len() as u64);
     stream.groups.iter().for_each(|group| put_group(out, group));
 }
@@ -179,32 +181,32 @@ fn put_id(out: &mut Vec<u8>, id: StreamId) {
 
 fn put_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
     put_string(out, &group.name);
-    put_id(out, group.last);
+    put_id(out, group.last_delivered);
     put_length(out, READ_UNKNOWN);
     put_length(out, group.pending.len() as u64);
-    for entry in group.from(StreamId::ZERO) {
+    for entry in group.pending_from(StreamId::ZERO) {
         out.extend_from_slice(&entry.id.to_bytes());
         put_u64(out, entry.delivered_ms);
-        put_length(out, entry.times);
+        put_length(out, entry.delivery_count);
     }
     put_length(out, group.consumers.len() as u64);
     for (consumer, seen_ms) in group.consumers.iter() {
         put_string(out, consumer);
         put_u64(out, seen_ms.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));
-        put_length(out, group.count_of(consumer) as u64);
-        let own = group.from(StreamId::ZERO).filter(|entry| entry.consumer == consumer);
+        put_length(out, group.pending_count(consumer) as u64);
+        let own = group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == consumer);
         own.for_each(|entry| out.extend_from_slice(&entry.id.to_bytes()));
     }
 }
 
 /// A listpack that is being written.
 #[derive(Default)]
-struct EntryPack {
+struct ListpackWriter {
     bytes: Vec<u8>,
     count: usize,
 }
 
-impl EntryPack {
+impl ListpackWriter {
     const HEAD_BYTES: usize = size_of::<u32>() + size_of::<u16>();
 
     fn put_integer(&mut self, number: i64) {
@@ -216,7 +218,7 @@ impl EntryPack {
                 self.bytes.extend_from_slice(&number.to_le_bytes());
             }
         }
-        self.end(from);
+        self.put_back_length(from);
     }
 
     fn put_string(&mut self, string: &[u8]) {
@@ -230,14 +232,14 @@ impl EntryPack {
             }
         }
         self.bytes.extend_from_slice(string);
-        self.end(from);
+        self.put_back_length(from);
     }
 
-    /// Writes the length of an entry behind it, to be read from the end: all groups of seven bits but the first one written are
-    /// marked.
-    fn end(&mut self, from: usize) {
+    /// Appends the element's back length, which is read from right to left: 7-bit groups, with the high bit
+    /// set on all but the first.
+    fn put_back_length(&mut self, from: usize) {
         let len = self.bytes.len() - from;
-        let more = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|bound| len >= **bound).count();
+        let more = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|limit| len >= **limit).count();
         let groups = (0..=more).rev().map(|group| (len >> (7 * group)) as u8 & 0x7f);
         self.bytes.extend(groups.enumerate().map(|(at, group)| if at == 0 { group } else { group | 0x80 }));
         self.count += 1;
@@ -245,7 +247,7 @@ impl EntryPack {
 
     fn finish(self) -> Vec<u8> {
         let len = (Self::HEAD_BYTES + self.bytes.len() + 1) as u32;
-        // A count that does not fit is worked out by whoever needs it.
+        // `u16::MAX` means that the reader must count the elements.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         [&len.to_le_bytes()[..], &count.to_le_bytes(), &self.bytes, &[0xff]].concat()
     }

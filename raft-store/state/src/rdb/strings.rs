@@ -1,14 +1,14 @@
-//! Lengths and strings, which all forms are made of.
+//! RDB length and string encodings, including LZF decompression.
 
 use bytes::Bytes;
 
 use super::budget::DecodeBudget;
 use quorate_base::codec::{DecodeError, Decoder};
 
-/// What stands where a length is expected.
+/// A decoded length prefix.
 enum Length {
     Plain(u64),
-    /// A string follows that is stored in a special way.
+    /// A specially encoded string (an integer or LZF) follows.
     Special(u8),
 }
 
@@ -24,9 +24,9 @@ fn length(input: &mut Decoder) -> Result<Length, DecodeError> {
     })
 }
 
-/// A length of four bytes follows, the highest first.
+/// A 32-bit big-endian length follows.
 const LENGTH_32: u8 = 0x80;
-/// A length of eight bytes follows, the highest first.
+/// A 64-bit big-endian length follows.
 const LENGTH_64: u8 = 0x81;
 
 /// Reads a number.
@@ -37,11 +37,12 @@ pub(super) fn number(input: &mut Decoder) -> Result<u64, DecodeError> {
     }
 }
 
-/// Reads a number of things that take at least one byte each, so that it bounds what a caller may allocate.
+/// Reads a count of items that take at least one byte each. It is checked against the remaining input, so the
+/// caller can safely allocate for it.
 pub(super) fn count(input: &mut Decoder) -> Result<usize, DecodeError> {
     let count = usize::try_from(number(input)?).map_err(|_| DecodeError::Invalid("count"))?;
     let have = input.remaining();
-    if count > have { Err(DecodeError::Short { need: count, have }) } else { Ok(count) }
+    if count > have { Err(DecodeError::UnexpectedEnd { need: count, have }) } else { Ok(count) }
 }
 
 /// Skips a string without decompressing it.
@@ -51,7 +52,7 @@ pub(super) fn skip_string(input: &mut Decoder) -> Result<(), DecodeError> {
         Length::Special(size @ 0..=2) => 1 << size,
         Length::Special(3) => (count(input)?, number(input)?).0,
         Length::Special(other) => {
-            return Err(DecodeError::Unknown { what: "form of a string", value: other.into() });
+            return Err(DecodeError::Unknown { what: "string encoding", value: other.into() });
         }
     };
     input.take(len).map(drop)
@@ -65,26 +66,26 @@ pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<B
         Length::Special(1) => text(i16::from_le_bytes([input.u8()?, input.u8()?]).into()),
         Length::Special(2) => text(input.u32()?.cast_signed().into()),
         Length::Special(3) => {
-            let (packed, len) = (count(input)?, number(input)?);
-            let packed = input.take(packed)?;
+            let (compressed, len) = (count(input)?, number(input)?);
+            let compressed = input.take(compressed)?;
             budget.decompress(usize::try_from(len).unwrap_or(usize::MAX))?;
-            unpacked(&packed, len)
+            lzf_decompress(&compressed, len)
         }
-        Length::Special(other) => Err(DecodeError::Unknown { what: "form of a string", value: other.into() }),
+        Length::Special(other) => Err(DecodeError::Unknown { what: "string encoding", value: other.into() }),
     }
 }
 
-/// The most bytes that one byte of a compressed string can stand for.
+/// The most output bytes that one LZF input byte can produce.
 const EXPANSION_MAX: u64 = 132;
 
-/// Undoes M. Lehmann's LZF: runs of bytes, and copies of what came earlier.
-fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
+/// Decompresses LZF (M. Lehmann): literal runs and back references.
+fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
     const INVALID: DecodeError = DecodeError::Invalid("compressed string");
-    if len > packed.len() as u64 * EXPANSION_MAX {
+    if len > compressed.len() as u64 * EXPANSION_MAX {
         return Err(INVALID);
     }
     let mut out = Vec::with_capacity(len as usize);
-    while let [first, after @ ..] = packed {
+    while let [first, after @ ..] = compressed {
         // Only the declared length was charged to the budget.
         if out.len() as u64 >= len {
             return Err(INVALID);
@@ -93,7 +94,7 @@ fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
         if count == 0 {
             let (run, after) = after.split_at_checked(far + 1).ok_or(INVALID)?;
             out.extend_from_slice(run);
-            packed = after;
+            compressed = after;
             continue;
         }
         let (more, after) = match after {
@@ -102,12 +103,12 @@ fn unpacked(mut packed: &[u8], len: u64) -> Result<Bytes, DecodeError> {
         };
         let [near, after @ ..] = after else { return Err(INVALID) };
         let from = out.len().checked_sub((far << 8 | usize::from(*near)) + 1).ok_or(INVALID)?;
-        // The copy may reach into itself.
+        // The source and destination may overlap.
         let end = out.len() + count + more + 2;
         while out.len() < end {
             out.extend_from_within(from..out.len().min(from + end - out.len()));
         }
-        packed = after;
+        compressed = after;
     }
     if out.len() as u64 == len { Ok(out.into()) } else { Err(INVALID) }
 }
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_come_back() {
+    fn lengths_round_trip() {
         for length in [0, 63, 64, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_length(&mut out, length);
@@ -148,15 +149,15 @@ mod tests {
     }
 
     #[test]
-    fn compressed_strings_are_bounded_and_checked() {
-        let of = |packed: &[u8], len| unpacked(packed, len).ok();
-        // "a", then seven more bytes from one before.
+    fn lzf_output_is_limited_and_validated() {
+        let of = |compressed: &[u8], len| lzf_decompress(compressed, len).ok();
+        // "a", then a back reference of seven bytes at distance 1.
         assert_eq!(of(&[0, b'a', 5 << 5, 0], 8), Some("aaaaaaaa".into()));
         assert_eq!(of(&[0, b'a', 7 << 5, 1, 0], 11), Some("aaaaaaaaaaa".into()));
-        for (packed, len) in
+        for (compressed, len) in
             [(&[0_u8, b'a', 5 << 5, 1][..], 8), (&[0, b'a'], 2), (&[3, b'a'], 4), (&[0, b'a'], u64::MAX)]
         {
-            assert_eq!(of(packed, len), None);
+            assert_eq!(of(compressed, len), None);
         }
     }
 }

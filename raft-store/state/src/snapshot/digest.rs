@@ -1,9 +1,9 @@
-//! A single number for a whole map, to compare replicas.
+//! A digest of a whole map, for comparing replicas.
 
 use super::ChunkWriter;
-use crate::map::{Frozen, TtlMap};
+use crate::map::{FrozenMap, TtlMap};
 
-impl Frozen {
+impl FrozenMap {
     /// Returns a checksum of the whole replicated state. It is equal for replicas that applied the same
     /// entries, whatever snapshots they were restored from. The upper half is the CRC-32 of the snapshot's
     /// bytes, and the lower half is their number (modulo 2³²). The function reads every byte. The checksum
@@ -19,7 +19,7 @@ impl Frozen {
 }
 
 impl TtlMap {
-    /// Returns [`Frozen::digest`] of the current map.
+    /// Returns [`FrozenMap::digest`] of the current map.
     pub fn digest(&self) -> u64 {
         self.freeze().digest()
     }

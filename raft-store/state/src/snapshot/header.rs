@@ -1,10 +1,10 @@
-//! The first chunk of a snapshot. It holds everything except the entries, and says how many entries follow.
+//! The snapshot header: the first chunk, which contains the entry count and all state except the entries.
 
 use std::sync::Arc;
 
 use quorate_base::codec::{DecodeError, Decoder, put_u64, put_varint};
 use crate::map::{
-    Frozen, GroupTxns, MapHead, SlotSet, invalidated, lifetimes, put_invalidated, put_lifetimes,
+    FrozenMap, GroupTxns, MapHeader, SlotSet, invalidated, ttl_policies, put_invalidated, put_ttl_policies,
     put_slot_set, put_txns, slot_set, txns,
 };
 use quorate_base::slot::{SLOTS, Slot};
@@ -14,14 +14,14 @@ pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The version of the chunks and of the records in them. A reader also accepts the versions since [`FORMAT_OLDEST`].
 const FORMAT: u8 = 8;
-/// The first version that knows invalidations, and tags in records. Without invalidations the one before is written, which the
-/// program before this one reads.
+/// The first version with invalidations and with tags in records. A map without invalidations is written in
+/// the previous version, so that the previous release can read it.
 const FORMAT_WITH_INVALIDATED: u8 = 8;
-/// The first version that knows slots on their way between groups.
+/// The first version with slot migration state.
 const FORMAT_WITH_MOVING_SLOTS: u8 = 7;
-/// The first version that counts evicted keys, marks locks, and says how long keys live.
+/// The first version with the eviction counter, lock flags and TTL policies.
 const FORMAT_WITH_NAMESPACES: u8 = 5;
-/// The first version that holds transactions over several groups.
+/// The first version with cross-group transactions.
 const FORMAT_WITH_TXNS: u8 = 4;
 /// The oldest version that is still read.
 const FORMAT_OLDEST: u8 = 3;
@@ -29,34 +29,34 @@ const FORMAT_OLDEST: u8 = 3;
 /// Everything in a snapshot except the entries.
 #[derive(Debug)]
 pub(super) struct Header {
-    pub(super) head: MapHead,
+    pub(super) head: MapHeader,
     /// The number of entries.
     pub(super) items: u64,
     /// The slots from which keys were removed, in order, each with the highest version among its removed
     /// keys.
     pub(super) removed: Vec<(Slot, u64)>,
-    /// The transactions over several groups in which the group takes part.
+    /// The cross-group transactions in which the group participates.
     pub(super) txns: Option<Arc<GroupTxns>>,
     /// The slots that may have entries.
     pub(super) used: SlotSet,
 }
 
 /// Returns the header chunk of a map.
-pub(super) fn encode(Frozen { head, slots, txns }: &Frozen) -> Vec<u8> {
+pub(super) fn encode(FrozenMap { header: head, slots, txns }: &FrozenMap) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.push(if head.invalidated.is_empty() { FORMAT_WITH_INVALIDATED - 1 } else { FORMAT });
     for number in [head.time_ms, head.wall_ms, head.version, head.expired_total, head.epoch, slots.items()] {
         put_u64(&mut out, number);
     }
     put_slot_set(&mut out, &head.owned);
-    put_varint(&mut out, slots.all_removed().count() as u64);
-    for (slot, version) in slots.all_removed() {
+    put_varint(&mut out, slots.tombstone_versions().count() as u64);
+    for (slot, version) in slots.tombstone_versions() {
         put_varint(&mut out, slot.into());
         put_varint(&mut out, version);
     }
     put_txns(&mut out, txns.as_deref());
     put_varint(&mut out, head.evicted_total);
-    put_lifetimes(&mut out, &head.lifetimes);
+    put_ttl_policies(&mut out, &head.ttl_policies);
     if !head.invalidated.is_empty() {
         put_invalidated(&mut out, &head.invalidated);
     }
@@ -75,7 +75,7 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     let [time_ms, wall_ms, version, expired_total, epoch, items] = numbers(&mut input)?;
     let owned = slot_set(&mut input)?;
     let removed = removed(&mut input, version)?;
-    let mut head = MapHead { time_ms, wall_ms, version, expired_total, epoch, ..MapHead::owning(owned) };
+    let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
     let txns = if format >= FORMAT_WITH_TXNS {
         txns(&mut input, &head, format >= FORMAT_WITH_MOVING_SLOTS)?
     } else {
@@ -83,14 +83,14 @@ pub(super) fn decode(mut input: Decoder) -> Result<Header, DecodeError> {
     };
     if format >= FORMAT_WITH_NAMESPACES {
         head.evicted_total = input.varint()?;
-        head.lifetimes = lifetimes(&mut input)?;
+        head.ttl_policies = ttl_policies(&mut input)?;
     }
     if format >= FORMAT_WITH_INVALIDATED {
         head.invalidated = invalidated(&mut input)?;
     }
     input.finish()?;
-    let moving = txns.iter().flat_map(|txns| txns.moving_slots());
-    let used = moving.fold(head.owned.clone(), |all, slots| all.with(slots));
+    let moving = txns.iter().flat_map(|txns| txns.migrating_slots());
+    let used = moving.fold(head.owned.clone(), |all, slots| all.union(slots));
     Ok(Header { head, items, removed, txns, used })
 }
 

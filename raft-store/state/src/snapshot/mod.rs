@@ -1,13 +1,12 @@
-//! The snapshot codec. It turns a frozen map into a sequence of bounded chunks, and back.
+//! The snapshot codec: serialises a frozen map into a sequence of size-limited chunks, and back.
 //!
-//! The codec only converts. It does not know where chunks are stored or how they are sent. The snapshot store
-//! adds compression and checksums. The first chunk holds the header: group time, wall clock, version counter,
-//! owned slots, counts, and the versions of removed keys. The other chunks hold the entries in order of slot,
-//! hash and key: one record after the other, each with its value (`map/record.rs`). The same map gives the
-//! same bytes on every replica.
+//! The codec does not store or send chunks; the snapshot store adds compression and checksums. The first
+//! chunk is the header: group time, wall clock, version counter, owned slots, counts, and the versions of
+//! removed keys. The other chunks contain the entries as consecutive records with their values, ordered by
+//! slot, hash and key. The same map produces the same bytes on every replica.
 //!
-//! A chunk is closed once it holds `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by one entry at most. An entry
-//! never spans two chunks.
+//! A chunk is closed once it reaches `SNAPSHOT_CHUNK_BYTES`, so it exceeds that by at most one entry. An
+//! entry never spans two chunks.
 
 mod digest;
 mod header;

@@ -1,10 +1,10 @@
-//! Builds the tables of some slots from the entries in chunks. It checks everything in the chunks.
+//! Parallel snapshot loading: builds the tables for a range of slots from chunks, validating every record.
 
 use super::header::Header;
 use quorate_base::codec::DecodeError;
 use crate::collection::Collection;
 use quorate_base::key::{Key, NamespaceId};
-use crate::map::{Due, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
+use crate::map::{ExpiryItem, KeyHash, KeyRef, Record, RecordValue, Slots, SlotsBuilder, hash_of};
 use quorate_base::slot::{Slot, slot_of};
 
 /// A range of consecutive slots.
@@ -32,10 +32,10 @@ impl RecordSequence {
         record: &Record<'_>,
     ) -> Result<(Slot, KeyHash), DecodeError> {
         let (slot, hash) = (slot_of(record.key.user_key), hash_of(record.key));
-        let (stamp, place) = (record.stamp, Some((slot, hash, record.key.namespace)));
+        let (stamp, sort_key) = (record.stamp, Some((slot, hash, record.key.namespace)));
         let rules = [
             (
-                self.last < place || self.last == place && *self.last_key < *record.key.user_key,
+                self.last < sort_key || self.last == sort_key && *self.last_key < *record.key.user_key,
                 "order of entries",
             ),
             (self.count < header.items, "number of entries"),
@@ -47,7 +47,7 @@ impl RecordSequence {
             return Err(DecodeError::Invalid(what));
         }
         self.count += 1;
-        self.last = place;
+        self.last = sort_key;
         self.last_key.clear();
         self.last_key.extend_from_slice(record.key.user_key);
         Ok((slot, hash))
@@ -57,7 +57,7 @@ impl RecordSequence {
 /// Takes the first record and its value from the rest of a chunk.
 pub(super) fn next_record<'a>(rest: &mut &'a [u8]) -> Result<(Record<'a>, &'a [u8]), DecodeError> {
     let record = Record::read(rest)?;
-    let short = DecodeError::Short { need: record.value_len, have: record.after.len() };
+    let short = DecodeError::UnexpectedEnd { need: record.value_len, have: record.after.len() };
     let (value, after) = record.after.split_at_checked(record.value_len).ok_or(short)?;
     *rest = after;
     Ok((record, value))
@@ -70,31 +70,30 @@ pub(super) fn decode_value<'a>(
     exempt: &[Key],
 ) -> Result<RecordValue<'a>, DecodeError> {
     if !record.is_collection {
-        return Ok(RecordValue::Foreign(value));
+        return Ok(RecordValue::Borrowed(value));
     }
-    let collection = Collection::of_bytes(value)?;
+    let collection = Collection::from_bytes(value)?;
     if !exempt.iter().any(|key| KeyRef::from(key) == record.key) {
         collection.check()?;
     }
-    Ok(RecordValue::Parts(collection))
+    Ok(RecordValue::Collection(collection))
 }
 
-/// A builder for the tables of some slots. It gets the chunks in order. After an error it cannot be used any
-/// more.
+/// Builds the tables for a range of slots from chunks supplied in order. It must not be used after an error.
 #[derive(Debug)]
-pub(super) struct SnapshotPart<'a> {
+pub(super) struct SlotRangeLoader<'a> {
     header: &'a Header,
     exempt: &'a [Key],
     span: Span,
     slots: SlotsBuilder,
-    due: Vec<Due>,
+    deadlines: Vec<ExpiryItem>,
     sequence: RecordSequence,
 }
 
-impl<'a> SnapshotPart<'a> {
+impl<'a> SlotRangeLoader<'a> {
     pub(super) fn new(header: &'a Header, exempt: &'a [Key], span: Span) -> Self {
-        let (slots, due, sequence) = Default::default();
-        Self { header, exempt, span, slots, due, sequence }
+        let (slots, deadlines, sequence) = Default::default();
+        Self { header, exempt, span, slots, deadlines, sequence }
     }
 
     /// Returns the slot of a chunk's first entry.
@@ -102,7 +101,7 @@ impl<'a> SnapshotPart<'a> {
         Ok(slot_of(Record::read(chunk)?.key.user_key))
     }
 
-    /// Adds the next chunk. Returns whether it has entries after the slots of this part.
+    /// Adds the next chunk. Returns whether it has entries beyond this loader's slot range.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
         let mut rest = chunk;
         while !rest.is_empty() {
@@ -110,14 +109,14 @@ impl<'a> SnapshotPart<'a> {
             let (slot, hash) = self.sequence.check(self.header, &record)?;
             if self.span.after < Some(slot) && slot <= self.span.through {
                 self.slots.push(slot, hash, &record, decode_value(&record, value, self.exempt)?);
-                self.due.extend(record.stamp.deadline.map(|deadline| Due::new(deadline, slot, hash)));
+                self.deadlines.extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
             }
         }
         Ok(self.sequence.last.is_some_and(|(slot, ..)| slot > self.span.through))
     }
 
     /// Returns the tables, and the entries with a deadline in order of slot and hash.
-    pub(super) fn finish(self) -> (Slots, Vec<Due>) {
-        (self.slots.finish(), self.due)
+    pub(super) fn finish(self) -> (Slots, Vec<ExpiryItem>) {
+        (self.slots.finish(), self.deadlines)
     }
 }

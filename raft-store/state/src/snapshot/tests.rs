@@ -1,4 +1,4 @@
-//! Chunks round-trip, keep their bound, and are believed only when a map can have written them.
+//! Snapshot codec tests: round trips, chunk size limits, and rejection of invalid data.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -32,7 +32,8 @@ fn chunks(map: &TtlMap) -> Vec<Vec<u8>> {
     ChunkWriter::new(map.freeze()).collect()
 }
 
-/// What one reader makes of them. Several make the same map of them, or refuse them too.
+/// Loads the chunks with one reader, and checks that the validator and multiple readers agree with the
+/// result.
 fn read(chunks: &[Vec<u8>]) -> Result<TtlMap, DecodeError> {
     let read = read_all(1, chunks);
     let mut validator = SnapshotValidator::new(&[]);
@@ -59,7 +60,7 @@ fn an_empty_map_is_one_header() {
     assert_eq!(read(&chunks(&map)).unwrap().digest(), map.digest());
 }
 
-/// Snapshots outlive the program that wrote them: a change of these bytes needs a new format number.
+/// Snapshots outlive the binary that wrote them, so any change to these bytes needs a new format version.
 #[test]
 fn the_bytes_of_a_snapshot_are_fixed() {
     let other = || Key::new(7, b"k").unwrap();
@@ -68,11 +69,11 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let mut map = map_of(&[set("k", vec![b'v'])]);
     assert_eq!(chunks(&map), [[header(7, 1), vec![0; 6]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
-    // One slot, which is 7629, has lost a key of version 2.
+    // One slot (7629) has a removed key with version 2.
     assert_eq!(chunks(&map), [[header(7, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0".to_vec()].concat(), entry()]);
 }
 
-/// The header of a map with the entry below, as far as all formats agree.
+/// Returns the header fields common to all formats, for a map with the one entry of `entry()`.
 fn header(format: u8, version: u64) -> Vec<u8> {
     let header = [
         &b"QMAP"[..],
@@ -101,7 +102,7 @@ fn entry() -> Vec<u8> {
 }
 
 #[test]
-fn snapshots_of_the_formats_before_are_read() {
+fn older_formats_are_readable() {
     for (format, rest) in [(3, 1), (4, 3), (6, 5)] {
         let map = read(&[[header(format, 1), vec![0; rest]].concat(), entry()]).unwrap();
         assert_eq!(map.digest(), map_of(&[set("k", vec![b'v'])]).digest());
@@ -109,7 +110,7 @@ fn snapshots_of_the_formats_before_are_read() {
 }
 
 #[test]
-fn versions_no_removed_key_can_have_are_refused() {
+fn invalid_removed_key_versions_are_rejected() {
     for removed in [&b"\x01\x05\x02"[..], b"\x01\x05\0", b"\x01\x80\x80\x01\x01", b"\x02\x05\x01\x05\x01"] {
         let refused = read(&[[header(3, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Invalid("versions of removed keys"), "{removed:?}");
@@ -117,7 +118,7 @@ fn versions_no_removed_key_can_have_are_refused() {
 }
 
 #[test]
-fn chunks_are_bounded_and_together_the_map() {
+fn chunks_are_size_limited_and_round_trip() {
     let value_len = SNAPSHOT_CHUNK_BYTES / 10;
     let commands: Vec<Command> = (0..100).map(|n| set(&format!("k{n}"), vec![n as u8; value_len])).collect();
     let map = map_of(&commands);
@@ -131,7 +132,7 @@ fn chunks_are_bounded_and_together_the_map() {
 }
 
 #[test]
-fn one_value_larger_than_a_chunk_travels_alone() {
+fn value_larger_than_a_chunk_round_trips() {
     let map = map_of(&[set("a", vec![1; 3 * SNAPSHOT_CHUNK_BYTES]), set("b", vec![2])]);
     assert_eq!(chunks(&map).iter().map(Vec::len).filter(|&len| len > SNAPSHOT_CHUNK_BYTES).count(), 1);
     assert_eq!(read(&chunks(&map)).unwrap().digest(), map.digest());
@@ -159,7 +160,7 @@ fn missing_repeated_and_swapped_chunks_are_found() {
 }
 
 #[test]
-fn entries_beyond_the_head_are_refused() {
+fn entries_inconsistent_with_the_header_are_rejected() {
     let two = chunks(&map_of(&[set("a", vec![1]), set("b", vec![2])]));
     let empty = |map: &TtlMap| chunks(map).remove(0);
     let mut old = TtlMap::owning_all();
@@ -181,64 +182,64 @@ fn another_format_is_refused() {
     }
 }
 
-/// However chunks cut the slots: here 300 entries share one of them, and stand in the middle of others.
+/// 300 entries share one slot, which spans several chunks and has other slots on both sides.
 #[test]
 fn a_slot_may_begin_and_end_in_any_chunk() {
     let value = vec![7; SNAPSHOT_CHUNK_BYTES / 30];
     let name = |n| if n % 3 == 0 { format!("k{n}") } else { format!("{{tag}}{n}") };
     let map = map_of(&(0..450).map(|n| set(&name(n), value.clone())).collect::<Vec<_>>());
-    let whole = chunks(&map);
-    assert!(whole.len() > 14, "{} chunks", whole.len());
-    assert_eq!(read(&whole).unwrap().digest(), map.digest());
-    for at in 1..whole.len() - 1 {
-        let mut swapped = whole.clone();
+    let complete = chunks(&map);
+    assert!(complete.len() > 14, "{} chunks", complete.len());
+    assert_eq!(read(&complete).unwrap().digest(), map.digest());
+    for at in 1..complete.len() - 1 {
+        let mut swapped = complete.clone();
         swapped.swap(at, at + 1);
         assert_eq!(read(&swapped).unwrap_err(), DecodeError::Invalid("order of entries"));
     }
 }
 
-/// A stray entry where the second of two readers begins does not end the first one's work, though no entry is missing by
-/// what the header says.
+/// An out-of-order entry just before the second reader's start must not stop the first reader early, even if
+/// the entry count then matches the header.
 #[test]
-fn a_reader_reads_all_that_stands_before_the_next() {
+fn reader_reads_all_chunks_before_the_next_reader() {
     let value = vec![7; SNAPSHOT_CHUNK_BYTES / 30];
     let sets: Vec<_> = (0..450).map(|n| set(&format!("k{n}"), value.clone())).collect();
-    let mut whole = chunks(&map_of(&sets));
+    let mut complete = chunks(&map_of(&sets));
     let last = (0..20_000).map(|n| format!("x{n}")).max_by_key(|name| slot_of(name.as_bytes())).unwrap();
-    let (stray, middle) = (&chunks(&map_of(&[set(&last, vec![1])]))[1], (whole.len() - 1) / 2);
-    whole[middle].extend_from_slice(stray);
+    let (stray, middle) = (&chunks(&map_of(&[set(&last, vec![1])]))[1], (complete.len() - 1) / 2);
+    complete[middle].extend_from_slice(stray);
     let one_fewer = [&sets[1..], &sets[1..2]].concat();
-    whole[0] = chunks(&map_of(&one_fewer)).swap_remove(0);
-    assert_eq!(read(&whole).unwrap_err(), DecodeError::Invalid("order of entries"));
+    complete[0] = chunks(&map_of(&one_fewer)).swap_remove(0);
+    assert_eq!(read(&complete).unwrap_err(), DecodeError::Invalid("order of entries"));
 }
 
-/// What a restored map needs not be told twice: entries in another order are no map's.
+/// Loading relies on the entry order, so any other order is invalid.
 #[test]
 fn entries_out_of_order_are_refused() {
     let (a, b) = (set("{t}a", vec![1]), set("{t}b", vec![2]));
-    let whole = chunks(&map_of(&[a.clone(), b.clone()]));
+    let complete = chunks(&map_of(&[a.clone(), b.clone()]));
     let len = chunks(&map_of(&[a]))[1].len();
     assert_eq!(len, chunks(&map_of(&[b]))[1].len());
-    let swapped = [&whole[1][len..], &whole[1][..len]].concat();
-    assert_eq!(read(&[whole[0].clone(), swapped]).unwrap_err(), DecodeError::Invalid("order of entries"));
+    let swapped = [&complete[1][len..], &complete[1][..len]].concat();
+    assert_eq!(read(&[complete[0].clone(), swapped]).unwrap_err(), DecodeError::Invalid("order of entries"));
 }
 
-/// What was written is freed while the rest is not written yet.
+/// Values are freed as they are written, before the snapshot is complete.
 #[test]
-fn the_writer_lets_go_of_what_it_wrote() {
+fn writer_releases_written_values() {
     let value_len = SNAPSHOT_CHUNK_BYTES / 4;
     let commands: Vec<Command> = (0..40).map(|n| set(&format!("k{n}"), vec![n as u8; value_len])).collect();
     let mut map = map_of(&commands);
     let mut writer = ChunkWriter::new(map.freeze());
-    let held: Vec<Bytes> = (0..40).map(|n| value(&map, &format!("k{n}"))).collect();
+    let values: Vec<Bytes> = (0..40).map(|n| value(&map, &format!("k{n}"))).collect();
     map.apply(&packed(100, 0, &commands)).unwrap();
-    let mut alone = Vec::new();
+    let mut released = Vec::new();
     while writer.next().is_some() {
-        alone.push(held.iter().filter(|value| value.is_unique()).count());
+        released.push(values.iter().filter(|value| value.is_unique()).count());
     }
-    assert!(alone.is_sorted() && alone[0] == 0 && alone[5] > 8 && alone[9] > 24, "{alone:?}");
+    assert!(released.is_sorted() && released[0] == 0 && released[5] > 8 && released[9] > 24, "{released:?}");
     drop(writer);
-    assert!(held.iter().all(Bytes::is_unique));
+    assert!(values.iter().all(Bytes::is_unique));
 }
 
 fn value(map: &TtlMap, name: &str) -> Bytes {
@@ -258,7 +259,7 @@ proptest! {
         let _ = read(&[header, chunk]);
     }
 
-    /// Whatever a flipped bit leaves readable is still a map that holds together.
+    /// If a snapshot with a flipped bit still loads, the map satisfies its invariants.
     #[test]
     fn a_flipped_bit_never_breaks_a_map(chunk in 0..2usize, at in any::<prop::sample::Index>(), bit in 0..8u32) {
         let mut chunks = chunks(&map_of(&[set("a", vec![1; 9]), set("{a}b", vec![2; 9]), set("c", vec![])]));

@@ -1,4 +1,5 @@
-//! Checks that a snapshot will load, one chunk at a time and without building the map. It shares every check with the reader.
+//! Snapshot validation: checks that a snapshot will load, one chunk at a time and without building the map.
+//! It runs the same checks as the reader.
 
 use bytes::Bytes;
 

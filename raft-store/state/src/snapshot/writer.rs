@@ -1,14 +1,13 @@
-//! Turns a frozen map into chunks.
+//! Snapshot serialisation: encodes a frozen map as chunks.
 
 use std::fmt;
 
 use super::header;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::map::{Frozen, Leaf};
+use crate::map::{FrozenMap, Leaf};
 
-/// An iterator over the chunks of a frozen map. It makes them one at a time, and releases each part of the
-/// map once that is written. So the map has to copy less and less because of the freeze, and the copies take
-/// less and less memory.
+/// A lazy iterator over the chunks of a frozen map. It releases each leaf once it is written, so the
+/// copy-on-write overhead of the live map shrinks as the snapshot progresses.
 pub struct ChunkWriter {
     /// The header chunk, or `None` once it was returned.
     header: Option<Vec<u8>>,
@@ -26,10 +25,10 @@ impl fmt::Debug for ChunkWriter {
 
 impl ChunkWriter {
     /// Creates a writer that starts at the beginning of `map`.
-    pub fn new(map: Frozen) -> Self {
+    pub fn new(map: FrozenMap) -> Self {
         let header = Some(header::encode(&map));
         let leaves_of =
-            |table: std::sync::Arc<crate::map::SlotKeys>| table.leaves().cloned().collect::<Vec<_>>();
+            |table: std::sync::Arc<crate::map::SlotTable>| table.leaves().cloned().collect::<Vec<_>>();
         let leaves = Box::new(map.slots.into_tables().flat_map(leaves_of));
         Self { header, leaves, leaf: None, next: 0 }
     }
@@ -38,9 +37,9 @@ impl ChunkWriter {
         while chunk.len() < SNAPSHOT_CHUNK_BYTES {
             match &self.leaf {
                 Some(leaf) if self.next < leaf.count() => {
-                    let found = leaf.at(self.next);
-                    chunk.extend_from_slice(found.record.head);
-                    found.put_value(chunk);
+                    let entry = leaf.at(self.next);
+                    chunk.extend_from_slice(entry.record.head);
+                    entry.put_value(chunk);
                     self.next += 1;
                 }
                 _ => {

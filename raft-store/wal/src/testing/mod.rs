@@ -1,5 +1,5 @@
-//! The faulty twin of a disk: in memory, fails or loses power at any operation, and forgets at a crash
-//! what was not synced, in the ways real disks do.
+//! An in-memory disk with fault injection. It can fail or lose power at any operation, and a crash loses
+//! unsynced writes the way real disks do.
 
 mod content;
 
@@ -10,18 +10,18 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile};
-pub use quorate_base::power_loss::Chance;
+pub use quorate_base::power_loss::TestRng;
 use quorate_base::power_loss::Power;
 use content::Content;
 
-/// What happens at a given operation (write, sync, create, rename, remove) of the disk.
+/// A fault that is injected at one disk operation (write, sync, create, rename or remove).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// This operation fails half done, the later ones work.
+    /// This operation fails halfway; later ones succeed.
     Fail(io::ErrorKind),
-    /// This one and all later ones fail: the power is gone.
+    /// This operation and all later ones fail.
     PowerLoss,
-    /// The program panics.
+    /// The operation panics.
     Panic,
 }
 
@@ -32,7 +32,7 @@ struct State {
     durable_names: BTreeMap<String, usize>,
     operations: u64,
     fault: Option<(u64, Fault)>,
-    /// Bytes of all files that have a name, at most.
+    /// The maximum total size of all linked files, in bytes.
     capacity: Option<usize>,
     power: Power,
 }
@@ -48,56 +48,56 @@ struct FaultyFile {
 }
 
 impl FaultyDisk {
-    /// The same disk on another supply, which may be that of others too.
+    /// Connects the disk to a power supply, which other disks may share.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn on(self, power: Power) -> Self {
+    pub fn with_power(self, power: Power) -> Self {
         self.0.lock().power = power;
         self
     }
 
-    /// Operations so far: writes, syncs, and changes of names.
+    /// Returns the number of operations so far: writes, syncs and directory changes.
     pub fn operations(&self) -> u64 {
         self.0.lock().operations
     }
 
-    /// Lets `fault` happen at the `nth` operation from now (0: the next one).
+    /// Injects `fault` at the `nth` operation from now (0 is the next one).
     pub fn fault_at(&self, nth: u64, fault: Fault) {
         let mut state = self.0.lock();
         state.fault = Some((state.operations + nth, fault));
     }
 
-    /// Gives the disk room for `bytes` in all, from now on; `None`: for everything.
+    /// Sets the disk's total capacity in bytes. `None` means unlimited.
     pub fn set_capacity(&self, bytes: Option<usize>) {
         self.0.lock().capacity = bytes;
     }
 
-    /// Files made so far.
-    pub fn files_made(&self) -> usize {
+    /// Returns the number of files created so far.
+    pub fn files_created(&self) -> usize {
         self.0.lock().files.len()
     }
 
-    /// Bytes of all files that have a name.
+    /// Returns the total size of all linked files, in bytes.
     pub fn used(&self) -> usize {
         self.0.lock().used()
     }
 
-    /// The directory as a machine finds it after losing power now. Names that were not synced are either
-    /// way; of the writes to a file that were not synced a prefix is there, the last one torn at any byte, or
-    /// any of their sectors.
-    pub fn crash(&self, chance: &mut Chance) -> Self {
+    /// Returns the directory as it would be after a power loss now. Unsynced directory changes are either all
+    /// kept or all lost. Of a file's unsynced writes, either a prefix survives, with the last write torn at
+    /// any byte, or a random subset of their sectors does.
+    pub fn crash(&self, rng: &mut TestRng) -> Self {
         let state = self.0.lock();
-        let files = state.files_named(|content| content.crash(chance));
-        let names = if chance.below(2) == 0 { &state.names } else { &state.durable_names };
+        let files = state.map_linked_files(|content| content.crash(rng));
+        let names = if rng.below(2) == 0 { &state.names } else { &state.durable_names };
         let (names, durable_names, capacity) = (names.clone(), names.clone(), state.capacity);
         Self(Arc::new(Mutex::new(State { files, names, durable_names, capacity, ..State::default() })))
     }
 
-    /// The directory as the next process finds it after this one was killed: nothing is lost, and nothing
-    /// more is durable. Handles of the old process no longer reach it.
+    /// Returns the directory as the next process would find it if this one were killed: nothing is lost, and
+    /// unsynced data stays unsynced. Existing handles do not affect the copy.
     pub fn after_kill(&self) -> Self {
         let state = self.0.lock();
         Self(Arc::new(Mutex::new(State {
-            files: state.files_named(Content::clone),
+            files: state.map_linked_files(Content::clone),
             names: state.names.clone(),
             durable_names: state.durable_names.clone(),
             capacity: state.capacity,
@@ -114,7 +114,7 @@ impl FaultyDisk {
         content.current[bit / 8] ^= 1 << (bit % 8);
     }
 
-    /// What a file holds. Panics if there is none of that name.
+    /// Returns a file's contents. Panics if there is no such file.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let state = self.0.lock();
         state.files[state.names[name]].current.clone()
@@ -126,7 +126,7 @@ impl FaultyDisk {
 }
 
 impl State {
-    fn operate(&mut self) -> io::Result<()> {
+    fn begin_operation(&mut self) -> io::Result<()> {
         let now = self.operations;
         self.operations += 1;
         if !self.power.operate() {
@@ -134,18 +134,18 @@ impl State {
         }
         match self.fault {
             Some((at, Fault::Fail(kind))) if at == now => Err(kind.into()),
-            Some((at, Fault::Panic)) if at == now => panic!("a panic that a test asked for"),
+            Some((at, Fault::Panic)) if at == now => panic!("injected panic"),
             Some((at, Fault::PowerLoss)) if at <= now => Err(io::Error::other("no power")),
             _ => Ok(()),
         }
     }
 
-    /// What `kept` makes of every file; of those without a name nothing stays.
-    fn files_named(&self, mut kept: impl FnMut(&Content) -> Content) -> Vec<Content> {
+    /// Maps the contents of every linked file through `transform`. Unlinked files become empty.
+    fn map_linked_files(&self, mut transform: impl FnMut(&Content) -> Content) -> Vec<Content> {
         let named: BTreeSet<usize> =
             self.names.values().chain(self.durable_names.values()).copied().collect();
         let all = self.files.iter().enumerate();
-        all.map(|(at, file)| if named.contains(&at) { kept(file) } else { Content::default() }).collect()
+        all.map(|(at, file)| if named.contains(&at) { transform(file) } else { Content::default() }).collect()
     }
 
     fn used(&self) -> usize {
@@ -167,7 +167,7 @@ impl State {
 impl Disk for FaultyDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.0.lock();
-        state.operate()?;
+        state.begin_operation()?;
         let number = state.files.len();
         state.files.push(Content::default());
         state.names.insert(name.to_owned(), number);
@@ -182,7 +182,7 @@ impl Disk for FaultyDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.0.lock();
-        state.operate()?;
+        state.begin_operation()?;
         let number = state.number(from)?;
         state.names.remove(from);
         state.names.insert(to.to_owned(), number);
@@ -191,7 +191,7 @@ impl Disk for FaultyDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.0.lock();
-        state.operate()?;
+        state.begin_operation()?;
         state.number(name)?;
         state.names.remove(name);
         Ok(())
@@ -203,7 +203,7 @@ impl Disk for FaultyDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.0.lock();
-        state.operate()?;
+        state.begin_operation()?;
         state.durable_names = state.names.clone();
         Ok(())
     }
@@ -229,9 +229,9 @@ impl DiskFile for FaultyFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
-        let outcome = state.operate();
+        let outcome = state.begin_operation();
         state.grow(self.number, offset as usize + bytes.len())?;
-        // Without power any part of the write may be there; that is for the crash to say.
+        // On power loss the whole write is recorded; `crash` decides which parts survive.
         let half = matches!(state.fault, Some((_, Fault::Fail(_)))) && outcome.is_err();
         let written = if half { &bytes[..bytes.len() / 2] } else { bytes };
         let content = &mut state.files[self.number];
@@ -240,15 +240,15 @@ impl DiskFile for FaultyFile {
         outcome
     }
 
-    /// Like a file system that cannot: room is missed when it is written to.
+    /// Behaves like a file system without preallocation: a full disk is detected only on write.
     fn allocate(&self, _bytes: u64) -> io::Result<()> {
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        let outcome = state.operate();
-        let power_loss = matches!(state.fault, Some((_, Fault::PowerLoss))) || state.power.is_gone();
+        let outcome = state.begin_operation();
+        let power_loss = matches!(state.fault, Some((_, Fault::PowerLoss))) || state.power.is_cut();
         if power_loss && outcome.is_err() {
             return outcome;
         }

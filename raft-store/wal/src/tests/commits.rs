@@ -1,60 +1,60 @@
-//! What the log knows of commits: nothing that is not so, and soon what is.
+//! Tests of commit records: they are never wrong, and are persisted with the next append.
 
-use super::harness::{Rig, entry, id};
+use super::harness::{TestWal, entry, id};
 use crate::state::LogChange;
 use crate::record::{EntryId, LogEntry};
 use crate::testing::FaultyDisk;
 
-fn commit(rig: &Rig, id: EntryId) {
-    rig.memory.lock().view.groups.get_mut(&1).unwrap().committed = Some(id);
+fn commit(wal: &TestWal, id: EntryId) {
+    wal.memory.lock().view.groups.get_mut(&1).unwrap().committed = Some(id);
 }
 
 /// A log with three entries on disk.
-fn begun() -> (FaultyDisk, Rig) {
+fn log_with_entries() -> (FaultyDisk, TestWal) {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    rig.append(1, (0..3).map(|index| entry(index, 10)).collect());
-    assert!(rig.flush());
-    (disk, rig)
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.append(1, (0..3).map(|index| entry(index, 10)).collect());
+    assert!(wal.flush());
+    (disk, wal)
 }
 
-/// What a start finds.
-fn found(disk: &FaultyDisk) -> Option<EntryId> {
-    let rig = Rig::open(&disk.after_kill()).unwrap();
-    let memory = rig.memory.lock();
+/// Returns the committed entry that recovery finds.
+fn recovered_commit(disk: &FaultyDisk) -> Option<EntryId> {
+    let wal = TestWal::open(&disk.after_kill()).unwrap();
+    let memory = wal.memory.lock();
     memory.index.groups().get(&1).and_then(|group| group.committed())
 }
 
 #[test]
-fn a_commit_is_known_from_the_next_append_on_whatever_segments_go() {
-    let (disk, mut rig) = begun();
-    commit(&rig, id(1, 1));
-    assert_eq!(found(&disk), None);
-    rig.append(1, vec![entry(3, 10)]);
-    assert!(rig.flush());
-    assert_eq!(found(&disk), Some(id(1, 1)));
+fn commit_is_persisted_with_next_append_and_survives_segment_removal() {
+    let (disk, mut wal) = log_with_entries();
+    commit(&wal, id(1, 1));
+    assert_eq!(recovered_commit(&disk), None);
+    wal.append(1, vec![entry(3, 10)]);
+    assert!(wal.flush());
+    assert_eq!(recovered_commit(&disk), Some(id(1, 1)));
     for index in 0..200 {
-        rig.append(2, vec![entry(index, 100)]);
-        rig.change(LogChange::Purge { group: 2, upto: id(index, 1) }).unwrap();
-        assert!(rig.flush());
+        wal.append(2, vec![entry(index, 100)]);
+        wal.change(LogChange::Purge { group: 2, upto: id(index, 1) }).unwrap();
+        assert!(wal.flush());
     }
-    assert!(rig.memory.lock().files.first_key_value().unwrap().0 > &1, "the first segment is gone");
-    assert_eq!(found(&disk), Some(id(1, 1)));
+    assert!(wal.memory.lock().files.first_key_value().unwrap().0 > &1, "the first segment is gone");
+    assert_eq!(recovered_commit(&disk), Some(id(1, 1)));
 }
 
-/// A replica may hear of a commit before it has the entry, while another leader's stands in its place.
+/// A replica may learn of a commit before it has the entry, while another leader's entry is at that index.
 #[test]
-fn another_entry_in_the_place_of_a_committed_one_is_not_taken_for_it() {
-    let (disk, mut rig) = begun();
-    commit(&rig, id(2, 5));
-    rig.append(1, vec![entry(3, 10)]);
-    assert!(rig.flush());
-    assert_eq!(found(&disk), None);
-    rig.change(LogChange::Truncate { group: 1, from: 2 }).unwrap();
-    rig.append(1, vec![LogEntry { id: id(2, 5), ..entry(2, 10) }]);
-    assert!(rig.flush());
-    assert_eq!(found(&disk), Some(id(2, 5)));
-    rig.change(LogChange::Clear { group: 1 }).unwrap();
-    assert!(rig.flush());
-    assert_eq!(found(&disk), None);
+fn conflicting_entry_at_commit_index_is_not_reported_committed() {
+    let (disk, mut wal) = log_with_entries();
+    commit(&wal, id(2, 5));
+    wal.append(1, vec![entry(3, 10)]);
+    assert!(wal.flush());
+    assert_eq!(recovered_commit(&disk), None);
+    wal.change(LogChange::Truncate { group: 1, from: 2 }).unwrap();
+    wal.append(1, vec![LogEntry { id: id(2, 5), ..entry(2, 10) }]);
+    assert!(wal.flush());
+    assert_eq!(recovered_commit(&disk), Some(id(2, 5)));
+    wal.change(LogChange::Clear { group: 1 }).unwrap();
+    assert!(wal.flush());
+    assert_eq!(recovered_commit(&disk), None);
 }

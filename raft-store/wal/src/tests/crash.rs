@@ -1,171 +1,171 @@
-//! Power loss at any operation: what was reported durable is there, the rest whole batches or nothing.
+//! Crash tests: after a power loss at any operation, acknowledged data survives and other batches are atomic.
 
 use proptest::prelude::*;
 
-use super::harness::{Life, Model, Rig, entry};
+use super::harness::{ModelRun, Model, TestWal, entry};
 use crate::WalError;
 use crate::state::LogChange;
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 
 const STEPS: u64 = 100;
 
-/// The disk after its process died: killed, so that the kernel still has what was not synced, or with the
-/// whole machine.
-fn after_death(disk: &FaultyDisk, chance: &mut Chance) -> FaultyDisk {
-    if chance.below(3) == 0 { disk.after_kill() } else { disk.crash(chance) }
+/// Returns the disk after either a process kill, which keeps unsynced data, or a power loss.
+fn kill_or_crash(disk: &FaultyDisk, rng: &mut TestRng) -> FaultyDisk {
+    if rng.below(3) == 0 { disk.after_kill() } else { disk.crash(rng) }
 }
 
-/// Opens `disk`, dying up to twice while it is read back.
-fn open(mut disk: FaultyDisk, allowed: [&Model; 2], chance: &mut Chance) -> (FaultyDisk, Life) {
-    for _ in 0..chance.below(3) {
-        disk.fault_at(chance.below(7), Fault::PowerLoss);
-        match Life::begin(&disk, allowed) {
-            Ok(_) | Err(WalError::Io { .. }) => disk = after_death(&disk, chance),
-            Err(error) => panic!("a crash must never look like damage: {error}"),
+/// Opens `disk`, crashing up to twice during recovery.
+fn open(mut disk: FaultyDisk, allowed: [&Model; 2], rng: &mut TestRng) -> (FaultyDisk, ModelRun) {
+    for _ in 0..rng.below(3) {
+        disk.fault_at(rng.below(7), Fault::PowerLoss);
+        match ModelRun::begin(&disk, allowed) {
+            Ok(_) | Err(WalError::Io { .. }) => disk = kill_or_crash(&disk, rng),
+            Err(error) => panic!("a crash must never look like corruption: {error}"),
         }
     }
     disk = disk.after_kill();
-    let life = Life::begin(&disk, allowed).unwrap();
-    (disk, life)
+    let run = ModelRun::begin(&disk, allowed).unwrap();
+    (disk, run)
 }
 
-/// One log through several lives, each ended by a death.
-fn lives(seed: u64) {
-    let mut chance = Chance(seed);
+/// Runs one log through several cycles of random operations, crash and recovery.
+fn run_crash_cycles(seed: u64) {
+    let mut rng = TestRng(seed);
     let nothing = Model::default();
-    let (mut disk, mut life) = open(FaultyDisk::default(), [&nothing; 2], &mut chance);
+    let (mut disk, mut run) = open(FaultyDisk::default(), [&nothing; 2], &mut rng);
     for _ in 0..4 {
-        disk.fault_at(chance.below(250), Fault::PowerLoss);
-        life.live(STEPS, &mut chance);
-        disk = after_death(&disk, &mut chance);
-        (disk, life) = open(disk, [&life.durable, &life.wanted], &mut chance);
+        disk.fault_at(rng.below(250), Fault::PowerLoss);
+        run.run_steps(STEPS, &mut rng);
+        disk = kill_or_crash(&disk, &mut rng);
+        (disk, run) = open(disk, [&run.durable, &run.expected], &mut rng);
     }
 }
 
-/// Random lives of a test: `QUORATE_WAL_LIVES` if that is set.
-pub(super) fn lives_max(default: u32) -> u32 {
-    std::env::var("QUORATE_WAL_LIVES").ok().and_then(|lives| lives.parse().ok()).unwrap_or(default)
+/// Returns the number of random runs per test, which `QUORATE_WAL_RUNS` overrides.
+pub(super) fn run_count(default: u32) -> u32 {
+    std::env::var("QUORATE_WAL_RUNS").ok().and_then(|lives| lives.parse().ok()).unwrap_or(default)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: lives_max(120), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: run_count(120), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn nothing_acknowledged_is_lost_and_nothing_is_half_applied(seed in 1..u64::MAX) {
-        lives(seed);
+        run_crash_cycles(seed);
     }
 }
 
 #[test]
-fn power_may_go_at_every_operation() {
+fn power_loss_at_every_operation_is_recoverable() {
     let nothing = Model::default();
-    let run = |disk: &FaultyDisk| {
-        let mut life = Life::begin(disk, [&nothing; 2]).ok()?;
-        life.live(STEPS, &mut Chance(7));
-        Some(life)
+    let run_workload = |disk: &FaultyDisk| {
+        let mut run = ModelRun::begin(disk, [&nothing; 2]).ok()?;
+        run.run_steps(STEPS, &mut TestRng(7));
+        Some(run)
     };
-    let whole = FaultyDisk::default();
-    run(&whole).unwrap();
-    for at in 0..whole.operations() {
+    let intact = FaultyDisk::default();
+    run_workload(&intact).unwrap();
+    for at in 0..intact.operations() {
         let disk = FaultyDisk::default();
         disk.fault_at(at, Fault::PowerLoss);
-        let life = run(&disk);
-        let allowed = life.as_ref().map_or([&nothing; 2], |life| [&life.durable, &life.wanted]);
-        Life::begin(&disk.crash(&mut Chance(at + 1)), allowed).unwrap();
+        let run = run_workload(&disk);
+        let allowed = run.as_ref().map_or([&nothing; 2], |run| [&run.durable, &run.expected]);
+        ModelRun::begin(&disk.crash(&mut TestRng(at + 1)), allowed).unwrap();
     }
 }
 
-/// Killed between the rename of the first segment and the sync of the directory: the next start sees the
-/// segment, but the disk does not have its name yet.
+/// The process is killed between the rename of the first segment and the directory sync. The next start sees
+/// the segment, but its name is not durable yet.
 #[test]
-fn a_segment_whose_name_was_not_durable_is_made_so() {
+fn recovery_makes_segment_names_durable() {
     let disk = FaultyDisk::default();
-    Rig::open(&disk).unwrap();
+    TestWal::open(&disk).unwrap();
     for at in 0..disk.operations() {
         for seed in 1..10 {
             let disk = FaultyDisk::default();
             disk.fault_at(at, Fault::PowerLoss);
-            // The first one may be opened all the same: what fails is then the next segment.
-            drop(Rig::open(&disk));
+            // This open may succeed, if the fault hits the preallocation of the next segment.
+            drop(TestWal::open(&disk));
             let disk = disk.after_kill();
-            let mut rig = Rig::open(&disk).unwrap();
-            rig.append(1, vec![entry(0, 10)]);
-            assert!(rig.flush());
-            let rig = Rig::open(&disk.crash(&mut Chance(seed))).unwrap();
-            assert_eq!(rig.read(1).unwrap().len(), 1, "operation {at}, seed {seed}");
+            let mut wal = TestWal::open(&disk).unwrap();
+            wal.append(1, vec![entry(0, 10)]);
+            assert!(wal.flush());
+            let wal = TestWal::open(&disk.crash(&mut TestRng(seed))).unwrap();
+            assert_eq!(wal.read(1).unwrap().len(), 1, "operation {at}, seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_clean_log_comes_back_as_it_was() {
+fn clean_log_reopens_unchanged() {
     let disk = FaultyDisk::default();
-    let mut life = Life::begin(&disk, [&Model::default(); 2]).unwrap();
-    life.live(500, &mut Chance(3));
-    assert!(life.rig.flush());
-    assert_eq!(Rig::open(&disk).unwrap().state(), life.wanted);
+    let mut run = ModelRun::begin(&disk, [&Model::default(); 2]).unwrap();
+    run.run_steps(500, &mut TestRng(3));
+    assert!(run.wal.flush());
+    assert_eq!(TestWal::open(&disk).unwrap().state(), run.expected);
 }
 
 #[test]
-fn a_failed_sync_ends_the_log_for_good() {
+fn failed_sync_fails_the_log_permanently() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    rig.append(1, vec![entry(0, 10)]);
-    assert!(rig.flush());
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.append(1, vec![entry(0, 10)]);
+    assert!(wal.flush());
     disk.fault_at(1, Fault::Fail(std::io::ErrorKind::StorageFull));
-    rig.append(1, vec![entry(1, 10)]);
-    assert!(!rig.flush());
+    wal.append(1, vec![entry(1, 10)]);
+    assert!(!wal.flush());
     let operations = disk.operations();
-    let error = rig.change(LogChange::Truncate { group: 1, from: 0 }).unwrap_err();
+    let error = wal.change(LogChange::Truncate { group: 1, from: 0 }).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
-    assert!(rig.read(1).is_err());
-    rig.flush();
+    assert!(wal.read(1).is_err());
+    wal.flush();
     assert_eq!(disk.operations(), operations, "nothing is tried again");
 }
 
-/// What was enqueued while the seal was on its way: its callers hear of it, and its space is free again.
+/// Operations enqueued during the seal are failed, and their queue capacity is released.
 #[test]
-fn a_failed_seal_ends_what_waits_and_gives_its_space_back() {
+fn failed_seal_fails_queued_operations_and_releases_capacity() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    rig.append(1, vec![entry(0, 10)]);
-    assert!(rig.flush());
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.append(1, vec![entry(0, 10)]);
+    assert!(wal.flush());
     let change = LogChange::Append { group: 1, entries: vec![entry(1, 10)], deferred: false };
     let charged = change.cost();
-    rig.change(change).unwrap();
+    wal.change(change).unwrap();
     disk.fault_at(1, Fault::Fail(std::io::ErrorKind::Other));
-    let flushed = rig.writer.seal(&rig.memory);
+    let flushed = wal.writer.seal(&wal.memory);
     assert_eq!(flushed.charged, charged);
     flushed.complete();
-    let memory = rig.memory.lock();
+    let memory = wal.memory.lock();
     assert!(memory.queue.is_empty() && memory.failure.is_some());
 }
 
-/// The kernel shows the batch of a failed sync in its cache; a start that believes it must put it on disk.
+/// After a failed sync the batch is still in the page cache. If recovery accepts it, it must also make it
+/// durable.
 #[test]
-fn what_a_start_believes_survives_the_next_power_loss() {
+fn recovered_state_survives_the_next_power_loss() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
+    let mut wal = TestWal::open(&disk).unwrap();
     disk.fault_at(1, Fault::Fail(std::io::ErrorKind::Other));
-    rig.append(1, vec![entry(0, 10)]);
-    assert!(!rig.flush());
-    let believed = Rig::open(&disk).unwrap().state();
-    assert_eq!(believed.0[&1].entries.len(), 1);
-    assert_eq!(Rig::open(&disk.crash(&mut Chance(1))).unwrap().state(), believed);
+    wal.append(1, vec![entry(0, 10)]);
+    assert!(!wal.flush());
+    let recovered = TestWal::open(&disk).unwrap().state();
+    assert_eq!(recovered.0[&1].entries.len(), 1);
+    assert_eq!(TestWal::open(&disk.crash(&mut TestRng(1))).unwrap().state(), recovered);
 }
 
-/// One failed operation, whichever it is: it ends the log if it was about a segment in use, and loses nothing.
+/// Any single operation may fail. That fails the log if it affects a segment in use, but never loses data.
 #[test]
 fn a_failure_at_any_operation_loses_nothing() {
     for at in (0..150).step_by(3) {
         for kind in [std::io::ErrorKind::StorageFull, std::io::ErrorKind::Other] {
             let disk = FaultyDisk::default();
-            let mut life = Life::begin(&disk, [&Model::default(); 2]).unwrap();
+            let mut run = ModelRun::begin(&disk, [&Model::default(); 2]).unwrap();
             disk.fault_at(at, Fault::Fail(kind));
-            life.live(60, &mut Chance(at + 1));
-            life.check_after(&disk.after_kill());
-            life.check_after(&disk.crash(&mut Chance(at + 1)));
+            run.run_steps(60, &mut TestRng(at + 1));
+            run.check_after_crash(&disk.after_kill());
+            run.check_after_crash(&disk.crash(&mut TestRng(at + 1)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Appends whose sync is deferred, over killed processes, lost power and failed syncs.
+//! Tests of deferred sync under process kills, power loss and failed syncs.
 
 use std::cell::Cell;
 use std::io;
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::harness::{OPTIONS, entry};
 use crate::frame::segment_name;
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{LogSteps, SharedLog, WalError, WalOptions};
 
@@ -20,7 +20,7 @@ thread_local! {
     static NOW_NS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A process with a log, on a machine that has booted so often.
+/// A process with a log, on a machine with the given boot id.
 struct Machine {
     disk: FaultyDisk,
     boot_id: u64,
@@ -35,7 +35,7 @@ impl Machine {
         Ok(Self { disk, boot_id, log, steps })
     }
 
-    /// Returns a machine whose log has so many deferred entries.
+    /// Returns a machine whose log has this many deferred entries.
     fn with(entries: u64) -> Self {
         let mut machine = Self::open(FaultyDisk::default(), 1).unwrap();
         (0..entries).for_each(|_| machine.append(true));
@@ -46,25 +46,25 @@ impl Machine {
         Self::open(self.disk.after_kill(), self.boot_id).unwrap()
     }
 
-    fn rebooted(&self, chance: &mut Chance) -> Self {
-        Self::open(self.disk.crash(chance), self.boot_id + 1000).unwrap()
+    fn rebooted(&self, rng: &mut TestRng) -> Self {
+        Self::open(self.disk.crash(rng), self.boot_id + 1000).unwrap()
     }
 
     fn entries(&self) -> u64 {
         self.log.read(1, 0, u64::MAX, u64::MAX).unwrap().len() as u64
     }
 
-    /// Appends an entry. All have one size, so that a later batch takes the very place of a lost one.
+    /// Appends an entry. All entries have the same size, so a later batch exactly overwrites a lost one.
     fn append(&mut self, deferred: bool) {
-        let (tell, mut told) = oneshot::channel();
-        let (entries, done) = (vec![entry(self.entries(), 50)], Box::new(|result| drop(tell.send(result))));
+        let (sender, mut receiver) = oneshot::channel();
+        let (entries, done) = (vec![entry(self.entries(), 50)], Box::new(|result| drop(sender.send(result))));
         let taken = match deferred {
             true => self.log.append_deferred(1, entries, done).now_or_never(),
             false => self.log.append(1, entries, done).now_or_never(),
         };
         taken.unwrap().unwrap();
         self.steps.step();
-        told.try_recv().unwrap().unwrap();
+        receiver.try_recv().unwrap().unwrap();
     }
 
     fn wait_for_sync(&mut self) {
@@ -73,13 +73,13 @@ impl Machine {
     }
 
     fn recover(&mut self) {
-        assert!(self.log.recovered(1).now_or_never().is_none());
+        assert!(self.log.mark_recovered(1).now_or_never().is_none());
         self.steps.step();
     }
 }
 
 #[test]
-fn only_the_mark_is_synced_until_the_time_is_over() {
+fn only_the_marker_is_synced_before_the_deadline() {
     let mut machine = Machine::with(10);
     assert_eq!(machine.log.stats().sync.count(), 1);
     machine.wait_for_sync();
@@ -87,12 +87,12 @@ fn only_the_mark_is_synced_until_the_time_is_over() {
 }
 
 #[test]
-fn a_log_that_has_lost_anything_says_so_and_never_gets_it_back() {
+fn lost_entries_are_always_flagged_and_never_reappear() {
     let mut losses = 0;
     for seed in 1..=150 {
-        let (chance, mut machine, mut synced) = (&mut Chance(seed), Machine::with(0), 0);
+        let (rng, mut machine, mut synced) = (&mut TestRng(seed), Machine::with(0), 0);
         for _ in 0..80 {
-            let (before, step) = (machine.entries(), chance.below(20));
+            let (before, step) = (machine.entries(), rng.below(20));
             match step {
                 0 => machine.append(false),
                 1 => machine.wait_for_sync(),
@@ -100,15 +100,15 @@ fn a_log_that_has_lost_anything_says_so_and_never_gets_it_back() {
                 3 => {
                     machine = machine.killed();
                     assert_eq!(
-                        (machine.entries(), machine.log.may_have_forgotten(1)),
+                        (machine.entries(), machine.log.may_have_lost_entries(1)),
                         (before, false),
                         "seed {seed}"
                     );
                 }
                 4 | 5 => {
-                    machine = machine.rebooted(chance);
+                    machine = machine.rebooted(rng);
                     assert!((synced..=before).contains(&machine.entries()), "seed {seed}");
-                    assert!(machine.entries() == before || machine.log.may_have_forgotten(1), "seed {seed}");
+                    assert!(machine.entries() == before || machine.log.may_have_lost_entries(1), "seed {seed}");
                     losses += u64::from(machine.entries() < before);
                     machine.recover();
                 }
@@ -123,17 +123,17 @@ fn a_log_that_has_lost_anything_says_so_and_never_gets_it_back() {
 }
 
 #[test]
-fn a_batch_behind_a_lost_one_does_not_continue_the_log_later() {
+fn batch_after_a_lost_one_is_never_recovered_later() {
     for seed in 1..=50 {
-        let mut machine = Machine::with(10).rebooted(&mut Chance(seed));
+        let mut machine = Machine::with(10).rebooted(&mut TestRng(seed));
         machine.append(false);
         assert_eq!(machine.killed().entries(), machine.entries(), "seed {seed}");
     }
 }
 
 #[test]
-fn the_doubt_outlives_restarts_and_segments_until_it_is_ended() {
-    let mut machine = Machine::with(3).rebooted(&mut Chance(1));
+fn loss_flag_survives_restarts_and_segment_removal_until_cleared() {
+    let mut machine = Machine::with(3).rebooted(&mut TestRng(1));
     (0..200).for_each(|_| machine.append(true));
     assert!(machine.log.stats().sync.count() >= 200, "nothing is deferred meanwhile");
     machine.log.clear(1).now_or_never();
@@ -141,17 +141,17 @@ fn the_doubt_outlives_restarts_and_segments_until_it_is_ended() {
     machine.steps.seal();
     assert_eq!(machine.log.stats().segments, 1);
     machine = machine.killed();
-    assert!(machine.log.may_have_forgotten(1) && !machine.log.may_have_forgotten(2));
+    assert!(machine.log.may_have_lost_entries(1) && !machine.log.may_have_lost_entries(2));
     machine.recover();
-    assert!(!machine.rebooted(&mut Chance(1)).log.may_have_forgotten(1));
+    assert!(!machine.rebooted(&mut TestRng(1)).log.may_have_lost_entries(1));
 }
 
 #[test]
-fn an_idle_log_has_nothing_to_forget() {
+fn idle_log_loses_nothing_on_power_loss() {
     let mut machine = Machine::with(5);
     machine.steps.seal();
-    let after = machine.rebooted(&mut Chance(1));
-    assert_eq!((after.entries(), after.log.may_have_forgotten(1)), (5, false));
+    let after = machine.rebooted(&mut TestRng(1));
+    assert_eq!((after.entries(), after.log.may_have_lost_entries(1)), (5, false));
 }
 
 #[test]
@@ -161,8 +161,8 @@ fn a_failed_sync_counts_as_lost_power() {
     machine.wait_for_sync();
     assert!(machine.log.health().is_err());
     let again = machine.killed();
-    assert!(again.log.may_have_forgotten(1));
-    assert_eq!(again.rebooted(&mut Chance(1)).entries(), 5, "what the kernel still had is written again");
+    assert!(again.log.may_have_lost_entries(1));
+    assert_eq!(again.rebooted(&mut TestRng(1)).entries(), 5, "entries in the page cache are rewritten during recovery");
 }
 
 #[test]

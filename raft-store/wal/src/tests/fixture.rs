@@ -1,7 +1,7 @@
-//! The format as it is: `fixtures/wal-v2` was written by this program and must open for ever, and so must `wal-v2-7`, which has
-//! the records up to 7, the commits.
+//! Format compatibility tests. `fixtures/wal-v2` must always open, and so must `wal-v2-7`, which also has
+//! record kind 7 (commits).
 //!
-//! To write one of a new format, into a folder that must not exist yet:
+//! To write a fixture for a new format, into a directory that must not exist yet:
 //! `QUORATE_WAL_FIXTURE=raft-store/fixtures/wal-vN cargo test -p raft-store wal::tests::fixture`
 
 use std::fs;
@@ -22,9 +22,9 @@ fn entry(id: EntryId, len: usize) -> LogEntry {
 }
 
 async fn append(log: &SharedLog, group: GroupId, entry: LogEntry) {
-    let (tell, told) = oneshot::channel();
-    log.append(group, vec![entry], Box::new(move |result| tell.send(result).unwrap())).await.unwrap();
-    told.await.unwrap().unwrap();
+    let (sender, receiver) = oneshot::channel();
+    log.append(group, vec![entry], Box::new(move |result| sender.send(result).unwrap())).await.unwrap();
+    receiver.await.unwrap().unwrap();
 }
 
 /// Every kind of record, over several segments, one of them larger than the others.
@@ -68,20 +68,20 @@ fn read(dir: &Path, committed: Option<EntryId>) {
 }
 
 #[tokio::test]
-async fn what_is_written_now_is_read() {
+async fn current_format_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path()).await;
     read(dir.path(), Some(id(12, 2)));
     if let Some(new) = std::env::var_os("QUORATE_WAL_FIXTURE").map(PathBuf::from) {
-        // The tests run in the crate's own folder, the command in the one above.
+        // Tests run in the crate's directory, but the path is relative to its parent.
         let new = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(new);
-        fs::create_dir(&new).expect("a fixture that exists is not written over");
+        fs::create_dir(&new).expect("an existing fixture must not be overwritten");
         write(&new).await;
     }
 }
 
 #[test]
-fn the_fixtures_are_read_whole() {
+fn fixtures_are_readable() {
     for (name, committed) in [("wal-v2", None), ("wal-v2-7", Some(id(12, 2)))] {
         let dir = tempfile::tempdir().unwrap();
         for file in fs::read_dir(Path::new(FIXTURES).join(name)).unwrap() {

@@ -1,4 +1,4 @@
-//! A log without threads on a faulty disk, and the model it is compared with.
+//! Test harness: a WAL without threads on a faulty disk, and the reference model it is compared with.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,19 +9,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use quorate_base::GroupId;
-use crate::background::Inline;
+use crate::background::InlineSource;
 use crate::error::WalError;
-use crate::state::{Callback, LogChange, LogOperation, Memory};
+use crate::state::{Callback, LogChange, LogOperation, WalState};
 use crate::options::WalOptions;
 use crate::record::{EntryId, LogEntry};
 use crate::recover::recover;
-use crate::segment::Pool;
-use crate::preallocate::{SegmentSource, Supply};
-use quorate_base::power_loss::Chance;
+use crate::segment::SegmentPool;
+use crate::preallocate::{SegmentSource, Preallocator};
+use quorate_base::power_loss::TestRng;
 use crate::testing::FaultyDisk;
 use crate::writer::Writer;
 
-/// Small segments and a small cache: rotation, removal, moving and reads from disk all the time.
+/// Small segments and a small cache, to exercise rotation, removal, compaction and disk reads constantly.
 pub(super) const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
     segments_max: 3,
@@ -33,7 +33,7 @@ pub(super) const OPTIONS: WalOptions = WalOptions {
     boot_id: 1,
 };
 
-/// What one group should hold.
+/// The expected state of one group.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct ModelGroup {
     pub(super) vote: Option<Bytes>,
@@ -41,7 +41,7 @@ pub(super) struct ModelGroup {
     pub(super) entries: BTreeMap<u64, LogEntry>,
 }
 
-/// What a log should hold. Groups without anything are not listed.
+/// The expected state of a log. Empty groups are not listed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Model(pub(super) BTreeMap<GroupId, ModelGroup>);
 
@@ -79,21 +79,21 @@ impl Model {
         self.0.retain(|_, state| *state != ModelGroup::default());
     }
 
-    /// A change that fits, of one of three groups; the third is slow to purge.
-    pub(super) fn random_change(&self, chance: &mut Chance) -> LogChange {
-        let group = chance.below(3) as GroupId;
+    /// Returns a random valid change for one of three groups. The third group rarely purges.
+    pub(super) fn random_change(&self, rng: &mut TestRng) -> LogChange {
+        let group = rng.below(3) as GroupId;
         let last = self.last(group);
-        match chance.below(10) {
+        match rng.below(10) {
             0..6 => {
                 let next = last.map_or(0, |last| last + 1);
-                let entries = (next..next + 1 + chance.below(3)).map(|index| random_entry(index, chance));
+                let entries = (next..next + 1 + rng.below(3)).map(|index| random_entry(index, rng));
                 LogChange::Append { group, entries: entries.collect(), deferred: false }
             }
-            6 => LogChange::Vote { group, vote: chance.below(1 << 30).to_le_bytes().to_vec().into() },
-            7 if chance.below(6) == 0 => LogChange::Clear { group },
-            7 => LogChange::Truncate { group, from: self.first(group).max(back(last, chance.below(4))) },
-            _ if group == 2 && chance.below(8) > 0 => self.random_change(chance),
-            _ => LogChange::Purge { group, upto: id(back(last, chance.below(12)) + chance.below(3), 1) },
+            6 => LogChange::Vote { group, vote: rng.below(1 << 30).to_le_bytes().to_vec().into() },
+            7 if rng.below(6) == 0 => LogChange::Clear { group },
+            7 => LogChange::Truncate { group, from: self.first(group).max(back(last, rng.below(4))) },
+            _ if group == 2 && rng.below(8) > 0 => self.random_change(rng),
+            _ => LogChange::Purge { group, upto: id(back(last, rng.below(12)) + rng.below(3), 1) },
         }
     }
 
@@ -116,61 +116,61 @@ pub(super) fn entry(index: u64, len: usize) -> LogEntry {
     LogEntry { id: id(index, 1), kind: 1, payload: vec![index as u8; len].into() }
 }
 
-fn random_entry(index: u64, chance: &mut Chance) -> LogEntry {
-    let bound = if chance.below(30) == 0 { 5000 } else { 150 };
-    let len = chance.below(bound) as usize;
-    let term = 1 + chance.below(1000);
-    LogEntry { id: id(index, term), kind: 1, payload: vec![chance.below(256) as u8; len].into() }
+fn random_entry(index: u64, rng: &mut TestRng) -> LogEntry {
+    let limit = if rng.below(30) == 0 { 5000 } else { 150 };
+    let len = rng.below(limit) as usize;
+    let term = 1 + rng.below(1000);
+    LogEntry { id: id(index, term), kind: 1, payload: vec![rng.below(256) as u8; len].into() }
 }
 
 /// A log without threads.
-pub(super) struct Rig {
-    pub(super) memory: Arc<Mutex<Memory>>,
+pub(super) struct TestWal {
+    pub(super) memory: Arc<Mutex<WalState>>,
     pub(super) writer: Writer,
-    pub(super) supply: Arc<Supply>,
-    told: Arc<AtomicUsize>,
+    pub(super) supply: Arc<Preallocator>,
+    acknowledged: Arc<AtomicUsize>,
 }
 
-impl Rig {
-    /// Opens the log in `disk` as it stands.
+impl TestWal {
+    /// Opens the log on `disk`.
     pub(super) fn open(disk: &FaultyDisk) -> Result<Self, WalError> {
         Self::open_with(disk, OPTIONS)
     }
 
     pub(super) fn open_with(disk: &FaultyDisk, options: WalOptions) -> Result<Self, WalError> {
-        Self::open_behind(disk, options, |inline, _| Box::new(inline))
+        Self::open_with_source(disk, options, |inline, _| Box::new(inline))
     }
 
-    /// The same with its segments from `source`, which may change what is known meanwhile.
-    pub(super) fn open_behind(
+    /// Opens the log with a custom segment source, which also gets access to the log's state.
+    pub(super) fn open_with_source(
         disk: &FaultyDisk,
         options: WalOptions,
-        source: impl FnOnce(Inline, Arc<Mutex<Memory>>) -> Box<dyn SegmentSource>,
+        source: impl FnOnce(InlineSource, Arc<Mutex<WalState>>) -> Box<dyn SegmentSource>,
     ) -> Result<Self, WalError> {
         let mut recovered = recover(disk, &options, &|_, _| ())?;
         let spares = std::mem::take(&mut recovered.spares);
-        let pool = Pool::new(Arc::new(disk.clone()), recovered.home.salt, spares, &options);
-        let supply = Arc::new(Supply::new(recovered.prepared.take()));
-        let next = recovered.home.segment + 1;
-        let memory = Arc::<Mutex<Memory>>::default();
-        let inline = Inline::new(supply.clone(), pool, next, options.segment_bytes);
+        let pool = SegmentPool::new(Arc::new(disk.clone()), recovered.segment_id.salt, spares, &options);
+        let supply = Arc::new(Preallocator::new(recovered.prepared.take()));
+        let next = recovered.segment_id.segment + 1;
+        let memory = Arc::<Mutex<WalState>>::default();
+        let inline = InlineSource::new(supply.clone(), pool, next, options.segment_bytes);
         let source = source(inline, memory.clone());
         let (writer, known) = Writer::new(Arc::new(disk.clone()), recovered, source, options)
             .map_err(WalError::io("the log"))?;
         *memory.lock() = known;
-        Ok(Self { memory, writer, supply, told: Arc::default() })
+        Ok(Self { memory, writer, supply, acknowledged: Arc::default() })
     }
 
     /// Enqueues a change.
     pub(super) fn change(&self, change: LogChange) -> io::Result<()> {
-        self.change_told(change, Arc::default())
+        self.change_tracked(change, Arc::default())
     }
 
-    /// Enqueues a change; `durable` says once it is.
-    fn change_told(&self, change: LogChange, durable: Arc<AtomicBool>) -> io::Result<()> {
-        let told = self.told.clone();
+    /// Enqueues a change, and sets `durable` once it is acknowledged.
+    fn change_tracked(&self, change: LogChange, durable: Arc<AtomicBool>) -> io::Result<()> {
+        let acknowledged = self.acknowledged.clone();
         let done = Box::new(move |result: io::Result<()>| {
-            told.fetch_add(usize::from(result.is_ok()), Ordering::SeqCst);
+            acknowledged.fetch_add(usize::from(result.is_ok()), Ordering::SeqCst);
             durable.store(result.is_ok(), Ordering::SeqCst);
         });
         let done = Callback::new(Some(done));
@@ -183,30 +183,30 @@ impl Rig {
         self.change(LogChange::Append { group, entries, deferred: false }).unwrap();
     }
 
-    /// Flushes what waits; whether all of it was reported durable.
+    /// Flushes the pending operations. Returns whether all of them were acknowledged.
     pub(super) fn flush(&mut self) -> bool {
         let waiting = {
             let memory = self.memory.lock();
             memory.queue.len() + memory.waiting.len()
         };
-        self.told.store(0, Ordering::SeqCst);
+        self.acknowledged.store(0, Ordering::SeqCst);
         self.writer.flush(&self.memory).complete();
-        self.told.load(Ordering::SeqCst) == waiting && self.memory.lock().failure.is_none()
+        self.acknowledged.load(Ordering::SeqCst) == waiting && self.memory.lock().failure.is_none()
     }
 
-    /// Does one step of compaction; whether there is more to do.
+    /// Runs one compaction step. Returns whether there is more to do.
     pub(super) fn compact(&mut self) -> bool {
         self.writer.compact(&self.memory).complete();
-        self.writer.compacts()
+        self.writer.is_compacting()
     }
 
-    /// All entries a group holds.
+    /// Reads all entries of a group.
     pub(super) fn read(&self, group: GroupId) -> io::Result<Vec<LogEntry>> {
-        let found = self.memory.lock().find(group, 0, u64::MAX, u64::MAX)?;
-        found.into_iter().map(|found| found.load()).collect()
+        let locations = self.memory.lock().find(group, 0, u64::MAX, u64::MAX)?;
+        locations.into_iter().map(|location| location.load()).collect()
     }
 
-    /// Everything the log holds, as its readers see it.
+    /// Returns the log's whole state as readers see it.
     pub(super) fn state(&self) -> Model {
         let mut model = Model::default();
         for group in 0..3 {
@@ -227,59 +227,59 @@ impl Rig {
     }
 }
 
-/// A log and what it should hold: what was reported durable, and that plus what waits.
-pub(super) struct Life {
-    pub(super) rig: Rig,
+/// A log with two models of it: the acknowledged state, and that state plus the pending operations.
+pub(super) struct ModelRun {
+    pub(super) wal: TestWal,
     pub(super) durable: Model,
-    pub(super) wanted: Model,
-    /// What was asked for since all was durable, and whether it was reported durable.
+    pub(super) expected: Model,
+    /// The changes submitted since everything was last durable, each with whether it was acknowledged.
     pub(super) pending: Vec<(LogChange, Arc<AtomicBool>)>,
 }
 
-impl Life {
+impl ModelRun {
     /// Opens `disk`, which must hold one of the `allowed` states.
     pub(super) fn begin(disk: &FaultyDisk, allowed: [&Model; 2]) -> Result<Self, WalError> {
-        let rig = Rig::open(disk)?;
-        let found = rig.state();
-        assert!(allowed.contains(&&found), "found {found:#?}\ninstead of one of {allowed:#?}");
-        Ok(Self { rig, durable: found.clone(), wanted: found, pending: Vec::new() })
+        let wal = TestWal::open(disk)?;
+        let actual = wal.state();
+        assert!(allowed.contains(&&actual), "found {actual:#?}\ninstead of one of {allowed:#?}");
+        Ok(Self { wal, durable: actual.clone(), expected: actual, pending: Vec::new() })
     }
 
-    /// Does random things, flushing and sealing now and then, until `steps` are done or the log fails. What readers
-    /// see is compared after every step: entries at once, everything once it is durable.
-    pub(super) fn live(&mut self, steps: u64, chance: &mut Chance) {
+    /// Runs random operations, with occasional flushes and seals, until `steps` are done or the log fails.
+    /// Entries are compared with the model after every step, and the whole state after every complete flush.
+    pub(super) fn run_steps(&mut self, steps: u64, rng: &mut TestRng) {
         for _ in 0..steps {
-            let change = self.wanted.random_change(chance);
-            self.wanted.apply(&change);
-            let told = Arc::<AtomicBool>::default();
-            self.pending.push((change.clone(), told.clone()));
-            self.rig.change_told(change, told).unwrap();
+            let change = self.expected.random_change(rng);
+            self.expected.apply(&change);
+            let acknowledged = Arc::<AtomicBool>::default();
+            self.pending.push((change.clone(), acknowledged.clone()));
+            self.wal.change_tracked(change, acknowledged).unwrap();
             self.check_entries();
-            if chance.below(3) == 0 && !self.flush(chance) {
+            if rng.below(3) == 0 && !self.flush(rng) {
                 return;
             }
         }
     }
 
-    /// False once the log has failed. A flush on a full disk need not be whole.
-    fn flush(&mut self, chance: &mut Chance) -> bool {
+    /// Returns `false` once the log has failed. On a full disk a flush may be partial.
+    fn flush(&mut self, rng: &mut TestRng) -> bool {
         // Operations may come while an idle log compacts.
-        self.rig.compact();
-        if self.rig.flush() {
-            self.durable = self.wanted.clone();
+        self.wal.compact();
+        if self.wal.flush() {
+            self.durable = self.expected.clone();
             self.pending.clear();
-            assert_eq!(self.rig.state(), self.durable);
-            if chance.below(4) == 0 {
-                while self.rig.compact() {}
-                self.rig.writer.seal(&self.rig.memory).complete();
+            assert_eq!(self.wal.state(), self.durable);
+            if rng.below(4) == 0 {
+                while self.wal.compact() {}
+                self.wal.writer.seal(&self.wal.memory).complete();
             }
         }
-        self.rig.memory.lock().failure.is_none()
+        self.wal.memory.lock().failure.is_none()
     }
 
     fn check_entries(&self) {
-        for (&group, wanted) in &self.wanted.0 {
-            assert!(self.rig.read(group).unwrap().iter().eq(wanted.entries.values()));
+        for (&group, expected) in &self.expected.0 {
+            assert!(self.wal.read(group).unwrap().iter().eq(expected.entries.values()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A log that is driven by hand, as a simulator does it.
+//! Tests of the manually driven WAL that the simulator uses.
 
 use std::io;
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::harness::{OPTIONS, entry};
-use quorate_base::power_loss::Chance;
+use quorate_base::power_loss::TestRng;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{LogSteps, SharedLog};
 
-type Told = oneshot::Receiver<io::Result<()>>;
+type Completion = oneshot::Receiver<io::Result<()>>;
 
 fn open(disk: &FaultyDisk) -> (SharedLog, LogSteps) {
     SharedLog::open_stepped(Arc::new(disk.clone()), OPTIONS).unwrap()
 }
 
-async fn append(log: &SharedLog, index: u64, len: usize) -> Told {
-    let (told, wait) = oneshot::channel();
-    let done = Box::new(|result| drop(told.send(result)));
+async fn append(log: &SharedLog, index: u64, len: usize) -> Completion {
+    let (sender, wait) = oneshot::channel();
+    let done = Box::new(|result| drop(sender.send(result)));
     log.append(1, vec![entry(index, len)], done).await.unwrap();
     wait
 }
@@ -29,7 +29,7 @@ fn indexes(log: &SharedLog) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn nothing_is_durable_before_a_step_and_all_of_it_after() {
+async fn operations_become_durable_with_the_next_step() {
     let disk = FaultyDisk::default();
     let (log, mut steps) = open(&disk);
     assert!(steps.is_idle() && !steps.step());
@@ -41,18 +41,18 @@ async fn nothing_is_durable_before_a_step_and_all_of_it_after() {
     tokio::task::yield_now().await;
     assert_eq!(indexes(&log), [0, 1], "it can be read at once");
     assert!(matches!(first.try_recv(), Err(TryRecvError::Empty)) && !voted.is_finished());
-    let (before, _) = open(&disk.crash(&mut Chance(1)));
+    let (before, _) = open(&disk.crash(&mut TestRng(1)));
     assert_eq!((indexes(&before), before.vote(1).unwrap()), (vec![], None), "nothing was written");
 
     assert!(!steps.is_idle() && steps.step() && steps.is_idle());
     assert!(first.try_recv().unwrap().is_ok() && second.try_recv().unwrap().is_ok());
     (&mut voted).await.unwrap().unwrap();
-    let (after, _) = open(&disk.crash(&mut Chance(1)));
+    let (after, _) = open(&disk.crash(&mut TestRng(1)));
     assert_eq!((indexes(&after), after.vote(1).unwrap()), (vec![0, 1], Some(vec![7].into())));
 }
 
 #[tokio::test]
-async fn power_lost_in_a_step_tears_the_batch_and_is_told_as_a_failure() {
+async fn power_loss_during_step_tears_batch_and_reports_failure() {
     for (at, seed) in (0..2).flat_map(|at| (1..20).map(move |seed| (at, seed))) {
         let disk = FaultyDisk::default();
         let (log, mut steps) = open(&disk);
@@ -62,26 +62,26 @@ async fn power_lost_in_a_step_tears_the_batch_and_is_told_as_a_failure() {
         disk.fault_at(at, Fault::PowerLoss);
         steps.step();
         assert!(torn.try_recv().unwrap().is_err() && log.health().is_err());
-        let (after, _) = open(&disk.crash(&mut Chance(seed)));
-        let found = indexes(&after);
-        assert!(found == [0] || found == [0, 1], "{found:?}");
+        let (after, _) = open(&disk.crash(&mut TestRng(seed)));
+        let actual = indexes(&after);
+        assert!(actual == [0] || actual == [0, 1], "{actual:?}");
     }
 }
 
 #[tokio::test]
-async fn a_full_disk_is_tried_again_when_told_so() {
+async fn retry_resumes_writes_after_disk_full() {
     let disk = FaultyDisk::default();
     let (log, mut steps) = open(&disk);
     disk.set_capacity(Some(disk.used()));
     let mut index = 0;
     let mut last = loop {
-        let mut told = append(&log, index, 500).await;
+        let mut receiver = append(&log, index, 500).await;
         index += 1;
         steps.step();
-        if matches!(told.try_recv(), Err(TryRecvError::Empty)) {
-            break told;
+        if matches!(receiver.try_recv(), Err(TryRecvError::Empty)) {
+            break receiver;
         }
-        assert!(index < 100, "it never waits for room");
+        assert!(index < 100, "the log never stalls on disk space");
     };
     assert!(log.full().is_some() && steps.is_idle());
     steps.retry();
@@ -94,7 +94,7 @@ async fn a_full_disk_is_tried_again_when_told_so() {
 }
 
 #[tokio::test]
-async fn the_end_writes_what_waits_and_seals() {
+async fn finish_writes_queued_operations_and_seals() {
     let disk = FaultyDisk::default();
     let (log, mut steps) = open(&disk);
     append(&log, 0, 10).await;
@@ -104,22 +104,22 @@ async fn the_end_writes_what_waits_and_seals() {
     assert_eq!(disk.operations(), operations + 2, "one write, one sync");
     steps.seal();
     assert_eq!(disk.operations(), operations + 2, "it is sealed");
-    let mut told = append(&log, 1, 10).await;
+    let mut receiver = append(&log, 1, 10).await;
     log.close().unwrap();
     let late = log.append(1, vec![entry(2, 10)], Box::new(|_| ())).await;
     assert_eq!(late.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     steps.finish();
-    assert!(told.try_recv().unwrap().is_ok());
-    assert_eq!(indexes(&open(&disk.crash(&mut Chance(1))).0), [0, 1]);
+    assert!(receiver.try_recv().unwrap().is_ok());
+    assert_eq!(indexes(&open(&disk.crash(&mut TestRng(1))).0), [0, 1]);
 }
 
 #[tokio::test]
-async fn a_dropped_driver_is_a_dead_process() {
+async fn dropping_the_driver_simulates_a_process_crash() {
     let disk = FaultyDisk::default();
     let (log, steps) = open(&disk);
     append(&log, 0, 10).await;
     drop(steps);
-    assert!(log.append(1, vec![entry(1, 10)], Box::new(|_| ())).await.is_err(), "no one waits for ever");
+    assert!(log.append(1, vec![entry(1, 10)], Box::new(|_| ())).await.is_err(), "an append must fail rather than hang");
     drop(log);
     assert_eq!(indexes(&open(&disk.after_kill()).0), [] as [u64; 0]);
 }

@@ -1,5 +1,5 @@
-//! The log as a whole: driven by hand on the faulty disk (`crash`, `damage`, `full`, `space`, `stall`), and as its users
-//! hold it, with its threads, on a real one (`shared`).
+//! WAL integration tests. Most drive the log manually on the faulty disk; some use its threads on a real
+//! directory.
 
 mod crash_model;
 mod commits;

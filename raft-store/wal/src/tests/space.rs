@@ -1,184 +1,184 @@
-//! Space: purged segments go, and a group that lags keeps none.
+//! Tests of WAL disk usage: purged segments are removed, and a lagging group does not pin any.
 
-use super::harness::{OPTIONS, Rig, entry, id};
+use super::harness::{OPTIONS, TestWal, entry, id};
 use quorate_base::GroupId;
 use crate::state::LogChange;
 use crate::options::WalOptions;
 use crate::testing::FaultyDisk;
 
-fn write(rig: &mut Rig, group: GroupId, indexes: std::ops::Range<u64>) {
+fn write(wal: &mut TestWal, group: GroupId, indexes: std::ops::Range<u64>) {
     for index in indexes {
-        rig.append(group, vec![entry(index, 100)]);
-        assert!(rig.flush());
+        wal.append(group, vec![entry(index, 100)]);
+        assert!(wal.flush());
     }
 }
 
-fn purge(rig: &mut Rig, group: GroupId, index: u64) {
-    rig.change(LogChange::Purge { group, upto: id(index, 1) }).unwrap();
-    assert!(rig.flush());
+fn purge(wal: &mut TestWal, group: GroupId, index: u64) {
+    wal.change(LogChange::Purge { group, upto: id(index, 1) }).unwrap();
+    assert!(wal.flush());
 }
 
 #[test]
 fn purged_segments_are_removed() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    write(&mut rig, 1, 0..100);
-    assert!(rig.segments() > 8);
-    purge(&mut rig, 1, 98);
-    assert!(rig.segments() <= 2, "{}", rig.segments());
-    assert_eq!(Rig::open(&disk).unwrap().read(1).unwrap().len(), 1);
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 1, 0..100);
+    assert!(wal.segments() > 8);
+    purge(&mut wal, 1, 98);
+    assert!(wal.segments() <= 2, "{}", wal.segments());
+    assert_eq!(TestWal::open(&disk).unwrap().read(1).unwrap().len(), 1);
 }
 
 #[test]
-fn a_lagging_group_does_not_hold_the_disk() {
+fn lagging_group_does_not_pin_segments() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    write(&mut rig, 2, 0..3);
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 2, 0..3);
     for round in 0..50 {
-        write(&mut rig, 1, round * 10..round * 10 + 10);
-        purge(&mut rig, 1, round * 10 + 9);
-        assert!(rig.segments() <= OPTIONS.segments_max + 1, "round {round}: {}", rig.segments());
+        write(&mut wal, 1, round * 10..round * 10 + 10);
+        purge(&mut wal, 1, round * 10 + 9);
+        assert!(wal.segments() <= OPTIONS.segments_max + 1, "round {round}: {}", wal.segments());
     }
-    assert!(rig.memory.lock().stats.relocated_bytes > 0);
+    assert!(wal.memory.lock().stats.relocated_bytes > 0);
     let lagging: Vec<_> = (0..3).map(|index| entry(index, 100)).collect();
-    assert_eq!(rig.read(2).unwrap(), lagging);
-    assert_eq!(Rig::open(&disk).unwrap().read(2).unwrap(), lagging);
+    assert_eq!(wal.read(2).unwrap(), lagging);
+    assert_eq!(TestWal::open(&disk).unwrap().read(2).unwrap(), lagging);
 }
 
-/// Returns a long log that is dead but for a few entries of group 2 in several of its segments.
-fn nearly_dead(disk: &FaultyDisk) -> Rig {
-    let mut rig = Rig::open(disk).unwrap();
+/// Returns a long log whose only live entries are a few of group 2, spread over several segments.
+fn nearly_dead(disk: &FaultyDisk) -> TestWal {
+    let mut wal = TestWal::open(disk).unwrap();
     for round in 0..4 {
-        write(&mut rig, 1, round * 50..round * 50 + 5);
-        write(&mut rig, 2, round..round + 1);
-        write(&mut rig, 1, round * 50 + 5..round * 50 + 50);
+        write(&mut wal, 1, round * 50..round * 50 + 5);
+        write(&mut wal, 2, round..round + 1);
+        write(&mut wal, 1, round * 50 + 5..round * 50 + 50);
     }
-    purge(&mut rig, 1, 199);
-    assert!(rig.segments() > 4 * OPTIONS.segments_max, "{}", rig.segments());
-    rig
+    purge(&mut wal, 1, 199);
+    assert!(wal.segments() > 4 * OPTIONS.segments_max, "{}", wal.segments());
+    wal
 }
 
 #[test]
-fn an_idle_log_gives_its_dead_segments_back_and_is_whole_after_each_step() {
+fn idle_compaction_frees_segments_and_is_crash_safe() {
     let disk = FaultyDisk::default();
-    let mut rig = nearly_dead(&disk);
-    let state = rig.state();
-    while rig.compact() {
-        assert_eq!(Rig::open(&disk.after_kill()).unwrap().state(), state);
+    let mut wal = nearly_dead(&disk);
+    let state = wal.state();
+    while wal.compact() {
+        assert_eq!(TestWal::open(&disk.after_kill()).unwrap().state(), state);
     }
-    assert!(rig.segments() <= OPTIONS.segments_max, "{}", rig.segments());
-    assert_eq!(rig.state(), state);
+    assert!(wal.segments() <= OPTIONS.segments_max, "{}", wal.segments());
+    assert_eq!(wal.state(), state);
 }
 
 #[test]
-fn entries_that_are_truncated_while_it_does_so_stay_away() {
+fn entries_truncated_during_compaction_stay_removed() {
     let disk = FaultyDisk::default();
-    let mut rig = nearly_dead(&disk);
-    rig.change(LogChange::Truncate { group: 2, from: 1 }).unwrap();
-    rig.append(2, vec![entry(1, 7)]);
-    while rig.compact() {}
-    assert!(rig.flush());
-    assert_eq!(Rig::open(&disk).unwrap().read(2).unwrap(), [entry(0, 100), entry(1, 7)]);
+    let mut wal = nearly_dead(&disk);
+    wal.change(LogChange::Truncate { group: 2, from: 1 }).unwrap();
+    wal.append(2, vec![entry(1, 7)]);
+    while wal.compact() {}
+    assert!(wal.flush());
+    assert_eq!(TestWal::open(&disk).unwrap().read(2).unwrap(), [entry(0, 100), entry(1, 7)]);
 }
 
 /// No two of these entries fit into a segment, so the log is half empty however often they are moved.
 #[test]
-fn an_idle_log_does_not_move_what_cannot_be_packed_closer() {
-    let mut rig = Rig::open(&FaultyDisk::default()).unwrap();
+fn idle_compaction_skips_entries_that_cannot_be_packed_tighter() {
+    let mut wal = TestWal::open(&FaultyDisk::default()).unwrap();
     for index in 0..10 {
-        rig.append(1, vec![entry(index, 880)]);
-        assert!(rig.flush());
+        wal.append(1, vec![entry(index, 880)]);
+        assert!(wal.flush());
     }
-    assert!(rig.segments() > OPTIONS.segments_max);
-    assert!(!rig.compact());
+    assert!(wal.segments() > OPTIONS.segments_max);
+    assert!(!wal.compact());
 }
 
 /// More than a quarter of the oldest segment is the lagging group's, but most of the log is dead.
 #[test]
-fn not_even_one_with_a_whole_segment() {
+fn lagging_group_with_a_dense_segment_does_not_pin_segments() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    write(&mut rig, 2, 0..10);
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 2, 0..10);
     for round in 0..100 {
-        write(&mut rig, 1, round * 10..round * 10 + 10);
-        purge(&mut rig, 1, round * 10 + 9);
+        write(&mut wal, 1, round * 10..round * 10 + 10);
+        purge(&mut wal, 1, round * 10 + 9);
     }
-    assert!(rig.segments() <= OPTIONS.segments_max + 2, "{}", rig.segments());
-    assert_eq!(Rig::open(&disk).unwrap().read(2).unwrap().len(), 10);
+    assert!(wal.segments() <= OPTIONS.segments_max + 2, "{}", wal.segments());
+    assert_eq!(TestWal::open(&disk).unwrap().read(2).unwrap().len(), 10);
 }
 
-/// Twice what is live, and what the log may have before it moves anything; one segment is being written, one ready,
-/// and one is being emptied.
+/// The limit is twice the live bytes, plus `segments_max` segments, plus three more: the active one, the
+/// preallocated one and the one being compacted.
 #[test]
-fn the_disk_a_log_takes_is_bounded_by_its_settings_and_what_is_live() {
+fn disk_usage_is_bounded_by_settings_and_live_bytes() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    write(&mut rig, 2, 0..40);
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 2, 0..40);
     for round in 0..100 {
-        write(&mut rig, 1, round * 10..round * 10 + 10);
-        purge(&mut rig, 1, round * 10 + 9);
-        let live = 2 * rig.memory.lock().index.live().total();
-        let bound = OPTIONS.segment_bytes * (OPTIONS.segments_max as u64 + 3) + live;
-        assert!(disk.used() as u64 <= bound, "round {round}: {} of {bound}", disk.used());
+        write(&mut wal, 1, round * 10..round * 10 + 10);
+        purge(&mut wal, 1, round * 10 + 9);
+        let live = 2 * wal.memory.lock().index.live().total();
+        let limit = OPTIONS.segment_bytes * (OPTIONS.segments_max as u64 + 3) + live;
+        assert!(disk.used() as u64 <= limit, "round {round}: {} of {limit}", disk.used());
     }
 }
 
 #[test]
-fn segments_are_used_again() {
+fn segments_are_recycled() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
+    let mut wal = TestWal::open(&disk).unwrap();
     for round in 0..100 {
-        write(&mut rig, 1, round * 5..round * 5 + 5);
-        purge(&mut rig, 1, round * 5 + 4);
+        write(&mut wal, 1, round * 5..round * 5 + 5);
+        purge(&mut wal, 1, round * 5 + 4);
     }
-    assert!(rig.supply.prepared() > 30);
-    assert!(disk.files_made() <= OPTIONS.segments_max, "{}", disk.files_made());
-    let rig = Rig::open(&disk).unwrap();
-    assert!(rig.read(1).unwrap().is_empty());
+    assert!(wal.supply.prepared() > 30);
+    assert!(disk.files_created() <= OPTIONS.segments_max, "{}", disk.files_created());
+    let wal = TestWal::open(&disk).unwrap();
+    assert!(wal.read(1).unwrap().is_empty());
 }
 
-/// A group that writes now and then has an entry in each segment, so the log always has as many as it may.
+/// A group that writes occasionally has an entry in every segment, so the log stays at `segments_max`.
 #[test]
-fn also_by_a_log_that_is_as_long_as_it_may_be() {
+fn segments_are_recycled_at_the_segment_limit() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
+    let mut wal = TestWal::open(&disk).unwrap();
     for round in 0..100 {
-        write(&mut rig, 2, round..round + 1);
-        write(&mut rig, 1, round * 5..round * 5 + 5);
-        purge(&mut rig, 1, round * 5 + 4);
-        purge(&mut rig, 2, round.saturating_sub(8));
+        write(&mut wal, 2, round..round + 1);
+        write(&mut wal, 1, round * 5..round * 5 + 5);
+        purge(&mut wal, 1, round * 5 + 4);
+        purge(&mut wal, 2, round.saturating_sub(8));
     }
-    assert!(rig.supply.prepared() > 30);
-    assert!(disk.files_made() <= OPTIONS.segments_max + 3, "{}", disk.files_made());
+    assert!(wal.supply.prepared() > 30);
+    assert!(disk.files_created() <= OPTIONS.segments_max + 3, "{}", disk.files_created());
 }
 
-/// What a reader found stays what it was, though the segment it is in may become another.
+/// Entries that a reader has located stay readable, even after their segment is retired.
 #[test]
-fn a_segment_is_not_used_again_under_a_reader() {
+fn segment_is_not_recycled_while_being_read() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open_with(&disk, WalOptions { cache_bytes: 0, ..OPTIONS }).unwrap();
-    write(&mut rig, 1, 0..5);
-    let found = rig.memory.lock().find(1, 0, 5, u64::MAX).unwrap();
+    let mut wal = TestWal::open_with(&disk, WalOptions { cache_bytes: 0, ..OPTIONS }).unwrap();
+    write(&mut wal, 1, 0..5);
+    let locations = wal.memory.lock().find(1, 0, 5, u64::MAX).unwrap();
     for round in 1..50 {
-        write(&mut rig, 1, round * 5..round * 5 + 5);
-        purge(&mut rig, 1, round * 5 + 4);
+        write(&mut wal, 1, round * 5..round * 5 + 5);
+        purge(&mut wal, 1, round * 5 + 4);
     }
-    for (index, found) in found.into_iter().enumerate() {
-        assert_eq!(found.load().unwrap(), entry(index as u64, 100));
+    for (index, location) in locations.into_iter().enumerate() {
+        assert_eq!(location.load().unwrap(), entry(index as u64, 100));
     }
 }
 
 #[test]
 fn votes_outlive_every_segment_they_were_written_to() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    rig.change(LogChange::Vote { group: 7, vote: vec![1, 2, 3].into() }).unwrap();
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.change(LogChange::Vote { group: 7, vote: vec![1, 2, 3].into() }).unwrap();
     for round in 0..20 {
-        write(&mut rig, 1, round * 10..round * 10 + 10);
-        purge(&mut rig, 1, round * 10 + 9);
+        write(&mut wal, 1, round * 10..round * 10 + 10);
+        purge(&mut wal, 1, round * 10 + 9);
     }
-    let rig = Rig::open(&disk).unwrap();
-    let memory = rig.memory.lock();
+    let wal = TestWal::open(&disk).unwrap();
+    let memory = wal.memory.lock();
     assert!(!memory.files.contains_key(&1));
     assert_eq!(memory.index.groups()[&7].vote.as_deref(), Some(&[1, 2, 3][..]));
 }
@@ -186,10 +186,10 @@ fn votes_outlive_every_segment_they_were_written_to() {
 #[test]
 fn a_batch_larger_than_a_segment_gets_a_larger_one() {
     let disk = FaultyDisk::default();
-    let mut rig = Rig::open(&disk).unwrap();
-    write(&mut rig, 1, 0..2);
-    rig.append(1, vec![entry(2, 10_000)]);
-    assert!(rig.flush());
-    write(&mut rig, 1, 3..5);
-    assert_eq!(Rig::open(&disk).unwrap().read(1).unwrap(), rig.read(1).unwrap());
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 1, 0..2);
+    wal.append(1, vec![entry(2, 10_000)]);
+    assert!(wal.flush());
+    write(&mut wal, 1, 3..5);
+    assert_eq!(TestWal::open(&disk).unwrap().read(1).unwrap(), wal.read(1).unwrap());
 }

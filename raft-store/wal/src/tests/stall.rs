@@ -1,4 +1,4 @@
-//! The writer waits for room, and is woken.
+//! Tests that a writer stalled on disk space is woken correctly.
 
 use std::fmt;
 use std::io;
@@ -6,29 +6,30 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::harness::{OPTIONS, Rig, entry};
-use crate::background::{Background, Inline};
+use super::harness::{OPTIONS, TestWal, entry};
+use crate::background::{SegmentThread, InlineSource};
 use crate::disk::DiskFile;
-use crate::state::Memory;
-use crate::segment::{Pool, Retired, Zeros};
-use crate::preallocate::{SegmentSource, Supply};
+use crate::state::WalState;
+use crate::segment::{SegmentPool, Retired, ZeroFill};
+use crate::preallocate::{SegmentSource, Preallocator};
 use crate::testing::FaultyDisk;
 
-/// Has each segment ready just after the writer heard that it is not, and wakes it before it waits.
-struct Late {
-    inline: Inline,
+/// A segment source that finishes each segment just after reporting that it is not ready, and wakes the
+/// writer before it waits.
+struct LateSource {
+    inline: InlineSource,
     ready: Option<Arc<dyn DiskFile>>,
-    memory: Arc<Mutex<Memory>>,
+    memory: Arc<Mutex<WalState>>,
 }
 
-impl fmt::Debug for Late {
+impl fmt::Debug for LateSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Late").field(&self.inline).finish()
     }
 }
 
-impl SegmentSource for Late {
-    fn take(&mut self, segment: u64, bytes: u64, zeros: Zeros) -> io::Result<Option<Arc<dyn DiskFile>>> {
+impl SegmentSource for LateSource {
+    fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>> {
         if self.ready.is_some() {
             return Ok(self.ready.take());
         }
@@ -47,44 +48,45 @@ impl SegmentSource for Late {
 }
 
 #[test]
-fn a_writer_woken_before_it_waits_does_not_wait() {
-    let late = |inline, memory| -> Box<dyn SegmentSource> { Box::new(Late { inline, ready: None, memory }) };
-    let mut rig = Rig::open_behind(&FaultyDisk::default(), OPTIONS, late).unwrap();
+fn wakeup_before_wait_is_not_lost() {
+    let late = |inline, memory| -> Box<dyn SegmentSource> { Box::new(LateSource { inline, ready: None, memory }) };
+    let mut rig = TestWal::open_with_source(&FaultyDisk::default(), OPTIONS, late).unwrap();
     for index in 0..50 {
         rig.append(1, vec![entry(index, 100)]);
         if !rig.flush() {
-            assert!(rig.memory.lock().has_work(), "nobody wakes it again");
+            assert!(rig.memory.lock().has_work(), "lost wake-up");
             assert!(rig.flush());
         }
     }
-    assert!(rig.segments() > 3, "no flush came too early");
+    assert!(rig.segments() > 3, "the log never switched segments");
 }
 
 #[test]
-fn a_writer_without_room_waits_until_it_is_woken_or_more_comes() {
+fn stalled_writer_waits_for_wakeup_or_new_operation() {
     let disk = FaultyDisk::default();
     disk.set_capacity(Some(2 * OPTIONS.segment_bytes as usize));
-    let mut rig = Rig::open(&disk).unwrap();
+    let mut rig = TestWal::open(&disk).unwrap();
     rig.append(1, vec![entry(0, 10_000)]);
     assert!(!rig.flush());
-    let holds = |rig: &Rig| !rig.memory.lock().has_work();
-    assert!(holds(&rig));
+    let is_blocked = |rig: &TestWal| !rig.memory.lock().has_work();
+    assert!(is_blocked(&rig));
     rig.memory.lock().retry = true;
-    assert!(!holds(&rig));
-    assert!(!rig.flush() && holds(&rig), "one call lets it look once");
+    assert!(!is_blocked(&rig));
+    assert!(!rig.flush() && is_blocked(&rig), "one wake-up causes one retry");
     rig.append(1, vec![entry(1, 10)]);
-    assert!(!holds(&rig));
+    assert!(!is_blocked(&rig));
 }
 
-/// The threads: what is made just after the writer looked must not be asked for again.
+/// With the real thread, a segment that becomes ready just after the writer's check must not be requested
+/// again.
 #[test]
-fn a_segment_is_made_once_however_often_it_is_asked_for() {
-    let supply = Arc::<Supply>::default();
-    let pool = Pool::new(Arc::new(FaultyDisk::default()), OPTIONS.salt, Vec::new(), &OPTIONS);
+fn segment_is_preallocated_once_despite_repeated_requests() {
+    let supply = Arc::<Preallocator>::default();
+    let pool = SegmentPool::new(Arc::new(FaultyDisk::default()), OPTIONS.salt, Vec::new(), &OPTIONS);
     let (bytes, wake) = (OPTIONS.segment_bytes, Box::new(|| ()));
-    let mut source = Background::start(supply.clone(), pool, 1, bytes, wake).unwrap();
+    let mut source = SegmentThread::start(supply.clone(), pool, 1, bytes, wake).unwrap();
     for segment in 1..=1000 {
-        while source.take(segment, bytes, Zeros::Written).unwrap().is_none() {
+        while source.take(segment, bytes, ZeroFill::Written).unwrap().is_none() {
             std::hint::spin_loop();
         }
         assert!(supply.prepared() <= segment + 1, "segment {segment} was made twice");

@@ -1,4 +1,4 @@
-//! The log with its threads, on a real directory.
+//! Tests of the WAL with its threads, on a real directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::harness::{entry, id};
 use quorate_base::GroupId;
-use crate::frame::{FRAME_BYTES, HEADER_BYTES, segment_name};
+use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, segment_name};
 use crate::options::IDLE_BEFORE_SEAL;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{SharedLog, WalError, WalOptions};
@@ -29,16 +29,16 @@ fn open(dir: &Path) -> SharedLog {
 }
 
 async fn append(log: &SharedLog, group: GroupId, index: u64, len: usize) {
-    let (tell, told) = oneshot::channel();
-    let done = Box::new(move |result| tell.send(result).unwrap());
+    let (sender, receiver) = oneshot::channel();
+    let done = Box::new(move |result| sender.send(result).unwrap());
     log.append(group, vec![entry(index, len)], done).await.unwrap();
     let (_, last) = log.bounds(group).unwrap();
     assert_eq!(last, Some(id(index, 1)), "readable before it is durable");
-    told.await.unwrap().unwrap();
+    receiver.await.unwrap().unwrap();
 }
 
-/// From now on the next operation of the disk is the writer's: the other thread has nothing to do.
-async fn prepared(log: &SharedLog) {
+/// Waits until the next segment is preallocated, so that the next disk operation is the writer's.
+async fn wait_for_preallocation(log: &SharedLog) {
     while log.stats().segments_prepared == 0 {
         tokio::task::yield_now().await;
     }
@@ -46,7 +46,7 @@ async fn prepared(log: &SharedLog) {
 
 /// Entries larger than the queue, more at once than it holds, and far more than the cache holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_groups_append_at_once_and_all_is_there_after_a_restart() {
+async fn concurrent_appends_of_many_groups_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     let writers: Vec<_> = (0..16)
@@ -76,7 +76,7 @@ async fn many_groups_append_at_once_and_all_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_closed_log_has_written_everything_and_takes_no_more() {
+async fn close_writes_everything_and_rejects_new_operations() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     for index in 0..10 {
@@ -100,7 +100,7 @@ fn a_directory_is_opened_once() {
 }
 
 #[tokio::test]
-async fn long_reads_are_cut_but_never_empty() {
+async fn reads_respect_the_byte_limit_but_are_never_empty() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     for index in 0..10 {
@@ -112,9 +112,9 @@ async fn long_reads_are_cut_but_never_empty() {
     assert!(log.read(2, 0, 20, u64::MAX).unwrap().is_empty());
 }
 
-/// Callers whose operation was written, waits in the queue, or waits for room in it.
+/// Covers callers whose operation is being written, is queued, or is waiting for queue capacity.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_log_leaves_nobody_waiting() {
+async fn failed_log_completes_all_callers() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
     append(&log, 1, 0, 10).await;
@@ -123,10 +123,10 @@ async fn a_failed_log_leaves_nobody_waiting() {
         .map(|group| {
             let log = log.clone();
             tokio::spawn(async move {
-                let (tell, told) = oneshot::channel();
-                let done = Box::new(move |result| tell.send(result).unwrap());
+                let (sender, receiver) = oneshot::channel();
+                let done = Box::new(move |result| sender.send(result).unwrap());
                 log.append(group, vec![entry(0, 1000)], done).await?;
-                told.await.unwrap()
+                receiver.await.unwrap()
             })
         })
         .collect();
@@ -139,47 +139,47 @@ async fn a_failed_log_leaves_nobody_waiting() {
     assert!(log.close().is_err());
 }
 
-/// The caller whose operation is being written, and those behind it.
+/// Covers the caller whose operation is being written, and later callers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_of_the_writer_leaves_nobody_waiting() {
+async fn writer_panic_completes_all_callers() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
     append(&log, 1, 0, 10).await;
-    prepared(&log).await;
+    wait_for_preallocation(&log).await;
     disk.fault_at(0, Fault::Panic);
     for group in 2..5 {
         assert!(log.save_vote(group, Bytes::from_static(b"vote")).await.is_err());
     }
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let appended =
-        log.append(1, vec![entry(1, 10)], Box::new(move |result| tell.send(result).unwrap())).await;
-    assert!(appended.is_err() || told.await.unwrap().is_err());
+        log.append(1, vec![entry(1, 10)], Box::new(move |result| sender.send(result).unwrap())).await;
+    assert!(appended.is_err() || receiver.await.unwrap().is_err());
     assert!(log.health().unwrap_err().to_string().contains("panicked"));
 }
 
-/// The caller of the append that was being written, which has been given to the writer's thread.
+/// Covers an append that the writer thread has already taken from the queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_of_the_writer_tells_the_append_under_way() {
+async fn writer_panic_fails_the_in_flight_append() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
-    prepared(&log).await;
+    wait_for_preallocation(&log).await;
     disk.fault_at(0, Fault::Panic);
-    let (tell, told) = oneshot::channel();
-    log.append(1, vec![entry(0, 10)], Box::new(move |result| tell.send(result).unwrap())).await.unwrap();
-    let error = told.await.expect("told").unwrap_err().to_string();
-    assert!(error.contains("nobody knows whether this is on disk"), "{error}");
+    let (sender, receiver) = oneshot::channel();
+    log.append(1, vec![entry(0, 10)], Box::new(move |result| sender.send(result).unwrap())).await.unwrap();
+    let error = receiver.await.expect("the callback is called").unwrap_err().to_string();
+    assert!(error.contains("may or may not be durable"), "{error}");
 }
 
-/// Flips a bit of the first batch and opens what is there; whether it is known for damage.
-fn is_damage(disk: &FaultyDisk) -> bool {
+/// Flips a bit in the first batch, and returns whether recovery detects the corruption.
+fn detects_corruption(disk: &FaultyDisk) -> bool {
     let disk = disk.after_kill();
-    disk.flip(&segment_name(1), (HEADER_BYTES + FRAME_BYTES + 9) * 8);
+    disk.flip(&segment_name(1), (HEADER_BYTES + BATCH_HEADER_BYTES + 9) * 8);
     matches!(SharedLog::open_on(Arc::new(disk), OPTIONS), Err(WalError::Corrupt { .. }))
 }
 
-/// Returns whether something comes true while the log is left alone.
-fn comes_at_rest(is_true: impl Fn() -> bool) -> bool {
-    // Nothing comes here: a pause between two looks.
+/// Polls until the condition holds while the log is idle. Returns `false` on timeout.
+fn eventually_while_idle(is_true: impl Fn() -> bool) -> bool {
+    // Nothing is sent on this channel; it only provides the delay between polls.
     let (_open, pause) = std::sync::mpsc::channel::<()>();
     (0..200).take_while(|_| pause.recv_timeout(IDLE_BEFORE_SEAL / 10).is_err()).any(|_| is_true())
 }
@@ -192,28 +192,28 @@ async fn an_idle_log_compacts_itself() {
         append(&log, 2, index, 10).await;
     }
     log.purge(1, id(39, 1)).await.unwrap();
-    assert!(comes_at_rest(|| log.stats().segments <= OPTIONS.segments_max as u64), "{:?}", log.stats());
+    assert!(eventually_while_idle(|| log.stats().segments <= OPTIONS.segments_max as u64), "{:?}", log.stats());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_log_proves_its_last_batch() {
+async fn idle_log_seals_its_last_batch() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
     append(&log, 1, 0, 10).await;
-    assert!(comes_at_rest(|| is_damage(&disk)), "no empty batch was written");
+    assert!(eventually_while_idle(|| detects_corruption(&disk)), "no empty batch was written");
 }
 
 #[tokio::test]
-async fn so_does_one_that_is_closed() {
+async fn closed_log_seals_its_last_batch() {
     let disk = FaultyDisk::default();
     let log = SharedLog::open_on(Arc::new(disk.clone()), OPTIONS).unwrap();
     append(&log, 1, 0, 10).await;
     log.close().unwrap();
-    assert!(is_damage(&disk));
+    assert!(detects_corruption(&disk));
 }
 
 #[tokio::test]
-async fn progress_ends_with_everything() {
+async fn recovery_progress_reaches_the_total() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
     append(&log, 1, 0, 10).await;

@@ -1,4 +1,4 @@
-//! The folder of a demo: temporary unless the user names one.
+//! The data directory of a demo: temporary unless the user names one.
 
 use std::path::{Path, PathBuf};
 
@@ -8,17 +8,17 @@ use tempfile::TempDir;
 use super::plan::DemoPlan;
 use crate::error::Failure;
 
-/// The folder where the nodes keep their data.
+/// The directory in which the nodes store their data.
 #[derive(Debug)]
-pub(super) enum DemoFolder {
-    /// A temporary folder, which is removed at the end.
+pub(super) enum DemoDir {
+    /// A temporary directory, which is removed at exit.
     Temporary(TempDir),
-    /// The user's folder, which is kept.
+    /// The user's directory, which is kept.
     Kept(PathBuf),
 }
 
-impl DemoFolder {
-    /// Opens the user's folder, and creates it if it does not exist. Without one, creates a temporary folder.
+impl DemoDir {
+    /// Opens the user's directory, creating it if necessary. Without one, creates a temporary directory.
     pub(super) fn open(named: Option<PathBuf>) -> Result<Self, Failure> {
         let Some(path) = named else {
             return Ok(Self::Temporary(TempDir::with_prefix("quorate-demo-")?));
@@ -30,29 +30,29 @@ impl DemoFolder {
         Ok(Self::Kept(path.canonicalize().map_err(unusable)?))
     }
 
-    /// Returns the path of the folder.
+    /// Returns the path of the directory.
     pub(super) fn path(&self) -> &Path {
         match self {
-            Self::Temporary(folder) => folder.path(),
+            Self::Temporary(dir) => dir.path(),
             Self::Kept(path) => path,
         }
     }
 
-    /// Returns what happens to the folder at the end, for the introduction.
-    pub(super) fn fate(&self) -> &'static str {
+    /// Describes what happens to the directory at exit, for the introduction.
+    pub(super) fn retention_note(&self) -> &'static str {
         match self {
             Self::Temporary(_) => "removed at the end; --data-dir DIR keeps it",
             Self::Kept(_) => "kept",
         }
     }
 
-    /// Removes a temporary folder, unless nodes that the user restarted still use it. Returns the text for
+    /// Removes a temporary directory, unless nodes that the user restarted still use it. Returns the text for
     /// the user.
     pub(super) fn close(self, plan: &DemoPlan, left: &[NodeId]) -> String {
         let path = self.path().to_owned();
         if let Some(first) = left.first() {
-            if let Self::Temporary(folder) = self {
-                let _kept = folder.keep();
+            if let Self::Temporary(dir) = self {
+                let _kept = dir.keep();
             }
             return format!(
                 "Stopped, but node {first}, which was restarted by hand, still runs: stop it where it was started. \
@@ -61,8 +61,8 @@ impl DemoFolder {
             );
         }
         match self {
-            Self::Kept(_) => format!("Stopped. To go on with this data: {}", plan.resume(&path)),
-            Self::Temporary(folder) => match folder.close() {
+            Self::Kept(_) => format!("Stopped. To resume with this data: {}", plan.resume(&path)),
+            Self::Temporary(dir) => match dir.close() {
                 Ok(()) => "Stopped. The data was removed.".into(),
                 Err(error) => format!("Stopped. Could not remove {}: {error}", path.display()),
             },
@@ -79,23 +79,23 @@ mod tests {
     }
 
     #[test]
-    fn a_temporary_folder_goes_and_a_named_one_stays() {
-        let temporary = DemoFolder::open(None).unwrap();
+    fn temporary_dir_is_removed_and_named_dir_is_kept() {
+        let temporary = DemoDir::open(None).unwrap();
         let path = temporary.path().to_owned();
         assert!(path.is_dir());
         temporary.close(&plan(), &[]);
         assert!(!path.exists());
 
         let parent = tempfile::tempdir().unwrap();
-        let kept = DemoFolder::open(Some(parent.path().join("new"))).unwrap();
+        let kept = DemoDir::open(Some(parent.path().join("new"))).unwrap();
         let path = kept.path().to_owned();
         assert!(kept.close(&plan(), &[]).contains("--data-dir"));
         assert!(path.is_dir());
     }
 
     #[test]
-    fn a_folder_in_use_by_a_restarted_node_stays() {
-        let temporary = DemoFolder::open(None).unwrap();
+    fn dir_in_use_by_restarted_node_is_kept() {
+        let temporary = DemoDir::open(None).unwrap();
         let path = temporary.path().to_owned();
         assert!(temporary.close(&plan(), &[2]).contains("node 2"));
         assert!(path.is_dir());

@@ -1,7 +1,7 @@
-//! `quorate demo`: a local cluster for trying things out, with one process for each node.
+//! `quorate demo`: a local cluster for experiments, with one process for each node.
 //!
-//! It relies on `serve` of the same program. Guarantees: no process that it started outlives it, no matter
-//! how it ends ([`processes`]). A node that dies is reported, and it is up to the user to restart it.
+//! Each node runs `serve` of the same binary. No child process outlives the demo, however it ends
+//! ([`children`]). A node that dies is reported, and the user decides whether to restart it.
 
 mod processes;
 mod data_dir;
@@ -18,12 +18,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::client::{ApiClient, TlsFlags};
 use crate::error::Failure;
-use crate::output::{Output, note};
+use crate::output::{Output, progress_message};
 use crate::signals::Signals;
 use crate::tls;
 use quorate_net::tls::Dialer;
-use processes::{Children, Death};
-use data_dir::DemoFolder;
+use processes::{Children, NodeExit};
+use data_dir::DemoDir;
 use plan::DemoPlan;
 use watch::StatusLine;
 
@@ -32,24 +32,24 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two checks of a node that is not ready.
 const READY_POLL: Duration = Duration::from_millis(100);
 /// How long one query about the state of a node may take.
-const LOOK_TIMEOUT: Duration = Duration::from_millis(900);
-/// The folder of certificates, inside the folder of the demo.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// The directory of certificates, inside the demo's directory.
 const CERTIFICATES: &str = "tls";
 /// The time between two updates of the status line.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
-    /// Nodes of the cluster [default: 3, or as many as the data folder has]
+    /// Number of nodes [default: 3, or as many as the data directory contains]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(plan::NODES_MAX)))]
     nodes: Option<u16>,
     /// Data groups of a new cluster [default: one for each node]
     #[arg(long, value_name = "N")]
     groups: Option<u32>,
-    /// Keep the data here and go on with it next time [default: a temporary folder]
+    /// Keep the data in this directory and reuse it next time [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Encrypt everything, with certificates made for this demo
+    /// Enable TLS, with certificates generated for this demo
     #[arg(long)]
     tls: bool,
     /// HTTP port of node 1; node i adds i-1
@@ -58,10 +58,10 @@ pub(crate) struct DemoArgs {
     /// Peer port of node 1; node i adds i-1
     #[arg(long, value_name = "PORT", default_value_t = 7170, value_parser = clap::value_parser!(u16).range(1..))]
     peer_port: u16,
-    /// Port of the Redis protocol of node 1; node i adds i-1
+    /// Standalone Redis port of node 1; node i adds i-1
     #[arg(long, value_name = "PORT", default_value_t = 7270, value_parser = clap::value_parser!(u16).range(1..))]
     resp_port: u16,
-    /// Port for clients of Redis Cluster of node 1; node i adds i-1
+    /// Redis Cluster port of node 1; node i adds i-1
     #[arg(long, value_name = "PORT", default_value_t = 7370, value_parser = clap::value_parser!(u16).range(1..))]
     resp_cluster_port: u16,
 }
@@ -72,32 +72,32 @@ pub(crate) struct DemoArgs {
 /// ends.
 pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
-    let folder = DemoFolder::open(args.data_dir)?;
+    let dir = DemoDir::open(args.data_dir)?;
     let ports = [args.http_port, args.peer_port, args.resp_port, args.resp_cluster_port];
-    let plan = DemoPlan::new(folder.path(), args.nodes, args.groups, ports)?;
+    let plan = DemoPlan::new(dir.path(), args.nodes, args.groups, ports)?;
     plan.check_ports()?;
-    let plan = with_certificates(plan, folder.path(), args.tls)?;
-    let began = Instant::now();
+    let plan = with_certificates(plan, dir.path(), args.tls)?;
+    let started = Instant::now();
     let mut children = Children::start(&plan)?;
     let result = tokio::select! {
-        result = lead(&plan, &folder, &mut children, &mut output, began) => result,
+        result = supervise(&plan, &dir, &mut children, &mut output, started) => result,
         () = signals.next() => Ok(()),
     };
-    note("\nStopping the nodes…");
+    progress_message("\nStopping the nodes…");
     tokio::select! {
         () = children.stop() => {}
         () = signals.next() => children.kill(),
     }
     let left = still_serving(&plan).await;
-    let said = output.line(&folder.close(&plan, &left));
-    result.and(said.map_err(Into::into))
+    let printed = output.line(&dir.close(&plan, &left));
+    result.and(printed.map_err(Into::into))
 }
 
-/// Adds certificates for the nodes, if the user wants some or the folder has them from the last time.
-fn with_certificates(plan: DemoPlan, folder: &Path, wanted: bool) -> Result<DemoPlan, Failure> {
-    let certs = folder.join(CERTIFICATES);
+/// Enables TLS if the user requested it, or the directory has certificates from an earlier run.
+fn with_certificates(plan: DemoPlan, dir: &Path, requested: bool) -> Result<DemoPlan, Failure> {
+    let certs = dir.join(CERTIFICATES);
     if !certs.is_dir() {
-        if !wanted {
+        if !requested {
             return Ok(plan);
         }
         tls::for_demo(&certs, plan.nodes.len())?;
@@ -110,16 +110,16 @@ fn dialer(plan: &DemoPlan) -> Result<Option<Dialer>, Failure> {
     plan.ca().map_or(Ok(None), |ca| TlsFlags::trusting(ca).dialer())
 }
 
-/// Waits until the cluster is ready, introduces it to the user, and watches it for ever.
-async fn lead(
+/// Waits until the cluster is ready, prints the introduction, and then monitors the cluster indefinitely.
+async fn supervise(
     plan: &DemoPlan,
-    folder: &DemoFolder,
+    dir: &DemoDir,
     children: &mut Children,
     output: &mut Output,
-    began: Instant,
+    started: Instant,
 ) -> Result<(), Failure> {
     become_ready(plan, children).await?;
-    output.line(&text::introduction(plan, &children.pids(), folder, began.elapsed()))?;
+    output.line(&text::introduction(plan, &children.pids(), dir, started.elapsed()))?;
     watch(plan, children, output).await
 }
 
@@ -128,8 +128,8 @@ async fn become_ready(plan: &DemoPlan, children: &mut Children) -> Result<(), Fa
     let deadline = Instant::now() + READY_TIMEOUT;
     let dialer = dialer(plan)?;
     for node in &plan.nodes {
-        note(&format!("Waiting for node {} …", node.id));
-        let client = ApiClient::new(vec![node.endpoint()], LOOK_TIMEOUT, dialer.clone());
+        progress_message(&format!("Waiting for node {} …", node.id));
+        let client = ApiClient::new(vec![node.endpoint()], QUERY_TIMEOUT, dialer.clone());
         while !watch::is_ready(&client).await {
             if let Some(death) = children.reap().first() {
                 return Err(text::died_early(plan, death));
@@ -148,7 +148,7 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     let mut deaths = signal(SignalKind::child())?;
     let mut ticks = interval(STATUS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut status = StatusLine::new(plan, LOOK_TIMEOUT, dialer(plan)?);
+    let mut status = StatusLine::new(plan, QUERY_TIMEOUT, dialer(plan)?);
     loop {
         for death in children.reap() {
             report(plan, &death, &status, output)?;
@@ -160,12 +160,13 @@ async fn watch(plan: &DemoPlan, children: &mut Children, output: &mut Output) ->
     }
 }
 
-fn report(plan: &DemoPlan, death: &Death, status: &StatusLine, output: &mut Output) -> Result<(), Failure> {
+fn report(plan: &DemoPlan, death: &NodeExit, status: &StatusLine, output: &mut Output) -> Result<(), Failure> {
     status.clear();
     Ok(output.line(&text::death(plan, death))?)
 }
 
-/// Returns the nodes that still answer although the demo has stopped its own. The user has restarted them.
+/// Returns the nodes that still accept connections after the demo has stopped its children. The user has
+/// restarted them manually.
 async fn still_serving(plan: &DemoPlan) -> Vec<NodeId> {
     let mut found = Vec::new();
     for node in &plan.nodes {

@@ -1,4 +1,4 @@
-//! The plan of a demo: nodes, ports, folders and command lines. This module starts nothing.
+//! The plan of a demo: nodes, ports, directories and command lines. This module starts nothing.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -32,8 +32,8 @@ pub(super) struct NodePlan {
     pub(super) resp: SocketAddr,
     /// The address for clients of Redis Cluster.
     pub(super) resp_cluster: SocketAddr,
-    /// The folder of the node, with its data and its log file.
-    pub(super) folder: PathBuf,
+    /// The node's directory, with its data and its log file.
+    pub(super) dir: PathBuf,
     /// The URL scheme of its HTTP API.
     scheme: &'static str,
 }
@@ -46,49 +46,49 @@ impl NodePlan {
 
     /// Returns the file of the node's log lines.
     pub(super) fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 }
 
-/// The whole plan.
+/// The plan of the entire demo.
 #[derive(Debug)]
 pub(super) struct DemoPlan {
     /// All nodes, in the order of their ids.
     pub(super) nodes: Vec<NodePlan>,
-    /// The path of this program.
+    /// The path of this binary.
     pub(super) program: PathBuf,
-    /// The folder of certificates, if the nodes have any.
+    /// The directory of certificates, if TLS is enabled.
     pub(super) certs: Option<PathBuf>,
     groups: Option<u32>,
     ports: Ports,
 }
 
 impl DemoPlan {
-    /// Plans nodes 1 to `nodes` in `folder`. `ports` are those of node 1.
+    /// Plans nodes 1 to `nodes` in `dir`. `ports` are those of node 1.
     ///
     /// # Errors
-    /// Fails if the folder holds a demo of another size, or if ports overlap or exceed 65,535.
+    /// Fails if the directory contains a demo of another size, or if ports overlap or exceed 65,535.
     pub(super) fn new(
-        folder: &Path,
+        dir: &Path,
         nodes: Option<u16>,
         groups: Option<u32>,
         ports: Ports,
     ) -> Result<Self, Failure> {
-        let count = count(nodes, found_in(folder), folder)?;
-        refuse_overlap(&ports, count)?;
-        let nodes: Option<Vec<NodePlan>> = (0..count).map(|i| node(folder, i, ports)).collect();
+        let count = count(nodes, found_in(dir), dir)?;
+        check_no_overlap(&ports, count)?;
+        let nodes: Option<Vec<NodePlan>> = (0..count).map(|i| node(dir, i, ports)).collect();
         let nodes = nodes
             .ok_or_else(|| Failure::usage("No such port", "the last node's port would be past 65535"))?;
         Ok(Self { nodes, program: std::env::current_exe()?, certs: None, groups, ports })
     }
 
-    /// Returns this plan with the certificates in a folder.
+    /// Enables TLS with the certificates in the directory `certs`.
     pub(super) fn secured(mut self, certs: PathBuf) -> Self {
         self.nodes.iter_mut().for_each(|node| node.scheme = "https");
         Self { certs: Some(certs), ..self }
     }
 
-    /// Returns the file of the authority that signed the nodes' certificates, if they have any.
+    /// Returns the path of the CA certificate, if TLS is enabled.
     pub(super) fn ca(&self) -> Option<PathBuf> {
         self.certs.as_ref().map(|certs| certs.join("ca.pem"))
     }
@@ -102,22 +102,22 @@ impl DemoPlan {
                 ("Redis", node.resp),
                 ("Redis Cluster", node.resp_cluster),
             ] {
-                check_port(address, node.id, what).map_err(|failure| failure.hint(self.elsewhere()))?;
+                check_port(address, node.id, what).map_err(|failure| failure.hint(self.command_with_other_ports()))?;
             }
         }
         Ok(())
     }
 
     /// Returns the command that starts a demo on other ports.
-    fn elsewhere(&self) -> String {
+    fn command_with_other_ports(&self) -> String {
         let ports = self.ports.map(|port| if port < 30_000 { port + 10_000 } else { port - 10_000 });
-        format!("{} demo {}", self.program_word(), port_flags(ports))
+        format!("{} demo {}", self.quoted_program(), port_flags(ports))
     }
 
-    /// Returns the command that continues with the data in `folder`.
-    pub(super) fn resume(&self, folder: &Path) -> String {
-        let folder = quote(&folder.display().to_string());
-        format!("{} demo --data-dir {folder} {}", self.program_word(), port_flags(self.ports))
+    /// Returns the command that resumes the demo with the data in `dir`.
+    pub(super) fn resume(&self, dir: &Path) -> String {
+        let dir = quote(&dir.display().to_string());
+        format!("{} demo --data-dir {dir} {}", self.quoted_program(), port_flags(self.ports))
     }
 
     /// Returns the arguments that start a node, for the first time or again.
@@ -126,7 +126,7 @@ impl DemoPlan {
         let mut arguments = vec!["serve".to_owned()];
         let mut flag = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
         flag("id", node.id.to_string());
-        flag("data-dir", node.folder.join("data").display().to_string());
+        flag("data-dir", node.dir.join("data").display().to_string());
         flag("http", node.http.to_string());
         flag("peer", node.peer.to_string());
         flag("resp", node.resp.to_string());
@@ -148,13 +148,13 @@ impl DemoPlan {
 
     /// Returns the command that starts a node, as one line for a shell.
     pub(super) fn command(&self, node: &NodePlan) -> String {
-        let words: Vec<String> = self.arguments(node).iter().map(|word| quote(word)).collect();
-        format!("{} {}", self.program_word(), words.join(" "))
+        let args: Vec<String> = self.arguments(node).iter().map(|arg| quote(arg)).collect();
+        format!("{} {}", self.quoted_program(), args.join(" "))
     }
 
-    /// Returns this program as a word for a shell. The path is short if the program is below the current
-    /// folder.
-    pub(super) fn program_word(&self) -> String {
+    /// Returns the shell-quoted path of this binary. It is relative if the binary is below the current
+    /// directory.
+    pub(super) fn quoted_program(&self) -> String {
         let here = std::env::current_dir().ok();
         let below = here.and_then(|here| self.program.strip_prefix(here).ok());
         let path = below.map_or_else(|| self.program.clone(), |path| Path::new(".").join(path));
@@ -162,14 +162,14 @@ impl DemoPlan {
     }
 }
 
-fn node(folder: &Path, i: u16, ports: Ports) -> Option<NodePlan> {
+fn node(dir: &Path, i: u16, ports: Ports) -> Option<NodePlan> {
     let id = NodeId::from(i) + 1;
     let at = |port: u16| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port.checked_add(i)?)));
     let [http, peer, resp, resp_cluster] = ports;
     let (resp, resp_cluster) = (at(resp)?, at(resp_cluster)?);
-    let folder = folder.join(format!("node-{id}"));
+    let dir = dir.join(format!("node-{id}"));
     let (http, peer) = (at(http)?, at(peer)?);
-    Some(NodePlan { id, http, peer, resp, resp_cluster, folder, scheme: "http" })
+    Some(NodePlan { id, http, peer, resp, resp_cluster, dir, scheme: "http" })
 }
 
 fn port_flags(ports: Ports) -> String {
@@ -177,10 +177,10 @@ fn port_flags(ports: Ports) -> String {
     flags.collect::<Vec<_>>().join(" ")
 }
 
-fn refuse_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
-    for (at, port) in ports.iter().enumerate() {
-        if let Some(other) = ports[..at].iter().position(|other| other.abs_diff(*port) < count) {
-            let (other, flag) = (PORT_FLAGS[other], PORT_FLAGS[at]);
+fn check_no_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
+    for (index, port) in ports.iter().enumerate() {
+        if let Some(other) = ports[..index].iter().position(|other| other.abs_diff(*port) < count) {
+            let (other, flag) = (PORT_FLAGS[other], PORT_FLAGS[index]);
             let detail = format!("{other} and {flag} must be {count} apart");
             return Err(Failure::usage("The ports overlap", detail));
         }
@@ -188,18 +188,18 @@ fn refuse_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the number of nodes whose folders exist.
-fn found_in(folder: &Path) -> u16 {
-    (1..=NODES_MAX).take_while(|id| folder.join(format!("node-{id}")).is_dir()).count() as u16
+/// Returns the number of nodes whose directories exist.
+fn found_in(dir: &Path) -> u16 {
+    (1..=NODES_MAX).take_while(|id| dir.join(format!("node-{id}")).is_dir()).count() as u16
 }
 
-fn count(asked: Option<u16>, found: u16, folder: &Path) -> Result<u16, Failure> {
-    match (asked, found) {
-        (asked, 0) => Ok(asked.unwrap_or(NODES_DEFAULT)),
-        (Some(asked), found) if asked != found => {
-            let detail = format!("{} holds a cluster of {found} nodes, not {asked}", folder.display());
+fn count(requested: Option<u16>, found: u16, dir: &Path) -> Result<u16, Failure> {
+    match (requested, found) {
+        (requested, 0) => Ok(requested.unwrap_or(NODES_DEFAULT)),
+        (Some(requested), found) if requested != found => {
+            let detail = format!("{} holds a cluster of {found} nodes, not {requested}", dir.display());
             Err(Failure::usage("Another cluster is there", detail)
-                .hint(format!("quorate demo --data-dir {}", quote(&folder.display().to_string()))))
+                .hint(format!("quorate demo --data-dir {}", quote(&dir.display().to_string()))))
         }
         (_, found) => Ok(found),
     }
@@ -217,20 +217,20 @@ fn check_port(address: SocketAddr, id: NodeId, what: &str) -> Result<(), Failure
 mod tests {
     use super::*;
 
-    fn plan(folder: &Path, nodes: Option<u16>) -> Result<DemoPlan, Failure> {
-        DemoPlan::new(folder, nodes, Some(8), [7070, 7170, 7270, 7370])
+    fn plan(dir: &Path, nodes: Option<u16>) -> Result<DemoPlan, Failure> {
+        DemoPlan::new(dir, nodes, Some(8), [7070, 7170, 7270, 7370])
     }
 
     #[test]
-    fn node_i_adds_i_less_one_to_each_port() {
-        let folder = tempfile::tempdir().unwrap();
-        let plan = plan(folder.path(), None).unwrap();
+    fn ports_increase_by_one_per_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = plan(dir.path(), None).unwrap();
         let ports: Vec<_> = plan.nodes.iter().map(|n| (n.id, n.http.port(), n.peer.port())).collect();
         assert_eq!(ports, [(1, 7070, 7170), (2, 7071, 7171), (3, 7072, 7172)]);
     }
 
     #[test]
-    fn the_command_starts_exactly_that_node() {
+    fn command_has_the_nodes_flags() {
         let plan = plan(Path::new("/tmp/a b"), Some(2)).unwrap();
         let expected = "serve --id 2 --data-dir '/tmp/a b/node-2/data' --http 127.0.0.1:7071 --peer 127.0.0.1:7171 \
                         --resp 127.0.0.1:7271 --resp-cluster 127.0.0.1:7371 \
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn with_certificates_every_node_has_its_own() {
+    fn each_node_has_its_own_certificate() {
         let plan = plan(Path::new("/tmp/a"), Some(2)).unwrap().secured("/tmp/a/tls".into());
         let expected =
             " --tls-cert /tmp/a/tls/node-2.pem --tls-key /tmp/a/tls/node-2.key --tls-ca /tmp/a/tls/ca.pem";
@@ -250,20 +250,20 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_decides_the_size() {
-        let folder = tempfile::tempdir().unwrap();
+    fn existing_dir_determines_node_count() {
+        let dir = tempfile::tempdir().unwrap();
         for id in 1..=5 {
-            std::fs::create_dir(folder.path().join(format!("node-{id}"))).unwrap();
+            std::fs::create_dir(dir.path().join(format!("node-{id}"))).unwrap();
         }
-        assert_eq!(plan(folder.path(), None).unwrap().nodes.len(), 5);
-        assert_eq!(plan(folder.path(), Some(5)).unwrap().nodes.len(), 5);
-        assert_eq!(plan(folder.path(), Some(3)).unwrap_err().exit, Exit::Usage);
+        assert_eq!(plan(dir.path(), None).unwrap().nodes.len(), 5);
+        assert_eq!(plan(dir.path(), Some(5)).unwrap().nodes.len(), 5);
+        assert_eq!(plan(dir.path(), Some(3)).unwrap_err().exit, Exit::Usage);
     }
 
     #[test]
-    fn ports_that_cannot_be_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let with = |ports| DemoPlan::new(folder.path(), None, None, ports).map(|_| ()).map_err(|f| f.title);
+    fn invalid_ports_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let with = |ports| DemoPlan::new(dir.path(), None, None, ports).map(|_| ()).map_err(|f| f.title);
         assert_eq!(with([7070, 7072, 7270, 7370]), Err("The ports overlap".into()));
         assert_eq!(with([65_534, 7170, 7270, 7370]), Err("No such port".into()));
         assert_eq!(with([7070, 7170, 7270, 7171]), Err("The ports overlap".into()));
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_named_with_what_to_do() {
+    fn taken_port_is_reported_with_hint() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
         let holder = TcpListener::bind(taken).unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let others = if taken.port() > 30_000 { [7170, 7270, 7370] } else { [37_170, 37_270, 37_370] };
         let [peer, resp, resp_cluster] = others;
         let ports = [taken.port(), peer, resp, resp_cluster];
-        let plan = DemoPlan::new(folder.path(), Some(1), None, ports).unwrap();
+        let plan = DemoPlan::new(dir.path(), Some(1), None, ports).unwrap();
         let failure = plan.check_ports().unwrap_err();
         assert_eq!(failure.title, format!("Port {} is taken", taken.port()));
         assert!(failure.detail.starts_with("the HTTP port of node 1"), "{}", failure.detail);

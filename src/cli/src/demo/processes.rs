@@ -1,7 +1,7 @@
 //! Starts, reaps and stops the processes of a demo.
 //!
-//! No process outlives the demo. [`Children::stop`] ends them in good order, and dropping [`Children`] kills
-//! them. Each child also asks the kernel to kill it when the demo's main thread, which starts it, has ended
+//! No process outlives the demo. [`Children::stop`] shuts them down gracefully, and dropping [`Children`]
+//! kills them. The kernel also kills each child when the demo's main thread, which started it, exits
 //! (`--die-with-parent`).
 
 use std::fs::OpenOptions;
@@ -21,18 +21,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two checks of nodes that are stopping.
 const STOP_POLL: Duration = Duration::from_millis(20);
 
-/// The end of a node's process.
+/// The exit of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Death {
+pub(super) struct NodeExit {
     /// The node.
     pub(super) id: NodeId,
     /// How the process ended.
     pub(super) status: ExitStatus,
 }
 
-impl Death {
+impl NodeExit {
     /// Describes how the process ended.
-    pub(super) fn how(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         match (self.status.signal(), self.status.code()) {
             (Some(signal), _) => format!("signal {signal}"),
             (None, code) => format!("exit code {}", code.unwrap_or_default()),
@@ -62,11 +62,11 @@ impl Children {
     }
 
     /// Removes and returns the processes that have ended.
-    pub(super) fn reap(&mut self) -> Vec<Death> {
+    pub(super) fn reap(&mut self) -> Vec<NodeExit> {
         let mut deaths = Vec::new();
         self.running.retain_mut(|(id, child)| match child.try_wait() {
             Ok(Some(status)) => {
-                deaths.push(Death { id: *id, status });
+                deaths.push(NodeExit { id: *id, status });
                 false
             }
             Ok(None) | Err(_) => true,
@@ -74,7 +74,7 @@ impl Children {
         deaths
     }
 
-    /// Asks every node to stop, waits a bounded time, and kills what is left.
+    /// Sends SIGTERM to every node, waits up to `STOP_TIMEOUT`, and kills the remaining ones.
     pub(super) async fn stop(&mut self) {
         for (_, child) in &self.running {
             terminate(child);
@@ -111,7 +111,7 @@ fn terminate(child: &Child) {
 }
 
 fn spawn(plan: &DemoPlan, node: &NodePlan) -> Result<Child, Failure> {
-    std::fs::create_dir_all(&node.folder)?;
+    std::fs::create_dir_all(&node.dir)?;
     let log = OpenOptions::new().create(true).append(true).open(node.log())?;
     let child = Command::new(&plan.program)
         .args(plan.arguments(node))

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 
-use super::processes::Death;
-use super::data_dir::DemoFolder;
+use super::processes::NodeExit;
+use super::data_dir::DemoDir;
 use super::plan::{DemoPlan, NodePlan};
 use crate::error::{Exit, Failure, quote};
 use crate::table::Table;
@@ -15,11 +15,11 @@ const LOG_TAIL_LINES: usize = 5;
 /// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.
 const NODES_TO_SURVIVE: usize = 3;
 
-/// Returns the introduction: endpoints, processes, the folder, and what to type next.
+/// Returns the introduction: endpoints, processes, the data directory, and example commands.
 pub(super) fn introduction(
     plan: &DemoPlan,
     pids: &[(NodeId, u32)],
-    folder: &DemoFolder,
+    dir: &DemoDir,
     took: Duration,
 ) -> String {
     let count = plan.nodes.len();
@@ -28,8 +28,8 @@ pub(super) fn introduction(
         "Quorate demo: {count} {nodes} ready after {:.1} s\n\n{}\nData: {} ({})\n\nType in another terminal:\n{}\n{}",
         took.as_secs_f64(),
         processes(plan, pids),
-        folder.path().display(),
-        folder.fate(),
+        dir.path().display(),
+        dir.retention_note(),
         commands(plan, pids),
         "Ctrl-C stops the nodes."
     )
@@ -53,7 +53,7 @@ fn pid_of(pids: &[(NodeId, u32)], id: NodeId) -> Option<u32> {
 fn commands(plan: &DemoPlan, pids: &[(NodeId, u32)]) -> String {
     let first = plan.nodes[0].endpoint();
     let second = plan.nodes.get(1).unwrap_or(&plan.nodes[0]);
-    let program = plan.program_word();
+    let program = plan.quoted_program();
     let ca = plan.ca().map(|ca| quote(&ca.display().to_string()));
     let [curl, redis, own] = match &ca {
         Some(ca) => [format!(" --cacert {ca}"), format!(" --tls --cacert {ca}"), format!(" --ca-file {ca}")],
@@ -69,26 +69,26 @@ fn commands(plan: &DemoPlan, pids: &[(NodeId, u32)]) -> String {
     if plan.nodes.len() >= NODES_TO_SURVIVE
         && let Some(pid) = pid_of(pids, second.id)
     {
-        text += &format!("  kill -9 {pid}   # node {}: the others go on\n", second.id);
+        text += &format!("  kill -9 {pid}   # node {}: the others keep serving\n", second.id);
     }
     text
 }
 
 /// Returns a line about a node that ended, with the command that restarts it.
-pub(super) fn death(plan: &DemoPlan, death: &Death) -> String {
+pub(super) fn death(plan: &DemoPlan, death: &NodeExit) -> String {
     let command = plan.nodes.iter().find(|node| node.id == death.id).map(|node| plan.command(node));
     let command = command.unwrap_or_default();
-    format!("node {} stopped ({}); restart it with: {command}", death.id, death.how())
+    format!("node {} stopped ({}); restart it with: {command}", death.id, death.describe())
 }
 
 /// Returns the failure for a node that ended before the cluster was ready.
-pub(super) fn died_early(plan: &DemoPlan, death: &Death) -> Failure {
+pub(super) fn died_early(plan: &DemoPlan, death: &NodeExit) -> Failure {
     let log = plan.nodes.iter().find(|node| node.id == death.id).map(NodePlan::log).unwrap_or_default();
     let text = std::fs::read(&log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
     let end = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n  ");
-    let title = format!("Node {} stopped while starting ({})", death.id, death.how());
+    let title = format!("Node {} stopped while starting ({})", death.id, death.describe());
     Failure::new(Exit::Error, title, format!("the end of its log:\n  {end}"))
 }
 
@@ -96,7 +96,7 @@ pub(super) fn died_early(plan: &DemoPlan, death: &Death) -> Failure {
 pub(super) fn not_ready(node: &NodePlan, waited: Duration) -> Failure {
     let title = format!("Node {} is not ready after {} s", node.id, waited.as_secs());
     let detail = format!(
-        "its log is {} (a temporary folder is removed; keep it with --data-dir)",
+        "its log is {} (a temporary directory is removed; keep it with --data-dir)",
         node.log().display()
     );
     let hint = format!("quorate demo --data-dir {}", quote("quorate-demo"));
@@ -112,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_introduction_has_all_a_user_needs() {
+    fn introduction_lists_endpoints_and_commands() {
         let plan = DemoPlan::new(Path::new("/tmp/demo"), Some(3), None, [7070, 7170, 7270, 7370]).unwrap();
-        let folder = DemoFolder::Kept("/tmp/demo".into());
+        let dir = DemoDir::Kept("/tmp/demo".into());
         let pids = [(1, 11), (2, 12), (3, 13)];
-        let text = introduction(&plan, &pids, &folder, Duration::from_millis(1234));
+        let text = introduction(&plan, &pids, &dir, Duration::from_millis(1234));
         let expected = [
             "Quorate demo: 3 nodes ready after 1.2 s",
             "3     http://127.0.0.1:7072  7272   7372     127.0.0.1:7172  13   /tmp/demo/node-3/log",
@@ -124,7 +124,7 @@ mod tests {
             "Data: /tmp/demo (kept)",
             "  curl http://127.0.0.1:7071/v1/kv/default/user:42",
             " status --endpoint http://127.0.0.1:7070",
-            "  kill -9 12   # node 2: the others go on",
+            "  kill -9 12   # node 2: the others keep serving",
         ];
         for line in expected {
             assert!(text.contains(line), "{line} is not in\n{text}");
@@ -132,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn a_death_names_node_signal_and_command() {
+    fn exit_message_names_node_signal_and_restart_command() {
         let plan = DemoPlan::new(Path::new("/tmp/demo"), Some(3), None, [7070, 7170, 7270, 7370]).unwrap();
-        let killed = Death { id: 2, status: ExitStatus::from_raw(9) };
+        let killed = NodeExit { id: 2, status: ExitStatus::from_raw(9) };
         let text = death(&plan, &killed);
         assert!(text.starts_with("node 2 stopped (signal 9); restart it with: "), "{text}");
         assert!(text.contains(" serve --id 2 "), "{text}");
-        assert_eq!(Death { id: 1, status: ExitStatus::from_raw(1 << 8) }.how(), "exit code 1");
+        assert_eq!(NodeExit { id: 1, status: ExitStatus::from_raw(1 << 8) }.describe(), "exit code 1");
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::plan::DemoPlan;
 use crate::client::{ApiClient, CliRequest};
-use crate::error::About;
+use crate::error::Subject;
 use crate::output::{on_terminal, stderr};
 use crate::status;
 use quorate_net::tls::Dialer;
@@ -24,7 +24,7 @@ const GROUPS_NAMED_MAX: usize = 12;
 
 /// Returns whether a node says that it can serve.
 pub(super) async fn is_ready(client: &ApiClient) -> bool {
-    client.call(CliRequest::new(Method::GET, "/readyz", About::Cluster)).await.is_ok()
+    client.call(CliRequest::new(Method::GET, "/readyz", Subject::Cluster)).await.is_ok()
 }
 
 /// A line that each update overwrites.
@@ -55,7 +55,7 @@ impl StatusLine {
         stderr(&format!("\r\x1b[K{}", line(cluster.as_ref(), self.each.len(), keys, rate)));
     }
 
-    /// Removes the line, to make room for another.
+    /// Erases the status line, so that other output can be printed.
     pub(super) fn clear(&self) {
         if self.is_live {
             stderr("\r\x1b[K");
@@ -67,7 +67,7 @@ impl StatusLine {
     }
 
     async fn keys(&self) -> Option<u64> {
-        let request = CliRequest::new(Method::GET, "/v1/cluster/groups", About::Cluster);
+        let request = CliRequest::new(Method::GET, "/v1/cluster/groups", Subject::Cluster);
         let groups: Vec<GroupView> = self.any.call(request).await.ok()?.rows("groups").ok()?;
         // The entries of the meta group are not the user's.
         groups.iter().filter(|group| group.summary.id != 0).map(|group| group.items).sum()
@@ -77,8 +77,8 @@ impl StatusLine {
     async fn rate(&mut self) -> Option<f64> {
         let mut total = None;
         for client in &self.each {
-            let answer = client.call(CliRequest::new(Method::GET, "/metrics", About::Cluster)).await;
-            let writes = answer.ok().and_then(|answer| counter(&String::from_utf8_lossy(&answer.body)));
+            let response = client.call(CliRequest::new(Method::GET, "/metrics", Subject::Cluster)).await;
+            let writes = response.ok().and_then(|response| counter(&String::from_utf8_lossy(&response.body)));
             total = total.into_iter().chain(writes).reduce(|a, b| a + b);
         }
         let now = Instant::now();
@@ -89,7 +89,7 @@ impl StatusLine {
     }
 }
 
-/// Returns the sum of the write counters in a text of Prometheus.
+/// Returns the sum of the write counters in a Prometheus exposition.
 fn counter(metrics: &str) -> Option<u64> {
     let value = |line: &str| {
         WRITES_METRICS.iter().find_map(|name| line.strip_prefix(name))?.trim().parse::<u64>().ok()
@@ -98,7 +98,7 @@ fn counter(metrics: &str) -> Option<u64> {
 }
 
 fn line(cluster: Option<&ClusterView>, nodes: usize, keys: Option<u64>, rate: Option<f64>) -> String {
-    let Some(cluster) = cluster else { return "no node answers".into() };
+    let Some(cluster) = cluster else { return "no node responds".into() };
     let mut line = format!("{}/{nodes} nodes up   {}", cluster.health.nodes_up, leaders(&cluster.groups));
     if let Some(keys) = keys {
         line += &format!("   {keys} keys");
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_says_what_is_known() {
+    fn status_line_omits_unknown_values() {
         let group = |id, leader| GroupSummary {
             id,
             leader,
@@ -157,6 +157,6 @@ mod tests {
         let text = line(Some(&cluster), 3, Some(5), Some(12.4));
         assert_eq!(text, "2/3 nodes up   leaders 0:1 1:-   5 keys   12 writes/s");
         assert_eq!(line(Some(&cluster), 3, None, None), "2/3 nodes up   leaders 0:1 1:-");
-        assert_eq!(line(None, 3, None, None), "no node answers");
+        assert_eq!(line(None, 3, None, None), "no node responds");
     }
 }

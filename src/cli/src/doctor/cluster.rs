@@ -1,24 +1,24 @@
-//! Checks a cluster by what it reports about itself.
+//! The cluster checks of `quorate doctor`, based on the status that the cluster reports.
 
 use std::collections::BTreeSet;
 
 use quorate_base::slot::SLOTS;
 
-use super::{Finding, all_or};
+use super::{Finding, problems_or_passed};
 use crate::capacity::node_memory;
-use crate::table::human;
+use crate::table::format_bytes;
 use quorate_common::api_types::{ClusterView, GroupView, NodeView};
 
 /// The number of entries that a replica may lag behind its leader without being reported.
 const LAG_MAX: u64 = 10_000;
 /// The free space below which a disk counts as nearly full, in bytes.
 const DISK_FREE_MIN: u64 = 1 << 30;
-/// The used part of the memory bound above which it counts as nearly full, in percent.
+/// The percentage of the memory limit above which a node counts as nearly full.
 const MEMORY_USED_MAX: u64 = 80;
-/// The same for a node whose keys make room when the bound is near: above it, they cannot.
+/// The same for a node with an eviction policy. Above it, eviction is not freeing enough memory.
 const EVICTING_MEMORY_USED_MAX: u64 = 98;
-/// The largest difference between the nodes' clocks that is not reported, in ms. It is generous, because it
-/// includes the time the answers spend on their way.
+/// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
+/// responses' network latency.
 const CLOCKS_APART_MAX_MS: u64 = 1_000;
 
 /// A node may take this many times the memory that is planned for its keys.
@@ -46,97 +46,97 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Findin
     checks.into_iter().flatten().collect()
 }
 
-fn answers(node: &&NodeView) -> bool {
+fn is_reachable(node: &&NodeView) -> bool {
     node.state != "down"
 }
 
 fn members(nodes: &[NodeView]) -> Vec<Finding> {
-    let down = nodes.iter().filter(|node| !answers(node)).map(|node| {
+    let down = nodes.iter().filter(|node| !is_reachable(node)).map(|node| {
         let todo = format!(
-            "start it; if it runs, and the others do not find it, it needs --seeds that name one of them; when its machine is \
-             gone: quorate member remove {}, then add a node under a new id",
+            "start it; if it is running but the others do not find it, give it --seeds that name one of \
+             them; if its machine is lost: quorate member remove {}, then add a node with a new id",
             node.id
         );
-        Finding::wrong("members", format!("node {} ({}) does not answer", node.id, node.http), todo)
+        Finding::problem("members", format!("node {} ({}) does not respond", node.id, node.http), todo)
     });
-    all_or(down.collect(), "members", format!("all {} nodes answer", nodes.len()))
+    problems_or_passed(down.collect(), "members", format!("all {} nodes are up", nodes.len()))
 }
 
 fn leaders(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let without = groups.iter().filter(|group| group.summary.leader.is_none()).map(|group| {
         let voters = &group.summary.voters;
-        let most = voters.len() / 2 + 1;
+        let majority = voters.len() / 2 + 1;
         let todo =
-            format!("{most} of the nodes {voters:?} must run and reach each other: quorate status --watch");
-        Finding::wrong("leaders", format!("group {} has no leader", group.summary.id), todo)
+            format!("{majority} of the nodes {voters:?} must run and reach each other: quorate status --watch");
+        Finding::problem("leaders", format!("group {} has no leader", group.summary.id), todo)
     });
-    let mut wrong: Vec<Finding> = without.collect();
+    let mut problems: Vec<Finding> = without.collect();
     let served = cluster.health.slots_served;
-    if wrong.is_empty() && served != u32::from(SLOTS) {
+    if problems.is_empty() && served != u32::from(SLOTS) {
         let detail = format!("{served} of {SLOTS} slots are served");
-        wrong.push(Finding::wrong("leaders", detail, "look again soon; if it stays: quorate group list"));
+        problems.push(Finding::problem("leaders", detail, "check again shortly; if it persists: quorate group list"));
     }
-    all_or(wrong, "leaders", format!("all {} groups have one", groups.len()))
+    problems_or_passed(problems, "leaders", format!("all {} groups have one", groups.len()))
 }
 
-/// Finds groups that stop if one more voter fails. Groups with a single voter may be meant to be so.
+/// Finds groups that lose their quorum if one more voter fails. A single voter may be intentional.
 fn quorum(groups: &[GroupView]) -> Vec<Finding> {
     let close = groups.iter().filter(|group| group.summary.leader.is_some()).filter_map(|group| {
         let voters = &group.summary.voters;
         let healthy = |node: &u64| group.replicas.iter().any(|r| r.node == *node && r.healthy);
-        let well = voters.iter().filter(|node| healthy(node)).count();
+        let healthy_count = voters.iter().filter(|node| healthy(node)).count();
         let missing: Vec<&u64> = voters.iter().filter(|node| !healthy(node)).collect();
-        let one_loss = voters.len() > 1 && well <= voters.len() / 2 + 1 && !missing.is_empty();
+        let one_loss = voters.len() > 1 && healthy_count <= voters.len() / 2 + 1 && !missing.is_empty();
         one_loss.then(|| {
             let detail = format!(
-                "group {}: {well} of {} voters answer; one more loss stops it",
+                "group {}: {healthy_count} of {} voters are healthy; one more failure stops the group",
                 group.summary.id,
                 voters.len()
             );
-            Finding::wrong(
+            Finding::problem(
                 "quorum",
                 detail,
                 format!("bring back the nodes {missing:?} before anything else is stopped"),
             )
         })
     });
-    let wrong: Vec<Finding> = close.collect();
+    let problems: Vec<Finding> = close.collect();
     // Only a leader knows which voters are healthy. That a group has no leader has already been reported.
-    if wrong.is_empty() && groups.iter().any(|group| group.summary.leader.is_none()) {
-        return wrong;
+    if problems.is_empty() && groups.iter().any(|group| group.summary.leader.is_none()) {
+        return problems;
     }
     let alone = groups.iter().filter(|group| group.summary.voters.len() == 1).count();
-    let well = match alone {
+    let passed_detail = match alone {
         0 => "every group can lose a voter".to_owned(),
         _ => format!("{alone} groups have a single replica: their keys are lost with its node"),
     };
-    all_or(wrong, "quorum", well)
+    problems_or_passed(problems, "quorum", passed_detail)
 }
 
 fn lag(groups: &[GroupView]) -> Vec<Finding> {
     let behind = groups.iter().flat_map(|group| {
         group.replicas.iter().filter(|replica| replica.lag > LAG_MAX).map(|replica| {
             let detail = format!("node {} is {} entries behind in group {}", replica.node, replica.lag, group.summary.id);
-            let todo = "wait if it started just now; else look at its disk and network (quorate doctor --data-dir there)";
-            Finding::wrong("lag", detail, todo)
+            let todo = "wait if it has just started; otherwise check its disk and network (quorate doctor --data-dir there)";
+            Finding::problem("lag", detail, todo)
         })
     });
-    all_or(behind.collect(), "lag", format!("no leader sees a replica more than {LAG_MAX} entries behind"))
+    problems_or_passed(behind.collect(), "lag", format!("no leader sees a replica more than {LAG_MAX} entries behind"))
 }
 
 fn disk(nodes: &[NodeView]) -> Vec<Finding> {
     let short =
-        nodes.iter().filter(answers).filter_map(|node| match (&node.disk_full, node.disk_free_bytes) {
-            (Some(why), _) => {
-                let todo = "free space or enlarge the disk; writes resume by themselves";
-                Some(Finding::wrong("disk", format!("node {} refuses writes: {why}", node.id), todo))
+        nodes.iter().filter(is_reachable).filter_map(|node| match (&node.disk_full, node.disk_free_bytes) {
+            (Some(reason), _) => {
+                let todo = "free space or enlarge the disk; writes resume automatically";
+                Some(Finding::problem("disk", format!("node {} refuses writes: {reason}", node.id), todo))
             }
-            // A new snapshot is written next to the old one, so the disk needs room for the stored data once
-            // more.
+            // A new snapshot is written next to the old one, so the disk needs as much free space as the data
+            // already uses.
             (None, Some(free)) if free < DISK_FREE_MIN.max(node.disk_bytes.unwrap_or(0)) => {
-                let used = human(node.disk_bytes.unwrap_or(0));
-                let detail = format!("node {} has {} free and uses {used}", node.id, human(free));
-                Some(Finding::wrong(
+                let used = format_bytes(node.disk_bytes.unwrap_or(0));
+                let detail = format!("node {} has {} free and uses {used}", node.id, format_bytes(free));
+                Some(Finding::problem(
                     "disk",
                     detail,
                     "enlarge the disk, or move groups to other nodes, before it is full",
@@ -144,69 +144,71 @@ fn disk(nodes: &[NodeView]) -> Vec<Finding> {
             }
             _ => None,
         });
-    all_or(short.collect(), "disk", "every node has room")
+    problems_or_passed(short.collect(), "disk", "every node has enough free space")
 }
 
 fn memory(nodes: &[NodeView]) -> Vec<Finding> {
-    let full = nodes.iter().filter(answers).filter_map(|node| {
-        let (used, most) = node.memory_bytes.zip(node.memory_bytes_max)?;
+    let full = nodes.iter().filter(is_reachable).filter_map(|node| {
+        let (used, limit) = node.memory_bytes.zip(node.memory_bytes_max)?;
         let share_max = if node.evicts { EVICTING_MEMORY_USED_MAX } else { MEMORY_USED_MAX };
-        (u128::from(used) * 100 > u128::from(most) * u128::from(share_max)).then(|| {
-            let detail = format!("node {} holds {} of {}", node.id, human(used), human(most));
-            let todo = "let keys make room (quorate namespace set default --eviction s3-fifo), raise --memory-max, or \
-                        add a node and move groups; past the bound writes are refused";
-            Finding::wrong("memory", detail, todo)
+        (u128::from(used) * 100 > u128::from(limit) * u128::from(share_max)).then(|| {
+            let detail = format!("node {} uses {} of {}", node.id, format_bytes(used), format_bytes(limit));
+            let todo = "enable eviction (quorate namespace set default --eviction s3-fifo), raise --memory-max, \
+                 or add a node and move groups; above the limit writes are refused";
+            Finding::problem("memory", detail, todo)
         })
     });
-    all_or(full.collect(), "memory", "every node has room, or makes it")
+    problems_or_passed(full.collect(), "memory", "every node has enough free memory, or evicts keys")
 }
 
-/// Compares the memory of nodes with what `quorate plan` says of their keys.
+/// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
 fn planned(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Finding> {
     let entries = |node: &NodeView| {
-        let held = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node.id));
-        held.filter_map(|group| group.bytes).sum::<u64>()
+        let hosted = groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node.id));
+        hosted.filter_map(|group| group.bytes).sum::<u64>()
     };
-    let far = nodes.iter().filter(answers).filter_map(|node| {
+    let far = nodes.iter().filter(is_reachable).filter_map(|node| {
         let (used, planned) = (node.memory_bytes?, node_memory(entries(node)));
         (used > planned * PLANNED_FACTOR_MAX).then(|| {
             let detail = format!(
-                "node {} holds {}, and its keys should take {}",
+                "node {} uses {}, and its keys should take {}",
                 node.id,
-                human(used),
-                human(planned)
+                format_bytes(used),
+                format_bytes(planned)
             );
-            Finding::wrong(
+            Finding::problem(
                 "plan",
                 detail,
-                "a backup or snapshot under way keeps old pages; if it stays, restart the node and report it",
+                "a backup or snapshot in progress retains old pages; if this persists, restart the node \
+                 and report a bug",
             )
         })
     });
-    all_or(far.collect(), "plan", "the nodes take as much memory as `quorate plan` says")
+    problems_or_passed(far.collect(), "plan", "the nodes take as much memory as `quorate plan` says")
 }
 
 fn repair(nodes: &[NodeView]) -> Vec<Finding> {
-    let hurt = nodes.iter().filter(|node| !node.repairing.is_empty()).map(|node| {
+    let repairing = nodes.iter().filter(|node| !node.repairing.is_empty()).map(|node| {
         let detail = format!(
             "node {} waits for snapshots of the groups {:?}: its own were damaged",
             node.id, node.repairing
         );
-        Finding::wrong(
+        Finding::problem(
             "repair",
             detail,
-            "it mends itself once a healthy replica runs; check the disk, it lost data",
+            "it is repaired automatically once a healthy replica is running; check the disk, because it \
+             lost data",
         )
     });
-    all_or(hurt.collect(), "repair", "nothing to repair")
+    problems_or_passed(repairing.collect(), "repair", "nothing to repair")
 }
 
 fn versions(nodes: &[NodeView]) -> Vec<Finding> {
-    let all: BTreeSet<&str> = nodes.iter().filter(answers).map(|node| node.version.as_str()).collect();
+    let all: BTreeSet<&str> = nodes.iter().filter(is_reachable).map(|node| node.version.as_str()).collect();
     let named = all.into_iter().collect::<Vec<_>>();
-    let wrong = if named.len() > 1 {
+    let problems = if named.len() > 1 {
         let detail = format!("the nodes run {}", named.join(" and "));
-        vec![Finding::wrong(
+        vec![Finding::problem(
             "versions",
             detail,
             "finish the upgrade: one node after the other, each ready before the next",
@@ -214,30 +216,30 @@ fn versions(nodes: &[NodeView]) -> Vec<Finding> {
     } else {
         Vec::new()
     };
-    all_or(wrong, "versions", format!("all nodes run {}", named.join(", ")))
+    problems_or_passed(problems, "versions", format!("all nodes run {}", named.join(", ")))
 }
 
 fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
-    let clocks = nodes.iter().filter(answers).filter_map(|node| Some((node.clock_ms?, node.id)));
+    let clocks = nodes.iter().filter(is_reachable).filter_map(|node| Some((node.clock_ms?, node.id)));
     let clocks: Vec<(u64, u64)> = clocks.collect();
     let (Some(first), Some(last)) = (clocks.iter().min(), clocks.iter().max()) else {
-        return vec![Finding::well("clocks", "no node tells its clock")];
+        return vec![Finding::passed("clocks", "no node reports its clock")];
     };
     let apart = last.0 - first.0;
-    let wrong = if apart > CLOCKS_APART_MAX_MS {
+    let problems = if apart > CLOCKS_APART_MAX_MS {
         let detail = format!("the clock of node {} is {apart} ms ahead of node {}'s", last.1, first.1);
-        vec![Finding::wrong("clocks", detail, "have every node keep time by NTP (chronyc tracking shows it)")]
+        vec![Finding::problem("clocks", detail, "have every node keep time by NTP (chronyc tracking shows it)")]
     } else {
         Vec::new()
     };
-    all_or(wrong, "clocks", format!("at most {apart} ms apart"))
+    problems_or_passed(problems, "clocks", format!("at most {apart} ms apart"))
 }
 
-/// Checks the certificates. It compares each with the node's own clock, which is in the same answer.
+/// Checks certificate expiry against each node's own clock, which is in the same response.
 fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
     let all: Vec<(u64, i64)> = nodes
         .iter()
-        .filter(answers)
+        .filter(is_reachable)
         .filter_map(|node| {
             let (at_ms, now_ms) = (node.certificate_expires_ms?, node.clock_ms?);
             Some((node.id, (at_ms as i64).saturating_sub(now_ms as i64) / DAY_MS))
@@ -248,15 +250,15 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
             ..=0 => format!("the certificate of node {node} has expired, or does within a day"),
             days => format!("the certificate of node {node} expires in {days} days"),
         };
-        let todo = "put a new one in its place, the node takes it up by itself; for those of quorate tls init: \
-                    quorate tls renew DIR NAME";
-        Finding::wrong("tls", detail, todo)
+        let todo = "replace it, and the node reloads it automatically; for certificates from quorate tls init: \
+             quorate tls renew DIR NAME";
+        Finding::problem("tls", detail, todo)
     });
-    let well = match all.iter().map(|(_, days)| days).min() {
+    let passed_detail = match all.iter().map(|(_, days)| days).min() {
         Some(days) => format!("no certificate expires within {days} days"),
         None => "no node has a certificate".to_owned(),
     };
-    all_or(soon.collect(), "tls", well)
+    problems_or_passed(soon.collect(), "tls", passed_detail)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Checks a machine that is to run a node: its folder, its disk and its limits.
+//! `quorate doctor --data-dir`: checks a machine's data directory, disk and resource limits.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
-use crate::table::human;
+use crate::table::format_bytes;
 use quorate_common::limits::{DISK_RESERVE_SEGMENTS, RESP_CONNECTIONS_DEFAULT};
 
 /// The number of syncs that are timed.
 const SYNCS: usize = 20;
 /// The number of bytes written before each sync.
 const SYNC_BYTES: usize = 4 << 10;
-/// The longest median time of a sync that is not reported. Every write waits for a sync.
+/// The highest acceptable median sync time. Every write waits for a sync.
 const SYNC_MAX: Duration = Duration::from_millis(20);
 /// The number of open files that a node needs. It is enough for all connections at both addresses of the
 /// Redis protocol, and for peers, HTTP and the log.
@@ -25,21 +25,21 @@ const FREE_MIN: u64 = DISK_RESERVE_SEGMENTS * (64 << 20);
 
 /// Runs every check of this machine.
 pub(super) fn examine(dir: &Path) -> Vec<Finding> {
-    let mut findings = folder(dir);
+    let mut findings = check_data_dir(dir);
     findings.push(files(getrlimit(Resource::Nofile).current));
     findings
 }
 
-fn folder(dir: &Path) -> Vec<Finding> {
+fn check_data_dir(dir: &Path) -> Vec<Finding> {
     let name = dir.display();
     match tempfile::NamedTempFile::new_in(dir) {
         Ok(mut file) => {
-            let writable = Finding::well("folder", format!("{name} is writable"));
+            let writable = Finding::passed("data-dir", format!("{name} is writable"));
             vec![writable, sync(time_syncs(file.as_file_mut())), space(free(dir))]
         }
         Err(error) => {
-            let todo = "create it, and give it to the user the node runs as: install -d -o USER -m 0750 DIR";
-            vec![Finding::wrong("folder", format!("{name} is not writable: {error}"), todo)]
+            let remedy = "create it, owned by the user that runs the node: install -d -o USER -m 0750 DIR";
+            vec![Finding::problem("data-dir", format!("{name} is not writable: {error}"), remedy)]
         }
     }
 }
@@ -49,17 +49,17 @@ fn time_syncs(file: &mut File) -> io::Result<Vec<Duration>> {
     let mut took = Vec::with_capacity(SYNCS);
     for _ in 0..SYNCS {
         file.write_all(&[0x5a; SYNC_BYTES])?;
-        let began = Instant::now();
+        let started = Instant::now();
         file.sync_data()?;
-        took.push(began.elapsed());
+        took.push(started.elapsed());
     }
     took.sort_unstable();
     Ok(took)
 }
 
 fn sync(took: io::Result<Vec<Duration>>) -> Finding {
-    let failed = |why: String| {
-        Finding::wrong("fsync", why, "look at the system's log (dmesg): the disk may be failing")
+    let failed = |reason: String| {
+        Finding::problem("fsync", reason, "check the system log (dmesg): the disk may be failing")
     };
     let took = match took {
         Ok(took) => took,
@@ -70,13 +70,13 @@ fn sync(took: io::Result<Vec<Duration>>) -> Finding {
     };
     let detail = format!("a sync takes {median:.1?}, the longest of {} took {longest:.1?}", took.len());
     if *median > SYNC_MAX {
-        return Finding::wrong(
+        return Finding::problem(
             "fsync",
             detail,
-            "every write waits for a sync: use a local SSD of its own, with power-loss protection",
+            "every write waits for a sync: use a dedicated local SSD with power-loss protection",
         );
     }
-    Finding::well("fsync", detail)
+    Finding::passed("fsync", detail)
 }
 
 /// Returns the number of bytes that are free for a process without privileges.
@@ -88,12 +88,12 @@ fn free(dir: &Path) -> io::Result<u64> {
 fn space(free: io::Result<u64>) -> Finding {
     match free {
         Ok(free) if free < FREE_MIN => {
-            let detail = format!("{} are free; below {} writes are refused", human(free), human(FREE_MIN));
-            Finding::wrong("disk", detail, "free space, or give the node a larger disk")
+            let detail = format!("{} are free; below {} writes are refused", format_bytes(free), format_bytes(FREE_MIN));
+            Finding::problem("disk", detail, "free space, or give the node a larger disk")
         }
-        Ok(free) => Finding::well("disk", format!("{} are free", human(free))),
+        Ok(free) => Finding::passed("disk", format!("{} are free", format_bytes(free))),
         Err(error) => {
-            Finding::wrong("disk", format!("the free space is not known: {error}"), "check the mount")
+            Finding::problem("disk", format!("the free space is not known: {error}"), "check the mount")
         }
     }
 }
@@ -103,15 +103,15 @@ fn files(limit: Option<u64>) -> Finding {
     match limit {
         Some(limit) if limit < FILES_MIN => {
             let detail =
-                format!("a process started from here may open {limit} files; {FILES_MIN} are wanted");
-            Finding::wrong(
+                format!("a process started from here may open {limit} files; {FILES_MIN} are recommended");
+            Finding::problem(
                 "files",
                 detail,
                 format!("ulimit -n {FILES_MIN}, or LimitNOFILE={FILES_MIN} in the service's unit"),
             )
         }
-        Some(limit) => Finding::well("files", format!("a process started from here may open {limit} files")),
-        None => Finding::well("files", "any number of files may be open"),
+        Some(limit) => Finding::passed("files", format!("a process started from here may open {limit} files")),
+        None => Finding::passed("files", "any number of files may be open"),
     }
 }
 
@@ -120,22 +120,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_left_as_it_was() {
+    fn check_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
         let checks: Vec<&str> = examine(dir.path()).iter().map(|finding| finding.check).collect();
-        assert_eq!(checks, ["folder", "fsync", "disk", "files"]);
+        assert_eq!(checks, ["data-dir", "fsync", "disk", "files"]);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_a_problem() {
+    fn missing_data_dir_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let found = examine(&dir.path().join("none"));
-        assert!(!found[0].ok && found[0].check == "folder", "{found:?}");
+        assert!(!found[0].ok && found[0].check == "data-dir", "{found:?}");
     }
 
     #[test]
-    fn each_bound_is_judged() {
+    fn thresholds_are_exact() {
         let ms = |ms| Ok(vec![Duration::from_millis(1), Duration::from_millis(ms), Duration::from_secs(9)]);
         assert!(sync(ms(20)).ok && !sync(ms(21)).ok);
         assert!(!sync(Err(io::Error::other("bad"))).ok);

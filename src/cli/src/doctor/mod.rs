@@ -1,8 +1,8 @@
-//! `quorate doctor`: finds problems and says what to do about them.
+//! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
-//! It checks a cluster through its endpoints ([`cluster`]), or a folder of this machine ([`local`]). It
-//! changes nothing, except that it writes a file into that folder and removes it again. The exit code is 0 if
-//! all is well, or else 1.
+//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`local`]). It changes
+//! nothing, apart from a temporary file in that directory. The exit code is 0 if all checks pass, and 1
+//! otherwise.
 
 mod cluster;
 mod local;
@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use hyper::Method;
 use serde::Serialize;
 
-use crate::client::{CliRequest, UNREACHED};
-use crate::error::{About, Exit, Failure};
+use crate::client::{CliRequest, UNREACHABLE};
+use crate::error::{Subject, Exit, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
 use crate::status;
@@ -21,7 +21,7 @@ use quorate_common::api_types::GroupView;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
-    /// Look at this folder, its disk and this machine's limits in place of the cluster
+    /// Check this directory, its disk and this machine's limits instead of the cluster
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
@@ -34,61 +34,61 @@ struct Finding {
     ok: bool,
     /// What the check found.
     detail: String,
-    /// What to do about it, or an empty text if all is well.
+    /// The suggested remedy; empty if the check passed.
     todo: String,
 }
 
 impl Finding {
-    fn well(check: &'static str, detail: impl Into<String>) -> Self {
+    fn passed(check: &'static str, detail: impl Into<String>) -> Self {
         Self { check, ok: true, detail: detail.into(), todo: String::new() }
     }
 
-    fn wrong(check: &'static str, detail: impl Into<String>, todo: impl Into<String>) -> Self {
+    fn problem(check: &'static str, detail: impl Into<String>, todo: impl Into<String>) -> Self {
         Self { check, ok: false, detail: detail.into(), todo: todo.into() }
     }
 }
 
-/// Returns the findings of one check: everything that is wrong or, if there is nothing, that all is well.
-fn all_or(wrong: Vec<Finding>, check: &'static str, well: impl Into<String>) -> Vec<Finding> {
-    if wrong.is_empty() { vec![Finding::well(check, well)] } else { wrong }
+/// Returns the findings of one check: its `problems` or, if there are none, a single passing finding.
+fn problems_or_passed(problems: Vec<Finding>, check: &'static str, passed_detail: impl Into<String>) -> Vec<Finding> {
+    if problems.is_empty() { vec![Finding::passed(check, passed_detail)] } else { problems }
 }
 
 /// Runs the checks and prints a report.
 pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(), Failure> {
     let findings = match &args.data_dir {
         Some(dir) => local::examine(dir),
-        None => ask(&session).await.unwrap_or_else(|failure| vec![unanswered(&failure)]),
+        None => check_cluster(&session).await.unwrap_or_else(|failure| vec![cluster_unavailable(&failure)]),
     };
     session.output.line(&report(session.output.format, &findings))?;
-    let wrong = findings.iter().filter(|finding| !finding.ok).count();
-    if wrong == 0 {
+    let problems = findings.iter().filter(|finding| !finding.ok).count();
+    if problems == 0 {
         return Ok(());
     }
-    let end = if wrong == 1 { "" } else { "s" };
+    let end = if problems == 1 { "" } else { "s" };
     Err(Failure::new(
         Exit::Error,
-        format!("{wrong} problem{end} found"),
+        format!("{problems} problem{end} found"),
         "each is named above, with what to do",
     ))
 }
 
-async fn ask(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
+async fn check_cluster(session: &ApiSession) -> Result<Vec<Finding>, Failure> {
     let view = session.client.call(status::request()).await?.read()?;
-    let groups = CliRequest::new(Method::GET, "/v1/cluster/groups", About::Cluster);
+    let groups = CliRequest::new(Method::GET, "/v1/cluster/groups", Subject::Cluster);
     let groups: Vec<GroupView> = session.client.call(groups).await?.rows("groups")?;
     Ok(cluster::examine(&view, &groups))
 }
 
-fn unanswered(failure: &Failure) -> Finding {
+fn cluster_unavailable(failure: &Failure) -> Finding {
     let detail = format!("{}: {}", failure.title, failure.detail);
-    let todo = if failure.title == UNREACHED {
-        "start the nodes, or name one that runs: quorate --endpoint HOST:PORT doctor; \
-         on its machine: quorate doctor --data-dir DIR, and its log"
+    let todo = if failure.title == UNREACHABLE {
+        "start the nodes, or name a running one: quorate --endpoint HOST:PORT doctor; on the node's \
+         machine, run quorate doctor --data-dir DIR and read its log"
     } else {
-        "wait if the node starts; else most of the nodes must run and reach each other, and those that run under \
-         other addresses than before need --seeds that name one of the others"
+        "wait if the node is starting; otherwise a majority of the nodes must be running and reach each \
+         other, and nodes whose address has changed need --seeds that name one of the others"
     };
-    Finding::wrong("answer", detail, todo)
+    Finding::problem("cluster", detail, todo)
 }
 
 fn report(format: Format, findings: &[Finding]) -> String {
@@ -109,32 +109,32 @@ fn line(finding: &Finding) -> String {
 mod tests {
     use super::*;
 
-    fn some() -> [Finding; 2] {
-        [Finding::well("members", "3 nodes answer"), Finding::wrong("disk", "node 2 is full", "free space")]
+    fn sample() -> [Finding; 2] {
+        [Finding::passed("members", "3 nodes are up"), Finding::problem("disk", "node 2 is full", "free space")]
     }
 
     #[test]
-    fn a_report_for_people() {
+    fn renders_table_report() {
         let expected = "\
-ok       members    3 nodes answer
+ok       members    3 nodes are up
 PROBLEM  disk       node 2 is full
          do: free space
 ";
-        assert_eq!(report(Format::Table, &some()), expected);
+        assert_eq!(report(Format::Table, &sample()), expected);
     }
 
     #[test]
-    fn nodes_are_to_be_started_only_if_none_runs() {
-        let todo = |title| unanswered(&Failure::new(Exit::Unavailable, title, "")).todo;
-        assert!(todo(UNREACHED).contains("start the nodes"));
+    fn suggests_starting_nodes_only_if_unreachable() {
+        let todo = |title| cluster_unavailable(&Failure::new(Exit::Unavailable, title, "")).todo;
+        assert!(todo(UNREACHABLE).contains("start the nodes"));
         let waits = todo("The node does not serve now");
         assert!(!waits.contains("start the nodes") && waits.contains("--seeds"), "{waits}");
     }
 
     #[test]
-    fn a_report_for_scripts() {
-        let expected = r#"{"findings":[{"check":"members","detail":"3 nodes answer","ok":true,"todo":""},{"check":"disk","detail":"node 2 is full","ok":false,"todo":"free space"}],"healthy":false}"#;
-        assert_eq!(report(Format::Json, &some()), expected);
-        assert!(report(Format::Json, &some()[..1]).ends_with(r#""healthy":true}"#));
+    fn renders_json_report() {
+        let expected = r#"{"findings":[{"check":"members","detail":"3 nodes are up","ok":true,"todo":""},{"check":"disk","detail":"node 2 is full","ok":false,"todo":"free space"}],"healthy":false}"#;
+        assert_eq!(report(Format::Json, &sample()), expected);
+        assert!(report(Format::Json, &sample()[..1]).ends_with(r#""healthy":true}"#));
     }
 }

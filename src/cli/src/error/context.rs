@@ -1,11 +1,11 @@
-//! What a request is about, and how to name that again in a shell.
+//! The subject of a request, and shell quoting for suggested commands.
 
 /// The default namespace of keys.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 
-/// What a request is about. It decides which command is suggested after a failure.
+/// The subject of a request. It decides which command is suggested after a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum About {
+pub(crate) enum Subject {
     /// A key.
     Key(KeyName),
     /// A group.
@@ -24,7 +24,7 @@ pub(crate) struct KeyName {
 }
 
 impl KeyName {
-    /// Returns the arguments that name the key again. Only a value may follow them.
+    /// Returns the command-line arguments that identify the key. Only a value may follow them.
     fn arguments(&self) -> String {
         let ns =
             if self.ns == NAMESPACE_DEFAULT { String::new() } else { format!("--ns={} ", quote(&self.ns)) };
@@ -44,10 +44,10 @@ impl KeyName {
     }
 }
 
-/// Returns `text` as one word for a shell.
+/// Quotes `text` as a single shell argument, if necessary.
 pub(crate) fn quote(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-./:,=@%+".contains(&b);
-    if !text.is_empty() && text.bytes().all(plain) {
+    let is_safe = |b: u8| b.is_ascii_alphanumeric() || b"_-./:,=@%+".contains(&b);
+    if !text.is_empty() && text.bytes().all(is_safe) {
         text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

@@ -1,4 +1,4 @@
-//! The failures of commands: messages for the user, and exit codes for scripts.
+//! CLI errors: messages for the user, and exit codes for scripts.
 
 mod context;
 mod problem;
@@ -6,14 +6,14 @@ mod problem;
 use std::fmt;
 use std::process::ExitCode;
 
-pub(crate) use self::context::{About, KeyName, NAMESPACE_DEFAULT, quote};
+pub(crate) use self::context::{Subject, KeyName, NAMESPACE_DEFAULT, quote};
 pub(crate) use self::problem::failure_of;
 use quorate_util::outcome::Outcome;
 
 /// The exit codes of all commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Done.
+    /// Success.
     Done = 0,
     /// Error, nothing was applied.
     Error = 1,
@@ -23,7 +23,7 @@ pub(crate) enum Exit {
     NotFound = 3,
     /// A conflict, such as a key with another version than requested.
     Conflict = 4,
-    /// There is no leader, or no endpoint answers.
+    /// There is no leader, or no endpoint is reachable.
     Unavailable = 5,
     /// The write may have been applied, or a bulk command was applied in part.
     Unknown = 6,
@@ -40,38 +40,38 @@ impl From<Exit> for ExitCode {
 pub(crate) struct Failure {
     /// The code to exit with.
     pub(crate) exit: Exit,
-    /// What went wrong, in short.
+    /// A short summary of the error.
     pub(crate) title: String,
-    /// One more sentence, or an empty text.
+    /// A longer explanation; may be empty.
     pub(crate) detail: String,
-    /// What happened to the write, if the command was one.
+    /// Whether the write may have been applied, if the command was a write.
     pub(crate) outcome: Option<Outcome>,
     /// The number of keys that a bulk command had written before it failed, if any. It takes precedence over `outcome`.
     pub(crate) partial: Option<u64>,
-    /// The suggestion what to type next.
+    /// The suggested next step.
     pub(crate) hint: Option<Hint>,
 }
 
-/// A suggestion what to type next.
+/// A suggested next step after a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hint {
-    /// This text.
+    /// Free-form text.
     Text(String),
     /// `quorate` with these arguments, for the same cluster.
-    Ask(String),
+    Command(String),
     /// The help of the command that failed.
     Help,
 }
 
 impl Hint {
-    /// Completes the suggestion after `command` failed. `endpoints` are those that the user gave, if any.
-    fn after(self, command: &str, endpoints: &[String]) -> Self {
+    /// Resolves the hint for the failed `command`. `endpoints` are those that the user gave, if any.
+    fn resolve(self, command: &str, endpoints: &[String]) -> Self {
         match self {
-            Self::Ask(arguments) if !endpoints.is_empty() => {
-                Self::Ask(format!("--endpoint {} {arguments}", quote(&endpoints.join(","))))
+            Self::Command(arguments) if !endpoints.is_empty() => {
+                Self::Command(format!("--endpoint {} {arguments}", quote(&endpoints.join(","))))
             }
             Self::Help => Self::Text(format!("quorate {command} --help")),
-            as_it_is => as_it_is,
+            other => other,
         }
     }
 }
@@ -80,7 +80,7 @@ impl fmt::Display for Hint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
-            Self::Ask(arguments) => write!(f, "quorate {arguments}"),
+            Self::Command(arguments) => write!(f, "quorate {arguments}"),
             Self::Help => f.write_str("quorate --help"),
         }
     }
@@ -97,26 +97,25 @@ impl Failure {
         Self::new(Exit::Usage, title, detail)
     }
 
-    /// Suggests what to type next.
+    /// Adds a free-form hint.
     pub(crate) fn hint(mut self, text: impl Into<String>) -> Self {
         self.hint = Some(Hint::Text(text.into()));
         self
     }
 
-    /// Suggests to run `quorate` with these arguments next, for the same cluster.
-    pub(crate) fn ask(mut self, arguments: impl Into<String>) -> Self {
-        self.hint = Some(Hint::Ask(arguments.into()));
+    /// Suggests running `quorate` with these arguments against the same cluster.
+    pub(crate) fn suggest_command(mut self, arguments: impl Into<String>) -> Self {
+        self.hint = Some(Hint::Command(arguments.into()));
         self
     }
 
-    /// Completes the suggestion with what only the whole command line tells: the command that failed, and the
-    /// endpoints that the user gave.
-    pub(crate) fn after(mut self, command: &str, endpoints: &[String]) -> Self {
-        self.hint = self.hint.map(|hint| hint.after(command, endpoints));
+    /// Completes the hint with the name of the failed command and the endpoints that the user gave.
+    pub(crate) fn resolve_hint(mut self, command: &str, endpoints: &[String]) -> Self {
+        self.hint = self.hint.map(|hint| hint.resolve(command, endpoints));
         self
     }
 
-    /// Sets what happened to the write.
+    /// Sets whether the write may have been applied.
     pub(crate) fn outcome(mut self, outcome: Outcome) -> Self {
         self.outcome = Some(outcome);
         self

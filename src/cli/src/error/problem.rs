@@ -1,19 +1,19 @@
-//! Converts a server's problem to the failure of a command, with a suggestion what to type next.
+//! Converts a server's problem details to a CLI failure with a suggested next step.
 
-use super::{About, Exit, Failure, Hint};
-use quorate_client::ReceivedProblem;
+use super::{Subject, Exit, Failure, Hint};
+use quorate_client::ProblemDetails;
 use quorate_util::outcome::Outcome;
 
 /// The suggestion for a request without a valid token.
-const SHOW_TOKEN: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";
+const TOKEN_HINT: &str = "the same command with --token-file FILE (or QUORATE_TOKEN_FILE, or QUORATE_TOKEN)";
 /// The suggestion if the node does not know the host name that was used.
-const OTHER_NAME: &str = "the same command with the node's address, or its name in --allowed-hosts of every node (quorate serve --help)";
+const HOST_NAME_HINT: &str = "the same command with the node's address, or its name in --allowed-hosts of every node (quorate serve --help)";
 /// The suggestion if the token does not allow the request.
-const OTHER_TOKEN: &str =
+const PERMISSION_HINT: &str =
     "quorate token list   (with a token that allows `admin`, to see what each token allows)";
 
 /// Converts a problem to the failure of a command.
-pub(crate) fn failure_of(problem: ReceivedProblem, is_write: bool, about: &About) -> Failure {
+pub(crate) fn failure_of(problem: ProblemDetails, is_write: bool, about: &Subject) -> Failure {
     let exit = exit_of(problem.status, problem.outcome, is_write);
     let hint = next_step(problem.kind(), problem.status, exit, about);
     let title = match problem.title.is_empty() {
@@ -37,23 +37,23 @@ fn exit_of(status: u16, outcome: Option<Outcome>, write: bool) -> Exit {
     }
 }
 
-fn next_step(kind: &str, status: u16, exit: Exit, about: &About) -> Hint {
+fn next_step(kind: &str, status: u16, exit: Exit, about: &Subject) -> Hint {
     let arguments = match (kind, exit, about) {
         ("unknown-member", ..) => "member list".into(),
         ("unknown-group", ..) => "group list".into(),
         ("unknown-token", ..) => "token list".into(),
-        ("unauthenticated", ..) => return Hint::Text(SHOW_TOKEN.into()),
-        ("forbidden", ..) => return Hint::Text(OTHER_TOKEN.into()),
-        ("misdirected", ..) => return Hint::Text(OTHER_NAME.into()),
+        ("unauthenticated", ..) => return Hint::Text(TOKEN_HINT.into()),
+        ("forbidden", ..) => return Hint::Text(PERMISSION_HINT.into()),
+        ("misdirected", ..) => return Hint::Text(HOST_NAME_HINT.into()),
         // The command line was invalid, and the state of the cluster would not explain why.
         _ if matches!(status, 400 | 422) => return Hint::Help,
-        ("miss", _, About::Key(key)) => key.set(),
+        ("miss", _, Subject::Key(key)) => key.set(),
         (_, Exit::Unavailable, _) => "status".into(),
-        (_, _, About::Key(key)) => key.get(),
-        (_, _, About::Group(group)) => format!("group show {group}"),
-        (_, _, About::Cluster) => "status".into(),
+        (_, _, Subject::Key(key)) => key.get(),
+        (_, _, Subject::Group(group)) => format!("group show {group}"),
+        (_, _, Subject::Cluster) => "status".into(),
     };
-    Hint::Ask(arguments)
+    Hint::Command(arguments)
 }
 
 #[cfg(test)]
@@ -87,8 +87,8 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_becomes_a_failure_with_a_next_command() {
-        let failure = failed("version-mismatch", 412, &About::Key(key("default", "a b")));
+    fn problem_becomes_failure_with_hint() {
+        let failure = failed("version-mismatch", 412, &Subject::Key(key("default", "a b")));
         assert_eq!((failure.exit, failure.title.as_str()), (Exit::Conflict, "HTTP status 412"));
         assert_eq!(failure.outcome, Some(Outcome::NotApplied));
         assert_eq!(next(failure, &[]), "quorate get --output json 'a b'");
@@ -101,18 +101,18 @@ mod tests {
     /// Returns the suggestion after `quorate set` failed at these endpoints.
     fn next(failure: Failure, endpoints: &[&str]) -> String {
         let endpoints: Vec<_> = endpoints.iter().map(|&endpoint| endpoint.to_owned()).collect();
-        failure.after("set", &endpoints).hint.unwrap().to_string()
+        failure.resolve_hint("set", &endpoints).hint.unwrap().to_string()
     }
 
-    fn failed(kind: &str, status: u16, about: &About) -> Failure {
+    fn failed(kind: &str, status: u16, about: &Subject) -> Failure {
         let r#type = format!("https://quorate.dev/problems/{kind}");
         let outcome = Some(Outcome::NotApplied);
-        failure_of(ReceivedProblem { status, r#type, outcome, ..ReceivedProblem::default() }, true, about)
+        failure_of(ProblemDetails { status, r#type, outcome, ..ProblemDetails::default() }, true, about)
     }
 
     #[test]
-    fn the_next_command_asks_the_same_cluster_about_the_same_key() {
-        let about = About::Key(key("my ns", "-x"));
+    fn hint_targets_same_cluster_and_key() {
+        let about = Subject::Key(key("my ns", "-x"));
         let missed = failed("miss", 404, &about);
         let expected = "quorate --endpoint http://a:1,http://b:2 set --ns='my ns' -- -x VALUE";
         assert_eq!(next(missed, &["http://a:1", "http://b:2"]), expected);
@@ -123,17 +123,17 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_leads_to_the_help_of_the_command() {
+    fn invalid_request_suggests_help() {
         for (kind, status) in [("bad-key", 400), ("bad-request", 400), ("invalid-value", 422)] {
-            let failure = failed(kind, status, &About::Key(key("default", "k")));
+            let failure = failed(kind, status, &Subject::Key(key("default", "k")));
             assert_eq!(next(failure, &["http://a:1"]), "quorate set --help");
         }
     }
 
     #[test]
-    fn a_server_error_without_outcome_may_have_applied_a_write() {
+    fn server_error_without_outcome_is_unknown() {
         let failure =
-            failure_of(ReceivedProblem { status: 502, ..ReceivedProblem::default() }, true, &About::Cluster);
+            failure_of(ProblemDetails { status: 502, ..ProblemDetails::default() }, true, &Subject::Cluster);
         assert_eq!((failure.exit, failure.outcome), (Exit::Unknown, Some(Outcome::Unknown)));
         assert_eq!(failure.title, "HTTP status 502");
     }

@@ -1,4 +1,4 @@
-//! `--hand-over`: makes the Redis refuse writes, imports the last changes, and compares source and target.
+//! `--cut-over`: makes the Redis refuse writes, imports the last changes, and compares source and target.
 //!
 //! If anything fails, the Redis accepts writes again. The comparison covers the key counts and a sample of values. If the counts
 //! differ, which expired keys and the cluster's own keys can cause, it covers the names of all keys.
@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::validate::describe;
-use super::psync::RedisFeed;
+use super::psync::ReplicationStream;
 use super::imported_keys::key_id;
 use super::redis::RedisReply;
 use super::replica::RunningImport;
@@ -80,7 +80,7 @@ impl RunningImport<'_, '_> {
             .hint("the same command with the address of the primary"))
     }
 
-    pub(super) async fn cut_over(&mut self, feed: &RedisFeed) -> Result<CutOverReport, Failure> {
+    pub(super) async fn cut_over(&mut self, feed: &ReplicationStream) -> Result<CutOverReport, Failure> {
         for _ in 0..IMPORT_CATCH_UP_ROUNDS_MAX {
             if self.catch_up(feed).await? <= FEW_KEYS {
                 break;
@@ -96,12 +96,12 @@ impl RunningImport<'_, '_> {
         // Printed first, because this process may be killed while the Redis is read-only.
         stderr(&format!("Stopping writes on {}. To undo that, send it: {undo}\n", self.address));
         let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
-        let (began, mut signals) = (Instant::now(), Signals::new()?);
+        let (started, mut signals) = (Instant::now(), Signals::new()?);
         let result = tokio::select! {
             result = self.stop_writes_and_verify(feed, &max_lag, &mut report) => result,
             () = signals.next() => Err(Failure::new(Exit::Error, "The cut-over was interrupted", "")),
         };
-        report.took_ms = began.elapsed().as_millis() as u64;
+        report.took_ms = started.elapsed().as_millis() as u64;
         let Err(mut failure) = result else { return Ok(report) };
         let restored = match self.set(MIN_REPLICAS, &min_replicas).await {
             Ok(()) => self.set(MAX_LAG, &max_lag).await,
@@ -123,7 +123,7 @@ impl RunningImport<'_, '_> {
 
     async fn stop_writes_and_verify(
         &mut self,
-        feed: &RedisFeed,
+        feed: &ReplicationStream,
         max_lag: &str,
         report: &mut CutOverReport,
     ) -> Result<(), Failure> {

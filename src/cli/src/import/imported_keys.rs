@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::psync::HistoryPlace;
+use super::psync::ReplicationPosition;
 use crate::client::failure;
-use crate::error::{About, Exit, Failure};
+use crate::error::{Subject, Exit, Failure};
 use quorate_client::{ApiRequest, Client, ClientError, Put};
 use quorate_common::limits::{IMPORT_LEDGER_CHUNK_BYTES, IMPORT_LEDGER_CHUNK_COST, IMPORT_LEDGER_SLACK};
 
@@ -41,7 +41,7 @@ pub(super) fn key_id(key: &[u8]) -> KeyId {
 struct LedgerHead {
     generation: u64,
     /// The offset up to which all changes were imported. `None` if the next run must copy everything.
-    offset: Option<HistoryPlace>,
+    offset: Option<ReplicationPosition>,
     /// The only database that the offset is valid for, if the URL named one.
     database: Option<u32>,
 }
@@ -73,7 +73,7 @@ impl ImportLedger {
             chunk_bytes_max: IMPORT_LEDGER_CHUNK_BYTES,
         };
         let head = match ledger.client.get(ledger.head_key()).await {
-            Err(ClientError::Refused(problem)) if problem.kind() == "unknown-namespace" => None,
+            Err(ClientError::Rejected(problem)) if problem.kind() == "unknown-namespace" => None,
             head => head.map_err(read_failed)?,
         };
         let Some(head) = head else { return Ok(ledger) };
@@ -88,23 +88,23 @@ impl ImportLedger {
     /// Creates the namespace if necessary, and stores the head. Must be called before the first change.
     pub(super) async fn open_for_writing(&mut self, value_bytes_max: usize) -> Result<(), Failure> {
         self.chunk_bytes_max = IMPORT_LEDGER_CHUNK_BYTES.min(value_bytes_max);
-        // An evicted chunk would turn imported keys into keys that the import may not update.
+        // If a chunk were evicted, the import could no longer update the keys that it records.
         let settings = json!({ "eviction": "none" });
         let create =
-            ApiRequest::new(Method::PUT, format!("/v1/namespaces/{IMPORTS}")).json(&settings).repeatable();
+            ApiRequest::new(Method::PUT, format!("/v1/namespaces/{IMPORTS}")).json(&settings).idempotent();
         self.client.call(&create).await.map_err(write_failed)?;
         self.store_head().await
     }
 
     /// Returns the offset from which an import of this database, or of all databases, can resume.
-    pub(super) fn offset(&self, database: Option<u32>) -> Option<HistoryPlace> {
+    pub(super) fn offset(&self, database: Option<u32>) -> Option<ReplicationPosition> {
         self.head.offset.clone().filter(|_| self.head.database == database)
     }
 
     /// Stores the offset. `None` makes the next run copy everything.
     pub(super) async fn save_offset(
         &mut self,
-        offset: Option<HistoryPlace>,
+        offset: Option<ReplicationPosition>,
         database: Option<u32>,
     ) -> Result<(), Failure> {
         (self.head.offset, self.head.database) = (offset, database);
@@ -246,9 +246,9 @@ fn encode(operation: u8, namespace: &str, ids: &[KeyId], bytes_max: usize) -> Ve
     let header = [&[operation][..], namespace.as_bytes(), &[0]].concat();
     let ids_per_chunk = (bytes_max.saturating_sub(header.len()) / size_of::<KeyId>()).max(1);
     let mut chunks = Vec::new();
-    for some in ids.chunks(ids_per_chunk) {
+    for batch in ids.chunks(ids_per_chunk) {
         let mut chunk = header.clone();
-        for id in some {
+        for id in batch {
             chunk.extend(id.to_le_bytes());
         }
         chunks.push(chunk);
@@ -257,11 +257,11 @@ fn encode(operation: u8, namespace: &str, ids: &[KeyId], bytes_max: usize) -> Ve
 }
 
 fn read_failed(error: ClientError) -> Failure {
-    failure(error, false, &About::Cluster)
+    failure(error, false, &Subject::Cluster)
 }
 
 fn write_failed(error: ClientError) -> Failure {
-    failure(error, true, &About::Cluster)
+    failure(error, true, &Subject::Cluster)
 }
 
 fn damaged(key: &str) -> Failure {

@@ -1,12 +1,12 @@
-//! Reads keys from lines of JSON, in the form that `quorate export` writes and `GET /v1/kv/{ns}` shows.
+//! Parses JSON lines in the format that `quorate export` writes and `GET /v1/kv/{ns}` returns.
 
 use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use quorate_state::rdb::DumpedValue;
-use quorate_state::collection::{Collection, Dict, Items, SortedSet};
+use quorate_state::rdb::RdbValue;
+use quorate_state::collection::{Collection, Dict, PagedList, SortedSet};
 use quorate_state::command::{Content, Tags};
 use quorate_state::map::CopiedKey;
 use serde::Deserialize;
@@ -28,7 +28,7 @@ struct Line<'a> {
     value: Option<&'a RawValue>,
     #[serde(borrow)]
     value_b64: Option<&'a RawValue>,
-    /// What `DUMP` of Redis answers, for types that have no other form here.
+    /// The Redis `DUMP` payload, for types that have no JSON form.
     dump_b64: Option<String>,
     content_type: Option<String>,
     #[serde(default)]
@@ -38,8 +38,8 @@ struct Line<'a> {
     ttl_ms: Option<u64>,
 }
 
-/// Returns the key of a line. The error is a sentence.
-pub(super) fn key_of(line: &[u8]) -> Result<CopiedKey, String> {
+/// Parses one line into a key. The error is a message for the user.
+pub(super) fn parse_line(line: &[u8]) -> Result<CopiedKey, String> {
     let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     let key = match (&line.key, &line.key_b64) {
         (Some(key), _) => key.clone().into_bytes(),
@@ -59,9 +59,9 @@ pub(super) fn key_of(line: &[u8]) -> Result<CopiedKey, String> {
 
 fn value(line: &Line<'_>) -> Result<(Bytes, Content), String> {
     if let Some(dump) = &line.dump_b64 {
-        return match DumpedValue::load(&bytes(dump)?.into()).map_err(|error| error.to_string())? {
-            DumpedValue::Plain(value) => Ok((value, Content::Octets)),
-            DumpedValue::Collection(collection) => Ok((Bytes::new(), Content::Collection(collection))),
+        return match RdbValue::load(&bytes(dump)?.into()).map_err(|error| error.to_string())? {
+            RdbValue::String(value) => Ok((value, Content::Octets)),
+            RdbValue::Collection(collection) => Ok((Bytes::new(), Content::Collection(collection))),
         };
     }
     let (value, is_text) = match (line.value, line.value_b64) {
@@ -86,20 +86,20 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
         "hash" => {
             let mut hash = Dict::default();
             for (field, value) in parse::<BTreeMap<String, String>>(value)? {
-                hash.put(&string(field)?, &string(value)?);
+                hash.insert(&string(field)?, &string(value)?);
             }
             Ok(Collection::Hash(hash))
         }
         "list" => {
             let elements = parse::<Vec<String>>(value)?.into_iter().map(string);
             Ok(Collection::List(
-                elements.collect::<Result<Vec<_>, _>>()?.into_iter().map(Bytes::from).collect::<Items>(),
+                elements.collect::<Result<Vec<_>, _>>()?.into_iter().map(Bytes::from).collect::<PagedList>(),
             ))
         }
         "set" => {
             let mut set = Dict::default();
             for member in parse::<Vec<String>>(value)? {
-                set.put(&string(member)?, b"");
+                set.insert(&string(member)?, b"");
             }
             Ok(Collection::Set(set))
         }
@@ -108,11 +108,11 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> Result<Collection,
             for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
                 let score =
                     score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
-                set.put(&string(member)?, score.ok_or("a score is no number")?);
+                set.insert(&string(member)?, score.ok_or("a score is not a number")?);
             }
             Ok(Collection::SortedSet(set))
         }
-        other => Err(format!("there is no type {other:?}")),
+        other => Err(format!("unknown type {other:?}")),
     }
 }
 

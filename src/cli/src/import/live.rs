@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_state::rdb::{DumpedKey, DumpedValue};
+use quorate_state::rdb::{RdbKey, RdbValue};
 use quorate_state::map::CopiedKey;
 
 use super::validate::{KeyChecker, describe};
@@ -111,7 +111,7 @@ impl LiveSource {
             let _selected = replies.next();
             for (index, key) in keys.iter().enumerate() {
                 let (deadline_ms, payload) = match (replies.next(), replies.next()) {
-                    (Some(_), Some(RedisReply::Nothing)) => continue,
+                    (Some(_), Some(RedisReply::Nil)) => continue,
                     (Some(RedisReply::Number(ttl_ms)), Some(RedisReply::Text(payload))) => {
                         (u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms)), payload)
                     }
@@ -172,9 +172,9 @@ impl LiveSource {
         deadline_ms: Option<u64>,
     ) -> Result<Option<CopiedKey>, String> {
         let (value, field_deadlines) =
-            DumpedValue::load_with_fields(payload).map_err(|error| describe(key, &error.to_string()))?;
-        rdb::copied(
-            DumpedKey { database, key: key.clone(), value, deadline_ms, field_deadlines },
+            RdbValue::load_with_fields(payload).map_err(|error| describe(key, &error.to_string()))?;
+        rdb::convert_key(
+            RdbKey { database, key: key.clone(), value, deadline_ms, field_deadlines },
             self.field_ttl,
         )
     }

@@ -1,13 +1,8 @@
-//! `quorate import`: copies keys from a Redis dump, a running Redis, another cluster, or JSON lines.
+//! `quorate import`: copies keys from a Redis RDB dump, a running Redis, another cluster, or JSON lines.
 //!
-//! | Part | File |
-//! |---|---|
-//! | Sources that are read twice: once to validate, once to write | `source.rs`, `dump.rs`, `json.rs` |
-//! | Validation, and `--skip-invalid` | `check.rs` |
-//! | Writes to this cluster, and reads from it | `sender.rs`, `target.rs` |
-//! | A running Redis: full copy and replication stream | `replica.rs`, `feed.rs`, `live.rs`, `redis.rs` |
-//! | The record of the keys that an import may overwrite and delete | `ledger.rs` |
-//! | `--hand-over` | `cutover.rs` |
+//! Files and backups are read twice: once to validate and once to write. From a running Redis, the import
+//! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
+//! and delete. `--cut-over` finishes such an import.
 
 mod validate;
 mod cutover;
@@ -40,17 +35,17 @@ use crate::backup;
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use crate::output::Format;
 use crate::session::ApiSession;
-use quorate_node::backup::repository::BackupPlace;
+use quorate_node::backup::repository::BackupStorage;
 use quorate_client::parse_endpoint;
 use quorate_util::outcome::Outcome;
 use quorate_util::redact::redact_url;
 
-/// What becomes of fields of hashes that have deadlines of their own.
+/// How to import hash fields that have their own TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum FieldTtl {
-    /// The whole hash expires with the first of them
+    /// The entire hash expires with its earliest field
     First,
-    /// They stay as long as the hash
+    /// Drop the field TTLs: the fields live as long as the hash
     Never,
 }
 
@@ -60,31 +55,31 @@ pub(crate) struct ImportArgs {
     /// (http://HOST:PORT), a file with one JSON object per key and line, or - for such lines on stdin
     #[arg(value_name = "SOURCE")]
     source: String,
-    /// The namespace for all keys [default: each database goes to the one with its number, as SELECT does]
+    /// Destination namespace for all keys [default: the namespace with the database's number, as for SELECT]
     #[arg(long, value_name = "NAME")]
     ns: Option<String>,
-    /// Replace keys that are there already; otherwise they stay
+    /// Overwrite existing keys; by default they are kept
     #[arg(long)]
     replace: bool,
     /// Validate the source and report what would be written, without changing anything
-    #[arg(long, conflicts_with_all = ["follow", "hand_over"])]
+    #[arg(long, conflicts_with_all = ["follow", "cut_over"])]
     dry_run: bool,
     /// Skip and report keys that cannot be imported, such as values above --value-max; otherwise they are an error
     #[arg(long)]
     skip_invalid: bool,
-    /// Most keys a second
+    /// Rate limit in keys per second
     #[arg(long, value_name = "N")]
     rate: Option<u64>,
-    /// First the keys that were read lately, if another cluster is the source and knows that
+    /// Import recently read keys first, if the source is another cluster that tracks this
     #[arg(long)]
     hot_first: bool,
-    /// Go on with what changes in the running Redis, until this is ended
+    /// Keep importing changes from the running Redis until interrupted
     #[arg(long)]
     follow: bool,
     /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this cluster
     #[arg(long, conflicts_with = "follow")]
-    hand_over: bool,
-    /// What becomes of fields of hashes that have deadlines of their own, which Quorate does not know
+    cut_over: bool,
+    /// How to import hash fields with their own TTL, which Quorate does not support
     #[arg(long, value_name = "WHICH")]
     field_ttl: Option<FieldTtl>,
 }
@@ -99,20 +94,20 @@ struct Importer<'a> {
 
 /// Imports keys and prints the result.
 pub(crate) async fn run(mut session: ApiSession, args: ImportArgs) -> Result<(), Failure> {
-    let began = Instant::now();
-    let target = ImportTarget::new(session.client.plain());
+    let started = Instant::now();
+    let target = ImportTarget::new(session.client.inner());
     let checker = KeyChecker::new(target.clone(), args.skip_invalid);
     let sender = KeySender::new(&session, args.replace, args.rate);
     let mut importer = Importer { args: &args, target, checker, sender };
     let result = importer.import(&session).await;
     let (cut_over, mut counts) = importer.sender.finish(result).await?;
     counts.skipped = importer.checker.invalid_keys();
-    print_result(&mut session, counts, args.dry_run, cut_over, began)
+    print_result(&mut session, counts, args.dry_run, cut_over, started)
 }
 
-/// Prints the result of a restore that started at `began`.
-pub(crate) fn say(session: &mut ApiSession, counts: SentCounts, began: Instant) -> Result<(), Failure> {
-    print_result(session, counts, false, None, began)
+/// Prints the result of a restore that began at `started`.
+pub(crate) fn print_restore_result(session: &mut ApiSession, counts: SentCounts, started: Instant) -> Result<(), Failure> {
+    print_result(session, counts, false, None, started)
 }
 
 fn print_result(
@@ -120,7 +115,7 @@ fn print_result(
     counts: SentCounts,
     is_dry_run: bool,
     cut_over: Option<CutOverReport>,
-    began: Instant,
+    started: Instant,
 ) -> Result<(), Failure> {
     if session.output.format == Format::Json {
         let mut result = json!(counts);
@@ -145,7 +140,7 @@ fn print_result(
             text += &format!(", {count} {label}");
         }
     }
-    text += &format!(", in {:.1} s", began.elapsed().as_secs_f64());
+    text += &format!(", in {:.1} s", started.elapsed().as_secs_f64());
     if let Some(report) = cut_over {
         text += &format!("\n{report}");
     }
@@ -159,8 +154,8 @@ impl Importer<'_> {
         if matches!(scheme, Some("redis" | "rediss")) {
             return replica::run(session, self).await;
         }
-        if args.follow || args.hand_over {
-            let detail = "--follow and --hand-over need a running Redis, redis://HOST";
+        if args.follow || args.cut_over {
+            let detail = "--follow and --cut-over need a running Redis, redis://HOST";
             return Err(Failure::usage("Nothing to follow", detail));
         }
         if matches!(scheme, Some("http" | "https")) {
@@ -179,14 +174,14 @@ impl Importer<'_> {
         let endpoints = endpoints.map_err(|error| Failure::usage("Invalid cluster address", error))?;
         // With a local copy, the other cluster does not wait for this one.
         let directory = tempfile::tempdir()?;
-        let place = BackupPlace::Folder(directory.path().to_owned());
-        let saved = backup::take(&session.client.at(endpoints), &place, None).await?;
+        let storage = BackupStorage::Dir(directory.path().to_owned());
+        let saved = backup::take_backup(&session.client.inner_at(endpoints), &storage, None).await?;
         let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
-        let source = |is_hot| KeySource::Backup { place: &place, name: &saved.name, names: &names, is_hot };
+        let source = |is_hot| KeySource::Backup { storage: &storage, name: &saved.name, names: &names, is_hot };
         if !self.validate(&source(None)).await? {
             return Ok(());
         }
-        backup::make_namespaces(session, &saved.head, args.ns.as_deref()).await?;
+        backup::create_namespaces(session, &saved.head, args.ns.as_deref()).await?;
         if args.hot_first {
             self.write(&source(Some(true))).await?;
             self.write(&source(Some(false))).await
@@ -226,7 +221,7 @@ impl Importer<'_> {
                     .hint("quorate backup restore --help"));
             }
             Some(b'*') => {
-                return Err(Failure::usage("These are commands of Redis", "redis-cli sends them")
+                return Err(Failure::usage("This file contains Redis commands", "send them with redis-cli")
                     .hint(format!("redis-cli -p 7270 --pipe < {}", args.source)));
             }
             _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
@@ -241,7 +236,7 @@ impl Importer<'_> {
     async fn create_namespace(&self) {
         if let Some(namespace) = &self.args.ns {
             // A token that may not create a namespace can still write to an existing one.
-            let _ = self.target.client.make_namespace(namespace).await;
+            let _ = self.target.client.create_namespace(namespace).await;
         }
     }
 

@@ -1,4 +1,5 @@
-//! What a Redis sends to its replicas: a dump, and then every command that changes something. Of the commands, only the keys matter here.
+//! A client for Redis replication (`PSYNC`): receives an RDB dump, and then every write command. Only the
+//! keys of those commands are recorded.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,44 +15,44 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::redis::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 use crate::error::{Exit, Failure};
-use crate::output::note;
+use crate::output::progress_message;
 use quorate_resp::changed_keys;
 use quorate_redis::protocol::parse::{Limits, Parser};
 
-/// How often the Redis is told how far its replica is.
-const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
-/// How long to wait for a Redis that has just started, before it is asked again.
+/// How often the replication offset is acknowledged to Redis.
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before retrying `PSYNC` while Redis is still loading its data.
 const LOADING_PAUSE: Duration = Duration::from_secs(1);
-/// The length of the mark that ends a dump whose length was not known when it began.
+/// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
-/// The longest value that Redis has.
+/// The maximum size of a Redis value.
 const VALUE_BYTES_MAX: usize = 512 << 20;
 
-/// A place in the history of a Redis.
+/// A position in a Redis replication stream.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct HistoryPlace {
-    /// The name of the history.
-    pub(super) history: String,
-    /// The bytes that were sent since it began.
+pub(super) struct ReplicationPosition {
+    /// The replication id.
+    pub(super) replication_id: String,
+    /// The replication offset, in bytes.
     pub(super) offset: u64,
-    /// The database that the next command is about, unless it selects another one.
+    /// The database that is selected at this position.
     pub(super) database: u32,
 }
 
 /// A key in a database.
 pub(super) type DatabaseKey = (u32, Bytes);
 
-/// What has changed and was not taken yet.
+/// The changes that were received but not yet consumed.
 #[derive(Debug, Default)]
-pub(super) struct ChangedAt {
+pub(super) struct PendingChanges {
     pub(super) keys: BTreeSet<DatabaseKey>,
     /// The databases that were flushed or swapped.
     pub(super) databases: BTreeSet<u32>,
     /// Whether all databases were flushed.
     pub(super) is_all_flushed: bool,
-    /// Up to where this goes.
+    /// The replication offset up to which the changes are included.
     pub(super) offset: u64,
-    /// The database that was selected there.
+    /// The database that is selected at that offset.
     pub(super) database: u32,
 }
 
@@ -72,64 +73,65 @@ impl From<io::Error> for StreamEnd {
 
 #[derive(Debug, Default)]
 struct Shared {
-    changed: Mutex<ChangedAt>,
-    ended: Mutex<Option<StreamEnd>>,
+    changed: Mutex<PendingChanges>,
+    end: Mutex<Option<StreamEnd>>,
     more: Notify,
 }
 
-/// The feed of a Redis. It is read in the background, so that the Redis need not keep it.
+/// The replication stream of a Redis server. It is read in the background, so that Redis need not buffer it.
 #[derive(Debug)]
-pub(super) struct RedisFeed {
+pub(super) struct ReplicationStream {
     shared: Arc<Shared>,
-    history: String,
-    /// The dump, unless the feed goes on where an earlier one ended.
+    replication_id: String,
+    /// The RDB dump of a full resync; `None` after a partial resync.
     pub(super) dump: Option<NamedTempFile>,
 }
 
-impl RedisFeed {
-    /// Attaches to a Redis as a replica. Goes on from a place if the Redis still remembers it.
-    pub(super) async fn attach(address: &RedisAddress, from: Option<&HistoryPlace>) -> Result<Self, Failure> {
+impl ReplicationStream {
+    /// Attaches to Redis as a replica. Resumes from `from` if that position is still in the replication
+    /// backlog.
+    pub(super) async fn attach(address: &RedisAddress, from: Option<&ReplicationPosition>) -> Result<Self, Failure> {
         let mut redis = address.connect().await?;
-        redis.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-        let (history, next) = match from {
-            Some(place) => (place.history.as_str(), (place.offset + 1).to_string()),
+        redis.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
+        let (replication_id, next) = match from {
+            Some(position) => (position.replication_id.as_str(), (position.offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
         };
-        let ask = ["PSYNC", history, &next].map(|word| Bytes::copy_from_slice(word.as_bytes())).to_vec();
-        let answer = loop {
-            redis.send(std::slice::from_ref(&ask)).await?;
-            let answer = next_line(&mut redis).await?;
-            if !answer.starts_with("-LOADING") {
-                break answer;
+        let psync = ["PSYNC", replication_id, &next].map(|argument| Bytes::copy_from_slice(argument.as_bytes())).to_vec();
+        let reply = loop {
+            redis.send(std::slice::from_ref(&psync)).await?;
+            let reply = next_line(&mut redis).await?;
+            if !reply.starts_with("-LOADING") {
+                break reply;
             }
-            note("The Redis is loading its keys; waiting.");
+            progress_message("Redis is loading its data; waiting.");
             sleep(LOADING_PAUSE).await;
         };
-        let words: Vec<&str> = answer.split_ascii_whitespace().collect();
-        let (history, offset, dump) = match (&words[..], from) {
+        let arguments: Vec<&str> = reply.split_ascii_whitespace().collect();
+        let (replication_id, offset, dump) = match (&arguments[..], from) {
             (["+FULLRESYNC", history, offset], _) => {
-                let offset = offset.parse().map_err(|_| refused(&answer))?;
+                let offset = offset.parse().map_err(|_| psync_refused(&reply))?;
                 ((*history).to_owned(), offset, Some(receive_dump(&mut redis).await?))
             }
-            (["+CONTINUE", history], Some(place)) => ((*history).to_owned(), place.offset, None),
-            (["+CONTINUE"], Some(place)) => (place.history.clone(), place.offset, None),
-            _ => return Err(refused(&answer)),
+            (["+CONTINUE", history], Some(position)) => ((*history).to_owned(), position.offset, None),
+            (["+CONTINUE"], Some(position)) => (position.replication_id.clone(), position.offset, None),
+            _ => return Err(psync_refused(&reply)),
         };
         let shared = Arc::new(Shared::default());
-        let database = if dump.is_none() { from.map_or(0, |place| place.database) } else { 0 };
-        *shared.changed.lock() = ChangedAt { offset, database, ..ChangedAt::default() };
+        let database = if dump.is_none() { from.map_or(0, |position| position.database) } else { 0 };
+        *shared.changed.lock() = PendingChanges { offset, database, ..PendingChanges::default() };
         let (lookups, unknown) = (RedisSession::new(address), Vec::new());
         let reader = FeedReader { redis, lookups, unknown, shared: shared.clone(), database, offset };
         tokio::spawn(reader.run());
-        Ok(Self { shared, history, dump })
+        Ok(Self { shared, replication_id, dump })
     }
 
-    /// Takes what has changed since the last call.
+    /// Takes the changes received since the last call.
     ///
     /// # Errors
-    /// If the feed has ended.
-    pub(super) fn take(&self) -> Result<ChangedAt, Failure> {
-        match self.shared.ended.lock().clone() {
+    /// If the stream has ended.
+    pub(super) fn take(&self) -> Result<PendingChanges, Failure> {
+        match self.shared.end.lock().clone() {
             Some(StreamEnd::Disconnected(detail)) => {
                 return Err(Failure::new(Exit::Unavailable, "The replication stream ended", detail)
                     .hint("the same command resumes from here"));
@@ -141,33 +143,33 @@ impl RedisFeed {
             None => {}
         }
         let mut changed = self.shared.changed.lock();
-        let ChangedAt { offset, database, .. } = *changed;
-        Ok(std::mem::replace(&mut *changed, ChangedAt { offset, database, ..ChangedAt::default() }))
+        let PendingChanges { offset, database, .. } = *changed;
+        Ok(std::mem::replace(&mut *changed, PendingChanges { offset, database, ..PendingChanges::default() }))
     }
 
     /// Returns whether the stream ended at a command that cannot be followed.
     pub(super) fn needs_full_copy(&self) -> bool {
-        matches!(*self.shared.ended.lock(), Some(StreamEnd::UnknownKeys(_)))
+        matches!(*self.shared.end.lock(), Some(StreamEnd::UnknownKeys(_)))
     }
 
-    /// Returns the place up to which these changes go.
-    pub(super) fn place(&self, changed: &ChangedAt) -> HistoryPlace {
-        HistoryPlace { history: self.history.clone(), offset: changed.offset, database: changed.database }
+    /// Returns the stream position up to which `changed` extends.
+    pub(super) fn position(&self, changed: &PendingChanges) -> ReplicationPosition {
+        ReplicationPosition { replication_id: self.replication_id.clone(), offset: changed.offset, database: changed.database }
     }
 
-    /// Waits until there may be more.
-    pub(super) async fn more(&self) {
+    /// Waits until more changes may be available.
+    pub(super) async fn wait_for_changes(&self) {
         self.shared.more.notified().await;
     }
 }
 
-fn refused(answer: &str) -> Failure {
-    let detail = format!("it answers PSYNC with: {}", answer.trim_start_matches('-'));
-    Failure::new(Exit::Error, "The Redis takes no replicas", detail)
+fn psync_refused(reply: &str) -> Failure {
+    let detail = format!("its reply to PSYNC was: {}", reply.trim_start_matches('-'));
+    Failure::new(Exit::Error, "Redis does not accept replicas", detail)
         .hint("save a dump there and import that: redis-cli --rdb dump.rdb; quorate import dump.rdb")
 }
 
-/// Returns the next line that is not empty. Empty ones say that the Redis is busy with the dump.
+/// Returns the next non-empty line. Redis sends empty lines as keepalives while it prepares the dump.
 async fn next_line(redis: &mut RedisConnection) -> io::Result<String> {
     loop {
         let line = redis.line().await?;
@@ -177,16 +179,16 @@ async fn next_line(redis: &mut RedisConnection) -> io::Result<String> {
     }
 }
 
-/// Writes the dump to a file, as fast as it comes.
+/// Writes the RDB dump to a temporary file as it arrives.
 async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Failure> {
     let head = next_line(redis).await?;
     let mut file = NamedTempFile::new()?;
-    let head = head.strip_prefix('$').ok_or_else(|| refused(&head))?;
+    let head = head.strip_prefix('$').ok_or_else(|| psync_refused(&head))?;
     match head.strip_prefix("EOF:") {
         Some(mark) => loop {
             let found = redis.buffer.windows(END_MARK_BYTES).position(|bytes| bytes == mark.as_bytes());
-            let whole = found.unwrap_or(redis.buffer.len().saturating_sub(END_MARK_BYTES));
-            file.write_all(&redis.buffer.split_to(whole))?;
+            let payload_len = found.unwrap_or(redis.buffer.len().saturating_sub(END_MARK_BYTES));
+            file.write_all(&redis.buffer.split_to(payload_len))?;
             if found.is_some() {
                 super::redis::skip(&mut redis.buffer, END_MARK_BYTES);
                 break;
@@ -194,11 +196,11 @@ async fn receive_dump(redis: &mut RedisConnection) -> Result<NamedTempFile, Fail
             redis.receive().await?;
         },
         None => {
-            let mut left: usize = head.parse().map_err(|_| refused(head))?;
+            let mut left: usize = head.parse().map_err(|_| psync_refused(head))?;
             while left > 0 {
-                let some = redis.buffer.len().min(left);
-                file.write_all(&redis.buffer.split_to(some))?;
-                left -= some;
+                let chunk_len = redis.buffer.len().min(left);
+                file.write_all(&redis.buffer.split_to(chunk_len))?;
+                left -= chunk_len;
                 if left > 0 {
                     redis.receive().await?;
                 }
@@ -225,7 +227,7 @@ struct FeedReader {
 impl FeedReader {
     async fn run(mut self) {
         let Err(end) = self.read().await;
-        *self.shared.ended.lock() = Some(end);
+        *self.shared.end.lock() = Some(end);
         self.shared.more.notify_one();
     }
 
@@ -249,7 +251,7 @@ impl FeedReader {
             self.look_up_keys().await?;
             self.publish_offset();
             if Instant::now() >= acknowledge_at {
-                acknowledge_at = Instant::now() + ACKNOWLEDGE_EVERY;
+                acknowledge_at = Instant::now() + ACK_INTERVAL;
                 self.redis.send(&[command(&["REPLCONF", "ACK", &self.offset.to_string()])]).await?;
             }
             if let Ok(received) = timeout_at(acknowledge_at, self.redis.receive()).await {

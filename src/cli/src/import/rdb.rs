@@ -1,4 +1,4 @@
-//! Reads keys from a dump of Redis or Valkey.
+//! Reads keys from a Redis or Valkey RDB dump.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_state::collection::Collection;
-use quorate_state::rdb::{DumpItem, DumpReader, DumpedKey, DumpedValue};
+use quorate_state::rdb::{RdbItem, RdbReader, RdbKey, RdbValue};
 use quorate_state::command::Content;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::{CopiedKey, Entry};
@@ -16,33 +16,33 @@ use super::validate::describe;
 use crate::error::{Exit, Failure};
 use quorate_util::clock::wall_ms;
 
-const PIECE_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
-/// Reads a file from its beginning to its end.
-pub(super) fn each(
+/// Calls `take` with each item of an RDB file.
+pub(super) fn for_each_item(
     path: &Path,
-    mut take: impl AsyncFnMut(DumpItem) -> Result<(), Failure>,
+    mut take: impl AsyncFnMut(RdbItem) -> Result<(), Failure>,
 ) -> impl Future<Output = Result<(), Failure>> {
     let path = path.to_owned();
     async move {
-        let (mut file, mut reader, mut is_whole) = (File::open(&path)?, DumpReader::default(), false);
-        let damaged = |why: String| {
-            Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {why}", path.display()))
+        let (mut file, mut reader, mut at_eof) = (File::open(&path)?, RdbReader::default(), false);
+        let damaged = |reason: String| {
+            Failure::new(Exit::Error, "The dump cannot be read", format!("{}: {reason}", path.display()))
         };
         loop {
             while let Some(item) = reader.next_item().map_err(|error| damaged(error.to_string()))? {
-                let is_end = item == DumpItem::End;
+                let is_end = item == RdbItem::End;
                 take(item).await?;
                 if is_end {
                     return Ok(());
                 }
             }
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            Read::by_ref(&mut file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-            match (piece.is_empty(), is_whole) {
-                (false, _) => reader.push(piece.into()),
-                (true, false) => (is_whole, ()) = (true, reader.hurry()),
-                (true, true) => return Err(damaged("it ends too early".into())),
+            let mut chunk = Vec::with_capacity(READ_CHUNK_BYTES);
+            Read::by_ref(&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            match (chunk.is_empty(), at_eof) {
+                (false, _) => reader.push(chunk.into()),
+                (true, false) => (at_eof, ()) = (true, reader.flush()),
+                (true, true) => return Err(damaged("the file is truncated".into())),
             }
         }
     }
@@ -52,15 +52,15 @@ pub(super) fn each(
 ///
 /// # Errors
 /// The reason why the key cannot be imported.
-pub(super) fn copied(dumped: DumpedKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, String> {
-    let DumpedKey { key, mut value, mut deadline_ms, field_deadlines, .. } = dumped;
+pub(super) fn convert_key(dumped: RdbKey, field_ttl: Option<FieldTtl>) -> Result<Option<CopiedKey>, String> {
+    let RdbKey { key, mut value, mut deadline_ms, field_deadlines, .. } = dumped;
     if !field_deadlines.is_empty() && field_ttl.is_none() {
         let reason = "Quorate has no TTLs for hash fields; use --field-ttl first (the hash expires with its first field) \
                       or --field-ttl never";
         return Err(describe(&key, reason));
     }
     let now_ms = wall_ms();
-    if let DumpedValue::Collection(Collection::Hash(fields)) = &mut value {
+    if let RdbValue::Collection(Collection::Hash(fields)) = &mut value {
         for (field, _) in field_deadlines.iter().filter(|(_, deadline_ms)| *deadline_ms <= now_ms) {
             fields.remove(field);
         }
@@ -74,13 +74,13 @@ pub(super) fn copied(dumped: DumpedKey, field_ttl: Option<FieldTtl>) -> Result<O
         deadline_ms = deadline_ms.into_iter().chain(first).min();
     }
     let (value, content) = match value {
-        DumpedValue::Plain(value) => (value, Content::Octets),
-        DumpedValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
+        RdbValue::String(value) => (value, Content::Octets),
+        RdbValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
     };
     entry(&key, value, content, deadline_ms).map(Some)
 }
 
-/// Returns a key that is written now.
+/// Builds an imported key, with the current time as its creation time.
 pub(super) fn entry(
     key: &[u8],
     value: Bytes,
@@ -101,33 +101,33 @@ mod tests {
 
     use super::*;
 
-    /// The dumps whose content is known (`README.md` there says where they are from).
-    const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/data/rdb");
+    /// The directory of test dumps with known content. Its `README.md` gives their origin.
+    const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/data/rdb");
 
     fn text(bytes: &[u8]) -> Value {
-        // Whoever wrote the known content put one mark for each byte that is no text.
+        // The expected files have one replacement character for each byte that is not UTF-8.
         String::from_utf8_lossy(bytes).replace('\u{fffd}', "").into()
     }
 
-    /// Returns a key as the known content shows it.
-    fn shown(dumped: &DumpedKey) -> Value {
+    /// Converts a key to the form of the expected content.
+    fn actual_json(dumped: &RdbKey) -> Value {
         let value = match &dumped.value {
-            DumpedValue::Plain(value) => json!({ "value": text(value) }),
-            DumpedValue::Collection(Collection::Hash(hash)) => {
+            RdbValue::String(value) => json!({ "value": text(value) }),
+            RdbValue::Collection(Collection::Hash(hash)) => {
                 let fields =
                     hash.iter().map(|(field, value)| (text(field).as_str().unwrap().to_owned(), text(value)));
                 json!({ "hash": fields.collect::<BTreeMap<_, _>>() })
             }
-            DumpedValue::Collection(Collection::List(list)) => {
+            RdbValue::Collection(Collection::List(list)) => {
                 json!({ "values": list.iter().map(text).collect::<Vec<_>>() })
             }
-            DumpedValue::Collection(Collection::Set(set)) => {
+            RdbValue::Collection(Collection::Set(set)) => {
                 json!({ "members": sorted(set.iter().map(|(member, _)| text(member))) })
             }
-            DumpedValue::Collection(Collection::SortedSet(set)) => {
+            RdbValue::Collection(Collection::SortedSet(set)) => {
                 json!({ "entries": sorted(set.iter().map(|(score, member)| json!([text(member), score]))) })
             }
-            DumpedValue::Collection(Collection::Stream(stream)) => {
+            RdbValue::Collection(Collection::Stream(stream)) => {
                 json!({ "ids": stream.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>() })
             }
         };
@@ -140,8 +140,8 @@ mod tests {
         values
     }
 
-    /// Returns a key of the known content in the same form.
-    fn known(key: &Value) -> Value {
+    /// Converts a key of the expected content to the same form.
+    fn expected_json(key: &Value) -> Value {
         let plain = |value: &Value| text(value.as_str().unwrap().as_bytes());
         let strings = |name: &str| key[name].as_array().unwrap().iter().map(plain);
         let value = match key["type"].as_str().unwrap() {
@@ -176,17 +176,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_dump_has_what_it_is_known_to_have() {
+    async fn dumps_match_expected_content() {
         let mut forms = BTreeSet::new();
-        for file in std::fs::read_dir(FOLDER).unwrap().map(|file| file.unwrap().path()) {
+        for file in std::fs::read_dir(DIR).unwrap().map(|file| file.unwrap().path()) {
             let (content, name) = (file.with_extension("json"), file.file_stem().unwrap().to_owned());
             if file.extension().is_none_or(|ending| ending != "rdb") || !content.exists() {
                 continue;
             }
             let mut found = Vec::new();
-            each(&file, async |item| {
-                if let DumpItem::Key(dumped) = item {
-                    found.push(shown(&dumped));
+            for_each_item(&file, async |item| {
+                if let RdbItem::Key(dumped) = item {
+                    found.push(actual_json(&dumped));
                 }
                 Ok(())
             })
@@ -195,7 +195,7 @@ mod tests {
             let content: Value = serde_json::from_slice(&std::fs::read(content).unwrap()).unwrap();
             let keys = content.as_array().unwrap().iter();
             forms.extend(keys.clone().map(|key| key["encoding"].to_string()));
-            let expected = keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(known);
+            let expected = keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(expected_json);
             assert_eq!(sorted(found.into_iter()), sorted(expected), "{name:?}");
         }
         assert!(forms.len() >= 10, "{forms:?}");
@@ -203,11 +203,11 @@ mod tests {
 
     #[tokio::test]
     async fn deadlines_of_keys_and_fields_are_read() {
-        let folder = Path::new(FOLDER);
+        let dir = Path::new(DIR);
         let (mut deadlines, mut fields) = (0, 0);
         for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
-            each(&folder.join(name), async |item| {
-                if let DumpItem::Key(dumped) = item {
+            for_each_item(&dir.join(name), async |item| {
+                if let RdbItem::Key(dumped) = item {
                     deadlines += usize::from(dumped.deadline_ms.is_some());
                     fields += dumped.field_deadlines.len();
                 }
@@ -220,18 +220,18 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_have_expired_go_and_the_next_one_may_take_the_hash_along() {
+    fn expired_fields_are_dropped_and_field_ttl_sets_hash_ttl() {
         let mut hash = quorate_state::collection::Dict::default();
-        ["gone", "soon", "stays"].iter().for_each(|field| assert!(hash.put(field.as_bytes(), b"v")));
+        ["gone", "soon", "stays"].iter().for_each(|field| assert!(hash.insert(field.as_bytes(), b"v")));
         let soon_ms = wall_ms() + 60_000;
-        let dumped = || DumpedKey {
+        let dumped = || RdbKey {
             database: 0,
             key: "h".into(),
-            value: DumpedValue::Collection(Collection::Hash(hash.clone())),
+            value: RdbValue::Collection(Collection::Hash(hash.clone())),
             deadline_ms: None,
             field_deadlines: vec![("gone".into(), 1), ("soon".into(), soon_ms)],
         };
-        let entry = |ttl| copied(dumped(), Some(ttl)).unwrap().unwrap().entry.unwrap();
+        let entry = |ttl| convert_key(dumped(), Some(ttl)).unwrap().unwrap().entry.unwrap();
         let (first, never) = (entry(FieldTtl::First), entry(FieldTtl::Never));
         assert_eq!((first.deadline, never.deadline), (Some(soon_ms), None));
         let Content::Collection(kept) = first.content else { panic!("it is a hash") };

@@ -1,4 +1,4 @@
-//! A connection to a Redis or Valkey whose keys are imported.
+//! A minimal client for the Redis or Valkey server whose keys are imported.
 
 use std::io;
 
@@ -17,7 +17,7 @@ const PASSWORD: &str = "REDISCLI_AUTH";
 const PORT_DEFAULT: u16 = 6379;
 const READ_BYTES: usize = 64 << 10;
 
-/// Where a Redis is, and who asks.
+/// The address and credentials of a Redis server.
 ///
 /// It does not implement `Debug`, because it contains the password.
 #[derive(Clone)]
@@ -31,23 +31,23 @@ pub(super) struct RedisAddress {
     tls: Option<Dialer>,
 }
 
-/// What a Redis answered.
+/// A RESP2 reply from Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RedisReply {
     Text(Bytes),
     Error(String),
     Number(i64),
-    Nothing,
+    Nil,
     List(Vec<Self>),
 }
 
 trait RedisStream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> RedisStream for T {}
 
-/// A connection.
+/// A connection to Redis.
 pub(super) struct RedisConnection {
     stream: Box<dyn RedisStream>,
-    /// What was received and not read.
+    /// Bytes that were received but not yet parsed.
     pub(super) buffer: BytesMut,
 }
 
@@ -60,20 +60,20 @@ impl std::fmt::Display for RedisAddress {
 impl RedisAddress {
     /// Reads `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
     pub(super) fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
-        let wrong = |why: &str| Failure::usage("Invalid Redis URL", format!("{}: {why}", redact_url(url)));
+        let wrong = |reason: &str| Failure::usage("Invalid Redis URL", format!("{}: {reason}", redact_url(url)));
         let (is_tls, rest) = match (url.strip_prefix("rediss://"), url.strip_prefix("redis://")) {
             (Some(rest), _) => (true, rest),
             (None, Some(rest)) => (false, rest),
-            (None, None) => return Err(wrong("it begins with redis:// or rediss://")),
+            (None, None) => return Err(wrong("expected the scheme redis:// or rediss://")),
         };
         if is_tls && tls.is_none() {
-            return Err(wrong("--ca-file names who signed its certificate"));
+            return Err(wrong("rediss:// needs --ca-file with the CA that signed the server's certificate"));
         }
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if rest.contains(['?', '#']) {
             return Err(wrong("query parameters are not supported"));
         }
-        let (place, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let (host_port, database) = rest.split_once('/').unwrap_or((rest, ""));
         let database = match database.trim_end_matches('/') {
             "" => None,
             number => {
@@ -81,11 +81,11 @@ impl RedisAddress {
             }
         };
         let authority: hyper::http::uri::Authority =
-            place.parse().map_err(|_| wrong("expected HOST[:PORT]"))?;
-        if authority.host().is_empty() || (authority.port_u16().is_none() && authority.host() != place) {
+            host_port.parse().map_err(|_| wrong("expected HOST[:PORT]"))?;
+        if authority.host().is_empty() || (authority.port_u16().is_none() && authority.host() != host_port) {
             return Err(wrong("expected HOST[:PORT]"));
         }
-        let plain = |text: &str| {
+        let decode = |text: &str| {
             Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
         };
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
@@ -93,13 +93,13 @@ impl RedisAddress {
             host: authority.host().to_owned(),
             port: authority.port_u16().unwrap_or(PORT_DEFAULT),
             database,
-            user: plain(user),
-            password: plain(password).or_else(|| std::env::var(PASSWORD).ok()),
+            user: decode(user),
+            password: decode(password).or_else(|| std::env::var(PASSWORD).ok()),
             tls: tls.filter(|_| is_tls),
         })
     }
 
-    /// Connects and signs in.
+    /// Connects and authenticates.
     pub(super) async fn connect(&self) -> Result<RedisConnection, Failure> {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::new(Exit::Unavailable, "The Redis cannot be reached", format!("{self}: {error}"))
@@ -114,9 +114,9 @@ impl RedisAddress {
         let mut redis = RedisConnection { stream, buffer: BytesMut::new() };
         if let Some(password) = &self.password {
             let user = self.user.iter().map(String::as_str);
-            let words: Vec<&str> = std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
+            let arguments: Vec<&str> = std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
             // A Redis that does not know AUTH repeats the arguments in its error.
-            redis.ask(&words).await.map_err(|failure| {
+            redis.request(&arguments).await.map_err(|failure| {
                 let detail = failure.detail.split(", with args").next().unwrap_or_default();
                 let detail =
                     if password.is_empty() { detail.to_owned() } else { detail.replace(password, MASK) };
@@ -128,12 +128,12 @@ impl RedisAddress {
 }
 
 impl RedisConnection {
-    /// Sends one command, and returns its answer. An error is a failure.
-    pub(super) async fn ask(&mut self, words: &[&str]) -> Result<RedisReply, Failure> {
-        only_reply(self.pipeline(&[command(words)]).await?)
+    /// Sends one command and returns its reply. An error reply is a failure.
+    pub(super) async fn request(&mut self, arguments: &[&str]) -> Result<RedisReply, Failure> {
+        only_reply(self.pipeline(&[command(arguments)]).await?)
     }
 
-    /// Sends commands together, and returns their answers.
+    /// Sends the commands as a pipeline, and returns their replies.
     pub(super) async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<RedisReply>, Failure> {
         self.send(commands).await?;
         let mut replies = Vec::with_capacity(commands.len());
@@ -145,11 +145,11 @@ impl RedisConnection {
 
     pub(super) async fn send(&mut self, commands: &[Vec<Bytes>]) -> io::Result<()> {
         let mut out = Vec::new();
-        for words in commands {
-            out.extend(format!("*{}\r\n", words.len()).into_bytes());
-            for word in words {
-                out.extend(format!("${}\r\n", word.len()).into_bytes());
-                out.extend_from_slice(word);
+        for arguments in commands {
+            out.extend(format!("*{}\r\n", arguments.len()).into_bytes());
+            for argument in arguments {
+                out.extend(format!("${}\r\n", argument.len()).into_bytes());
+                out.extend_from_slice(argument);
                 out.extend_from_slice(b"\r\n");
             }
         }
@@ -176,8 +176,8 @@ impl RedisConnection {
         }
     }
 
-    /// Returns the next so many bytes.
-    async fn exactly(&mut self, len: usize) -> io::Result<Bytes> {
+    /// Reads exactly `len` bytes.
+    async fn read_exactly(&mut self, len: usize) -> io::Result<Bytes> {
         while self.buffer.len() < len {
             self.receive().await?;
         }
@@ -187,18 +187,18 @@ impl RedisConnection {
     fn reply(&mut self) -> BoxFuture<'_, io::Result<RedisReply>> {
         Box::pin(async {
             let line = self.line().await?;
-            let senseless =
-                || io::Error::new(io::ErrorKind::InvalidData, "the Redis gave an answer that makes no sense");
-            let (kind, rest) = line.split_at_checked(1).ok_or_else(senseless)?;
-            let number = || rest.parse::<i64>().map_err(|_| senseless());
+            let malformed =
+                || io::Error::new(io::ErrorKind::InvalidData, "Redis sent a malformed reply");
+            let (kind, rest) = line.split_at_checked(1).ok_or_else(malformed)?;
+            let number = || rest.parse::<i64>().map_err(|_| malformed());
             Ok(match kind {
                 "+" => RedisReply::Text(Bytes::copy_from_slice(rest.as_bytes())),
                 "-" => RedisReply::Error(rest.to_owned()),
                 ":" => RedisReply::Number(number()?),
-                "$" | "*" if number()? < 0 => RedisReply::Nothing,
+                "$" | "*" if number()? < 0 => RedisReply::Nil,
                 "$" => {
-                    let text = self.exactly(number()? as usize).await?;
-                    self.exactly(2).await?;
+                    let text = self.read_exactly(number()? as usize).await?;
+                    self.read_exactly(2).await?;
                     RedisReply::Text(text)
                 }
                 "*" => {
@@ -208,7 +208,7 @@ impl RedisConnection {
                     }
                     RedisReply::List(items)
                 }
-                _ => return Err(senseless()),
+                _ => return Err(malformed()),
             })
         })
     }
@@ -264,7 +264,7 @@ pub(super) fn refused_by_redis(error: &str) -> Failure {
 fn only_reply(mut replies: Vec<RedisReply>) -> Result<RedisReply, Failure> {
     match replies.pop() {
         Some(RedisReply::Error(error)) => Err(refused_by_redis(&error)),
-        reply => Ok(reply.unwrap_or(RedisReply::Nothing)),
+        reply => Ok(reply.unwrap_or(RedisReply::Nil)),
     }
 }
 
@@ -275,7 +275,7 @@ impl RedisReply {
         items.iter().map(|item| if let Self::Text(text) = item { Some(text.clone()) } else { None }).collect()
     }
 
-    /// Returns the text of an answer, if it is one.
+    /// Returns the reply as a string, if it is one.
     pub(super) fn text(&self) -> Option<&str> {
         if let Self::Text(text) = self { std::str::from_utf8(text).ok() } else { None }
     }

@@ -1,7 +1,8 @@
 //! Imports from a running Redis: copies its keys, then follows its replication stream.
 //!
-//! For each key that changes, the current value is fetched. Fetching a key twice is harmless, so an import that was killed resumes with
-//! the same command. Only keys in the ledger (`ledger.rs`) are overwritten or deleted.
+//! For each key that changes, the current value is fetched. Fetching a key twice is harmless, so an import
+//! that was killed resumes with the same command. Only keys in the import's ledger are overwritten or
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,14 +16,14 @@ use tokio::time::{Instant, timeout};
 use super::Importer;
 use super::validate::describe;
 use super::cutover::CutOverReport;
-use super::psync::{ChangedAt, HistoryPlace, RedisFeed};
+use super::psync::{PendingChanges, ReplicationPosition, ReplicationStream};
 use super::imported_keys::{ImportLedger, KeyId, key_id};
 use super::live::LiveSource;
 use super::redis::{RedisAddress, RedisSession};
 use super::sender::SentCounts;
 use super::source::{DatabaseMapping, KeySource};
 use crate::error::{Exit, Failure, NAMESPACE_DEFAULT};
-use crate::output::{note, stderr};
+use crate::output::{progress_message, stderr};
 use crate::session::ApiSession;
 use crate::signals::Signals;
 use quorate_common::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
@@ -65,7 +66,7 @@ pub(super) async fn run(
 impl RunningImport<'_, '_> {
     async fn run(&mut self) -> Result<Option<CutOverReport>, Failure> {
         let args = self.importer.args;
-        if args.hand_over {
+        if args.cut_over {
             self.require_primary().await?;
         }
         for (database, keys) in self.source.key_counts().await? {
@@ -76,7 +77,7 @@ impl RunningImport<'_, '_> {
             }
         }
         let offset = self.resume_offset().await?;
-        let mut feed = RedisFeed::attach(&self.address, offset.as_ref()).await?;
+        let mut feed = ReplicationStream::attach(&self.address, offset.as_ref()).await?;
         match feed.dump.take() {
             Some(file) => self.copy_dump(file.path()).await?,
             None => self.open_ledger().await?,
@@ -92,19 +93,19 @@ impl RunningImport<'_, '_> {
         result
     }
 
-    async fn replicate(&mut self, feed: &RedisFeed) -> Result<Option<CutOverReport>, Failure> {
+    async fn replicate(&mut self, feed: &ReplicationStream) -> Result<Option<CutOverReport>, Failure> {
         self.catch_up(feed).await?;
         if self.importer.args.follow {
             self.follow(feed).await?;
         }
-        if self.importer.args.hand_over {
+        if self.importer.args.cut_over {
             return self.cut_over(feed).await.map(Some);
         }
         Ok(None)
     }
 
     /// Returns the offset to resume from, or `None` if everything must be copied.
-    async fn resume_offset(&self) -> Result<Option<HistoryPlace>, Failure> {
+    async fn resume_offset(&self) -> Result<Option<ReplicationPosition>, Failure> {
         let args = self.importer.args;
         let offset = self.ledger.offset(self.address.database);
         if offset.is_none() || args.dry_run {
@@ -114,8 +115,8 @@ impl RunningImport<'_, '_> {
         for namespace in self.imported_namespaces() {
             let keys = namespaces.get(&namespace).map_or(0, |view| view.keys);
             // Keys are missing here if they were flushed or evicted, but also if they just expired. That is normal in a cache, and
-            // a cut-over finds out which it was, so --follow and --hand-over start again only if all keys are missing.
-            let expected = if args.follow || args.hand_over { 1 } else { self.ledger.count(&namespace) };
+            // a cut-over finds out which it was, so --follow and --cut-over start again only if all keys are missing.
+            let expected = if args.follow || args.cut_over { 1 } else { self.ledger.count(&namespace) };
             if keys < expected {
                 return Ok(None);
             }
@@ -139,7 +140,7 @@ impl RunningImport<'_, '_> {
     }
 
     /// Saves the offset. After a run that left keys out, the next run copies everything, and so tries those keys again.
-    pub(super) async fn save_offset(&mut self, offset: Option<HistoryPlace>) -> Result<(), Failure> {
+    pub(super) async fn save_offset(&mut self, offset: Option<ReplicationPosition>) -> Result<(), Failure> {
         let is_complete = self.conflicts.is_empty() && self.importer.checker.invalid_keys() == 0;
         self.ledger.save_offset(offset.filter(|_| is_complete), self.address.database).await
     }
@@ -231,18 +232,18 @@ impl RunningImport<'_, '_> {
     }
 
     /// Imports every write that the Redis has executed so far. Returns the number of changed keys.
-    pub(super) async fn catch_up(&mut self, feed: &RedisFeed) -> Result<usize, Failure> {
+    pub(super) async fn catch_up(&mut self, feed: &ReplicationStream) -> Result<usize, Failure> {
         let (last, mut count) = (self.source.offset().await?, 0);
         loop {
             let changed = feed.take()?;
-            let offset = feed.place(&changed);
+            let offset = feed.position(&changed);
             count += changed.keys.len();
             self.apply(changed).await?;
             if offset.offset >= last {
                 self.save_offset(Some(offset)).await?;
                 return Ok(count);
             }
-            timeout(IMPORT_STREAM_TIMEOUT, feed.more()).await.map_err(|_| {
+            timeout(IMPORT_STREAM_TIMEOUT, feed.wait_for_changes()).await.map_err(|_| {
                 let seconds = IMPORT_STREAM_TIMEOUT.as_secs();
                 let detail = format!("it stayed at offset {} of {last} for {seconds} s", offset.offset);
                 Failure::new(Exit::Unavailable, "The replication stream stalled", detail)
@@ -251,20 +252,20 @@ impl RunningImport<'_, '_> {
         }
     }
 
-    async fn follow(&mut self, feed: &RedisFeed) -> Result<(), Failure> {
+    async fn follow(&mut self, feed: &ReplicationStream) -> Result<(), Failure> {
         let mut signals = Signals::new()?;
         let written = self.importer.sender.flush().await?.written;
         stderr(&format!(
-            "Caught up after {written} keys. Following changes; Ctrl-C stops, and --hand-over resumes from here.\n"
+            "Caught up after {written} keys. Following changes; Ctrl-C stops, and --cut-over resumes from here.\n"
         ));
         let (mut saved, mut shown) = (Instant::now(), Instant::now());
         loop {
             tokio::select! {
                 () = signals.next() => return self.catch_up(feed).await.map(drop),
-                () = feed.more() => {}
+                () = feed.wait_for_changes() => {}
             }
             let changed = feed.take()?;
-            let offset = feed.place(&changed);
+            let offset = feed.position(&changed);
             self.apply(changed).await?;
             if saved.elapsed() >= SAVE_EVERY {
                 saved = Instant::now();
@@ -272,13 +273,13 @@ impl RunningImport<'_, '_> {
             }
             if shown.elapsed() >= PROGRESS_EVERY {
                 shown = Instant::now();
-                note(&format!("{} keys written", self.importer.sender.flush().await?.written));
+                progress_message(&format!("{} keys written", self.importer.sender.flush().await?.written));
             }
         }
     }
 
     /// Imports a part of the replication stream.
-    async fn apply(&mut self, changed: ChangedAt) -> Result<(), Failure> {
+    async fn apply(&mut self, changed: PendingChanges) -> Result<(), Failure> {
         let mapping = &self.source.mapping;
         let mut replaced: BTreeSet<String> =
             changed.databases.iter().filter_map(|database| mapping.namespace_of(*database)).collect();

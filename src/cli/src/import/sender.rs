@@ -1,4 +1,4 @@
-//! Sends many keys to a cluster: together, some requests at once, and at a bounded rate.
+//! Bulk-writes keys to a cluster: batched, with several requests in flight, and optionally rate-limited.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,29 +14,30 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::failure;
-use crate::error::{About, Exit, Failure};
+use crate::error::{Subject, Exit, Failure};
 use crate::session::ApiSession;
-use quorate_client::{ApiAnswer, ApiRequest, Client, ClientError};
+use quorate_client::{ApiResponse, ApiRequest, Client, ClientError};
 use quorate_util::outcome::Outcome;
 
-/// So many bytes of keys are put in order of slot before they are sent. A cluster takes neighbours faster.
-const SORTED_BYTES: usize = 256 << 20;
-/// About how many bytes of keys travel in one request.
-const TOGETHER_BYTES: usize = 1 << 20;
-/// Requests that are under way at once.
-const AT_ONCE: usize = 8;
-/// With a bounded rate, so many requests share the keys of a second.
+/// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
+/// slots faster.
+const SORT_BUFFER_BYTES: usize = 256 << 20;
+/// The approximate size of one request, in bytes.
+const BATCH_BYTES: usize = 1 << 20;
+/// The maximum number of requests in flight.
+const IN_FLIGHT_MAX: usize = 8;
+/// With a rate limit, each second's keys are spread over this many requests.
 const PACED_REQUESTS_PER_SECOND: u64 = 10;
-/// How long a cluster may be without a leader before the import ends.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long to retry, for example while a group has no leader, before the import fails.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What became of keys.
+/// The number of imported keys, by result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct SentCounts {
     /// Keys that were written or removed.
     pub(crate) written: u64,
-    /// Keys that were there already and stayed.
+    /// Keys that already existed and were not overwritten.
     pub(crate) kept: u64,
     /// Keys that had expired.
     #[serde(default)]
@@ -46,39 +47,39 @@ pub(crate) struct SentCounts {
     pub(crate) skipped: u64,
 }
 
-/// Keys that wait to be sent to one namespace, encoded as they will be.
+/// Encoded keys that are buffered for one namespace.
 #[derive(Debug, Default)]
-struct WaitingKeys {
+struct BufferedKeys {
     encoded: Vec<u8>,
-    /// The slot of each key, and its place in `encoded`.
-    places: Vec<(Slot, Range<u32>)>,
-    /// Whether a key came after one of a later slot.
+    /// The slot of each key, and its byte range in `encoded`.
+    ranges: Vec<(Slot, Range<u32>)>,
+    /// Whether the keys were added out of slot order.
     needs_sorting: bool,
 }
 
-impl WaitingKeys {
+impl BufferedKeys {
     /// Adds a key. Returns how many bytes it takes.
     fn push(&mut self, copied: &CopiedKey) -> usize {
         let (slot, start) = (copied.key.slot(), self.encoded.len());
-        self.needs_sorting |= self.places.last().is_some_and(|(before, _)| *before > slot);
+        self.needs_sorting |= self.ranges.last().is_some_and(|(before, _)| *before > slot);
         put_copied(&mut self.encoded, copied);
-        self.places.push((slot, start as u32..self.encoded.len() as u32));
+        self.ranges.push((slot, start as u32..self.encoded.len() as u32));
         self.encoded.len() - start
     }
 
     /// Returns the bodies of requests with all keys in order of slot, each with its number of keys.
     fn bodies(&mut self, keys_max: usize) -> impl Iterator<Item = (Bytes, u64)> {
-        self.places.sort_unstable_by_key(|(slot, place)| (*slot, place.start));
-        let (encoded, mut left) = (&self.encoded, &self.places[..]);
+        self.ranges.sort_unstable_by_key(|(slot, range)| (*slot, range.start));
+        let (encoded, mut left) = (&self.encoded, &self.ranges[..]);
         std::iter::from_fn(move || {
             let (mut count, mut bytes) = (0, 0);
-            while count < left.len().min(keys_max) && bytes < TOGETHER_BYTES {
+            while count < left.len().min(keys_max) && bytes < BATCH_BYTES {
                 (count, bytes) = (count + 1, bytes + left[count].1.len());
             }
             let mut body = Vec::with_capacity(size_of::<u64>() + bytes);
             put_varint(&mut body, count as u64);
-            for (_, place) in left.split_off(..count)? {
-                body.extend_from_slice(&encoded[place.start as usize..place.end as usize]);
+            for (_, range) in left.split_off(..count)? {
+                body.extend_from_slice(&encoded[range.start as usize..range.end as usize]);
             }
             (count > 0).then(|| (body.into(), count as u64))
         })
@@ -89,38 +90,38 @@ impl WaitingKeys {
 pub(crate) struct KeySender {
     client: Client,
     replaces: bool,
-    /// Most keys a second.
+    /// The rate limit, in keys per second.
     rate: Option<u64>,
-    began: Instant,
+    started: Instant,
     sent: u64,
     /// By namespace: the keys that are written only if they are absent, and those that replace existing ones.
-    waiting: BTreeMap<String, [WaitingKeys; 2]>,
+    waiting: BTreeMap<String, [BufferedKeys; 2]>,
     waiting_bytes: usize,
     /// Each request returns its result, and whether one of its attempts had an unknown outcome.
-    under_way: JoinSet<(Result<SentCounts, ClientError>, bool)>,
+    in_flight: JoinSet<(Result<SentCounts, ClientError>, bool)>,
     counts: SentCounts,
     /// Whether keys may have been written that `counts` does not include.
     is_uncertain: bool,
 }
 
 impl KeySender {
-    /// Creates a sender. It replaces keys that are there, or lets them be.
+    /// Creates a sender. `replaces` says whether existing keys are overwritten.
     pub(crate) fn new(session: &ApiSession, replaces: bool, rate: Option<u64>) -> Self {
         Self {
-            client: session.client.plain(),
+            client: session.client.inner(),
             replaces,
             rate,
-            began: Instant::now(),
+            started: Instant::now(),
             sent: 0,
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
-            under_way: JoinSet::new(),
+            in_flight: JoinSet::new(),
             counts: SentCounts::default(),
             is_uncertain: false,
         }
     }
 
-    /// Adds a key. Waits if many are under way.
+    /// Adds a key. Waits if too many requests are in flight.
     pub(crate) async fn put(&mut self, namespace: &str, key: CopiedKey) -> Result<(), Failure> {
         self.put_as(namespace, key, self.replaces).await
     }
@@ -138,20 +139,20 @@ impl KeySender {
         let Some(waiting) = self.waiting.get_mut(namespace) else { return Ok(()) };
         let waiting = &mut waiting[usize::from(replaces)];
         self.waiting_bytes += waiting.push(&key);
-        // The keys of a backup come in order, so they need not wait for others.
-        if !waiting.needs_sorting && waiting.encoded.len() >= TOGETHER_BYTES {
+        // The keys of a backup are already sorted, so a full batch can be sent at once.
+        if !waiting.needs_sorting && waiting.encoded.len() >= BATCH_BYTES {
             let keys = std::mem::take(waiting);
             self.send_sorted(namespace, keys, replaces).await?;
-        } else if self.waiting_bytes >= SORTED_BYTES {
+        } else if self.waiting_bytes >= SORT_BUFFER_BYTES {
             self.send_all().await?;
         }
         Ok(())
     }
 
-    /// Sends what is left, and waits until everything was taken.
+    /// Sends the buffered keys, and waits until all requests have completed.
     pub(crate) async fn flush(&mut self) -> Result<SentCounts, Failure> {
         self.send_all().await?;
-        self.settle(0).await?;
+        self.wait_for_in_flight(0).await?;
         Ok(self.counts)
     }
 
@@ -162,7 +163,8 @@ impl KeySender {
         self.counts.expired += more.expired;
     }
 
-    /// Ends a command that had this result. A failure gets the outcome of the whole command, not that of the last request.
+    /// Finishes a command with this result. A failure reports the outcome of the entire command, not that of
+    /// the last request.
     pub(crate) async fn finish<T>(
         &mut self,
         result: Result<T, Failure>,
@@ -174,9 +176,9 @@ impl KeySender {
             },
             Err(failure) => failure,
         };
-        while !self.under_way.is_empty() {
+        while !self.in_flight.is_empty() {
             // The requests in flight are needed for the count. Only the first failure is reported.
-            let _ = self.settle(0).await;
+            let _ = self.wait_for_in_flight(0).await;
         }
         if self.counts.written > 0 {
             failure.partial = Some(self.counts.written);
@@ -200,7 +202,7 @@ impl KeySender {
     async fn send_sorted(
         &mut self,
         namespace: &str,
-        mut keys: WaitingKeys,
+        mut keys: BufferedKeys,
         replaces: bool,
     ) -> Result<(), Failure> {
         self.waiting_bytes -= keys.encoded.len();
@@ -213,31 +215,31 @@ impl KeySender {
     }
 
     async fn send(&mut self, namespace: &str, body: Bytes, keys: u64, replaces: bool) -> Result<(), Failure> {
-        self.settle(AT_ONCE - 1).await?;
+        self.wait_for_in_flight(IN_FLIGHT_MAX - 1).await?;
         self.sent += keys;
         if let Some(rate) = self.rate {
-            sleep_until(self.began + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
+            sleep_until(self.started + Duration::from_secs_f64(self.sent as f64 / rate.max(1) as f64)).await;
         }
         let path = format!("/v1/import/{}?replace={replaces}", quorate_client::encode(namespace.as_bytes()));
-        let request = ApiRequest::new(Method::POST, path).bytes(body).repeatable().timeout(PATIENCE);
-        self.under_way.spawn(sent(self.client.clone(), request, keys));
+        let request = ApiRequest::new(Method::POST, path).bytes(body).idempotent().timeout(RETRY_TIMEOUT);
+        self.in_flight.spawn(send_batch(self.client.clone(), request, keys));
         Ok(())
     }
 
-    /// Waits until at most so many requests are under way.
-    async fn settle(&mut self, at_most: usize) -> Result<(), Failure> {
-        while self.under_way.len() > at_most {
-            let Some(done) = self.under_way.join_next().await else { return Ok(()) };
+    /// Waits until at most `at_most` requests are in flight.
+    async fn wait_for_in_flight(&mut self, at_most: usize) -> Result<(), Failure> {
+        while self.in_flight.len() > at_most {
+            let Some(done) = self.in_flight.join_next().await else { return Ok(()) };
             let (done, is_uncertain) = done.map_err(std::io::Error::other)?;
             self.is_uncertain |= is_uncertain;
-            self.count(done.map_err(|error| failure(error, true, &About::Cluster))?);
+            self.count(done.map_err(|error| failure(error, true, &Subject::Cluster))?);
         }
         Ok(())
     }
 }
 
 /// Sends a request with this many keys. Also returns whether an attempt had an unknown outcome.
-async fn sent(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCounts, ClientError>, bool) {
+async fn send_batch(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCounts, ClientError>, bool) {
     let (response, is_uncertain) = call_with_retries(&client, &request).await;
     let done = response.and_then(|response| response.parse::<SentCounts>());
     (
@@ -246,13 +248,13 @@ async fn sent(client: Client, request: ApiRequest, keys: u64) -> (Result<SentCou
     )
 }
 
-/// Sends an idempotent request, and retries temporary failures for [`PATIENCE`]. Also returns whether an attempt had an unknown
+/// Sends an idempotent request, and retries temporary failures for [`RETRY_TIMEOUT`]. Also returns whether an attempt had an unknown
 /// outcome.
 pub(super) async fn call_with_retries(
     client: &Client,
     request: &ApiRequest,
-) -> (Result<ApiAnswer, ClientError>, bool) {
-    let (until, mut is_uncertain) = (Instant::now() + PATIENCE, false);
+) -> (Result<ApiResponse, ClientError>, bool) {
+    let (until, mut is_uncertain) = (Instant::now() + RETRY_TIMEOUT, false);
     loop {
         let error = match client.call(request).await {
             Ok(response) => return (Ok(response), is_uncertain),
@@ -262,7 +264,7 @@ pub(super) async fn call_with_retries(
         if !error.is_temporary() || Instant::now() >= until {
             return (Err(error), is_uncertain);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -275,13 +277,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_leave_in_order_of_slot_and_no_more_at_once_than_a_rate_allows() {
+    fn batches_are_sorted_by_slot_and_limited_in_size() {
         let key = |number: u32| CopiedKey {
             key: Key::new(0, &number.to_be_bytes()).unwrap(),
             entry: None,
             is_lock: false,
         };
-        let (mut keys, mut waiting): (Vec<_>, _) = ((0..25).map(key).collect(), WaitingKeys::default());
+        let (mut keys, mut waiting): (Vec<_>, _) = ((0..25).map(key).collect(), BufferedKeys::default());
         for key in &keys {
             waiting.push(key);
         }

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use quorate_state::rdb::DumpItem;
+use quorate_state::rdb::RdbItem;
 use quorate_base::key::NamespaceId;
 use quorate_state::map::CopiedKey;
 
 use super::validate::{KeyChecker, describe};
 use super::imported_keys::{KeyId, key_id};
 use super::{FieldTtl, rdb, json};
-use quorate_node::backup::repository::BackupPlace;
+use quorate_node::backup::repository::BackupStorage;
 use crate::backup::each_key;
 use crate::error::Failure;
 use crate::output::stderr;
@@ -60,7 +60,7 @@ pub(super) enum KeySource<'a> {
     Lines { path: &'a Path, namespace: &'a str },
     /// A backup of another cluster. `is_hot` selects only the recently read keys, or only the others.
     Backup {
-        place: &'a BackupPlace,
+        storage: &'a BackupStorage,
         name: &'a str,
         names: &'a BTreeMap<NamespaceId, String>,
         is_hot: Option<bool>,
@@ -166,7 +166,7 @@ impl KeySource<'_> {
                     if line.trim_ascii().is_empty() {
                         continue;
                     }
-                    take(match json::key_of(&line) {
+                    take(match json::parse_line(&line) {
                         Ok(key) => SourceItem::Key(namespace, key),
                         Err(reason) => SourceItem::Invalid(format!("line {}: {reason}", index + 1)),
                     })
@@ -174,8 +174,8 @@ impl KeySource<'_> {
                 }
                 Ok(())
             }
-            Self::Backup { place, name, names, is_hot } => {
-                each_key(place, name, names, is_hot, async |namespace, key| {
+            Self::Backup { storage, name, names, is_hot } => {
+                each_key(storage, name, names, is_hot, async |namespace, key| {
                     take(SourceItem::Key(namespace, key)).await
                 })
                 .await
@@ -193,18 +193,18 @@ async fn each_of_dump(
     // The first database of each name. Names can collide only if databases share a namespace.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
-    rdb::each(path, async |item| {
+    rdb::for_each_item(path, async |item| {
         let dumped = match item {
-            DumpItem::Key(dumped) => *dumped,
-            DumpItem::LeftOut(name) => return take(SourceItem::Unsupported(name)).await,
-            DumpItem::Invalid { database, key, error } if mapping.namespace_of(database).is_some() => {
+            RdbItem::Key(dumped) => *dumped,
+            RdbItem::Skipped(name) => return take(SourceItem::Unsupported(name)).await,
+            RdbItem::Invalid { database, key, error } if mapping.namespace_of(database).is_some() => {
                 return take(SourceItem::Invalid(describe(
                     &key,
                     &format!("in database {database}: {error}"),
                 )))
                 .await;
             }
-            DumpItem::Invalid { .. } | DumpItem::End => return Ok(()),
+            RdbItem::Invalid { .. } | RdbItem::End => return Ok(()),
         };
         let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };
         if mapping.namespace.is_some() {
@@ -217,7 +217,7 @@ async fn each_of_dump(
                 return take(SourceItem::Invalid(name_collision(&dumped.key, first, dumped.database))).await;
             }
         }
-        match rdb::copied(dumped, field_ttl) {
+        match rdb::convert_key(dumped, field_ttl) {
             Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
             Ok(None) => Ok(()),
             Err(problem) => take(SourceItem::Invalid(problem)).await,

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::sender::call_with_retries;
 use crate::client::failure;
-use crate::error::{About, Exit, Failure, NAMESPACE_DEFAULT};
-use quorate_client::{ApiRequest, Client, ClientError, encode, key_of};
+use crate::error::{Subject, Exit, Failure, NAMESPACE_DEFAULT};
+use quorate_client::{ApiRequest, Client, ClientError, encode, decode_key};
 use quorate_common::limits::SCAN_LIMIT_MAX;
 use quorate_common::api_types::NamespaceView;
 
@@ -43,16 +43,16 @@ impl ImportTarget {
 
     /// Sends a request that changes nothing. Returns `None` if its namespace does not exist.
     async fn read<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<Option<T>, Failure> {
-        let (response, _) = call_with_retries(&self.client, &request.repeatable()).await;
+        let (response, _) = call_with_retries(&self.client, &request.idempotent()).await;
         match response.and_then(|response| response.parse()) {
             Ok(body) => Ok(Some(body)),
-            Err(ClientError::Refused(problem)) if problem.kind() == "unknown-namespace" => Ok(None),
-            Err(ClientError::Unanswered { endpoint, detail, .. }) => {
+            Err(ClientError::Rejected(problem)) if problem.kind() == "unknown-namespace" => Ok(None),
+            Err(ClientError::NoResponse { endpoint, detail, .. }) => {
                 // The request may be a POST, but it is not a write.
-                let error = ClientError::Unanswered { endpoint, detail, is_write: false };
-                Err(failure(error, false, &About::Cluster))
+                let error = ClientError::NoResponse { endpoint, detail, is_write: false };
+                Err(failure(error, false, &Subject::Cluster))
             }
-            Err(error) => Err(failure(error, false, &About::Cluster)),
+            Err(error) => Err(failure(error, false, &Subject::Cluster)),
         }
     }
 
@@ -163,7 +163,7 @@ impl TargetScan {
         self.is_finished = page.cursor.is_none();
         self.cursor = page.cursor;
         let keys: Option<Vec<Bytes>> =
-            page.entries.into_iter().map(|row| key_of(row.key, row.key_b64)).collect();
+            page.entries.into_iter().map(|row| decode_key(row.key, row.key_b64)).collect();
         keys.map(Some).ok_or_else(|| unexpected("a scan returned an entry without a key"))
     }
 }

@@ -49,7 +49,7 @@ impl KeyChecker {
             Some(bytes) => bytes,
             None => *self.value_bytes_max.insert(self.target.value_bytes_max(namespace).await?),
         };
-        let bytes = entry.plain_bytes();
+        let bytes = entry.uncompressed_bytes();
         let is_collection = matches!(entry.content, Content::Collection(_));
         if is_collection && bytes > VALUE_BYTES_CEILING {
             return describe(format!("the collection has {bytes} bytes, the limit is {VALUE_BYTES_CEILING}"));

@@ -1,8 +1,9 @@
-//! Writes what changes to a topic of Kafka. Each record has the key's name as its key. Its value is the entry as JSON, or nothing
-//! if the key is gone, so a compacted topic keeps what the cluster has.
+//! Mirrors changes to a Kafka topic. A record's key is the key name. Its value is the entry as JSON, or null
+//! (a tombstone) if the key was removed, so a compacted topic retains the cluster's current state.
 //!
-//! A record is written again if the mirror dies before it has noted that. The last record of a key is right in any case: one task
-//! reads pages of all keys and hears of changes, so nothing old is written behind something new.
+//! Delivery is at least once: records are written again if the mirror crashes before saving its cursor. The
+//! last record of each key is still correct, because a single task both scans the keys and receives the
+//! changes, so an old value is never written after a newer one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,28 +18,28 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use crate::client::failure;
-use crate::error::{About, Exit, Failure};
-use quorate_client::{ApiRequest, ChangeStream, ChangesOf, Client, ClientError, ReceivedEvent, encode, key_of};
+use crate::error::{Subject, Exit, Failure};
+use quorate_client::{ApiRequest, ChangeStream, WatchOptions, Client, ClientError, RawEvent, encode, decode_key};
 use quorate_util::clock;
 
-/// How a topic is named.
+/// The URL scheme of a Kafka destination.
 pub(super) const SCHEME: &str = "kafka://";
-/// The namespace in which the cluster keeps how far the mirror is.
+/// The namespace in which the source cluster stores the mirror's cursor.
 const CURSORS: &str = "mirrors";
-/// Most events that are written together.
-const EVENTS_TOGETHER: usize = 1000;
-/// Keys in a page while all are copied.
+/// The maximum number of events in a batch.
+const BATCH_EVENTS_MAX: usize = 1000;
+/// The number of keys per page during a full copy.
 const PAGE_KEYS: usize = 500;
-/// How long changes are waited for between two pages.
+/// How long to wait for changes between two pages of a full copy.
 const BETWEEN_PAGES: Duration = Duration::from_millis(1);
-/// How often the cluster is told how far the mirror is.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+/// How often the mirror's cursor is saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic to which keys are mirrored.
 pub(super) struct KafkaMirror {
     from: Client,
     prefix: String,
-    saved_as: String,
+    cursor_key: String,
     partitions: Vec<PartitionClient>,
 }
 
@@ -51,7 +52,7 @@ struct RecordFields {
     version: u64,
 }
 
-/// A page of entries, each as it was written.
+/// A page of entries, as raw JSON.
 #[derive(Deserialize)]
 struct EntriesPage {
     entries: Vec<Box<RawValue>>,
@@ -64,10 +65,10 @@ impl KafkaMirror {
         let named = to.strip_prefix(SCHEME).and_then(|rest| rest.rsplit_once('/'));
         let named = named.filter(|(brokers, topic)| !brokers.is_empty() && !topic.is_empty());
         let (brokers, topic) =
-            named.ok_or_else(|| Failure::usage("No topic", "give kafka://HOST:PORT/TOPIC"))?;
+            named.ok_or_else(|| Failure::usage("Invalid Kafka URL", "expected kafka://HOST:PORT/TOPIC"))?;
         let brokers = brokers.split(',').map(str::to_owned).collect();
-        let kafka = ClientBuilder::new(brokers).build().await.map_err(broken)?;
-        let partitions = partitions(&kafka, topic).await.map_err(broken)?;
+        let kafka = ClientBuilder::new(brokers).build().await.map_err(kafka_failure)?;
+        let partitions = partitions(&kafka, topic).await.map_err(kafka_failure)?;
         if partitions.is_empty() {
             return Err(Failure::new(
                 Exit::NotFound,
@@ -75,77 +76,77 @@ impl KafkaMirror {
                 format!("`{topic}` has no partitions"),
             ));
         }
-        let (saved_as, prefix) = (format!("{to}/{prefix}"), prefix.to_owned());
-        Ok(Self { from, prefix, saved_as, partitions })
+        let (cursor_key, prefix) = (format!("{to}/{prefix}"), prefix.to_owned());
+        Ok(Self { from, prefix, cursor_key, partitions })
     }
 
-    /// Writes what changes, for ever. Goes on where the last mirror was, or writes all entries first.
+    /// Mirrors changes indefinitely. Resumes from the saved cursor, or starts with a full copy.
     pub(super) async fn run(&self) -> Result<(), Failure> {
-        let failed = |error: ClientError| failure(error, false, &About::Cluster);
-        self.from.make_namespace(CURSORS).await.map_err(failed)?;
+        let failed = |error: ClientError| failure(error, false, &Subject::Cluster);
+        self.from.create_namespace(CURSORS).await.map_err(failed)?;
         let saved = self.from.namespace(CURSORS);
-        let after = saved.get(&self.saved_as).await.map_err(failed)?;
+        let after = saved.get(&self.cursor_key).await.map_err(failed)?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
-        // The page of all entries that comes next. `None` once all are written.
+        // The cursor of the full copy's next page. `None` once the copy is complete.
         let mut page = after.is_none().then(String::new);
-        let of = ChangesOf { prefix: self.prefix.clone(), after, ..ChangesOf::default() };
-        let (mut changes, mut saved_at) = (self.from.changes(of), Instant::now());
-        changes.begin().await.map_err(failed)?;
+        let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
+        let (mut changes, mut saved_at) = (self.from.changes(options), Instant::now());
+        changes.ensure_connected().await.map_err(failed)?;
         loop {
             if self.write_changes(&mut changes, page.is_some()).await? {
                 page = Some(String::new());
             }
             if let Some(cursor) = page.take() {
                 page = self.write_page(&cursor).await?;
-            } else if saved_at.elapsed() >= SAVE_EVERY
+            } else if saved_at.elapsed() >= SAVE_INTERVAL
                 && let Some(cursor) = changes.cursor()
             {
                 saved_at = Instant::now();
-                saved.put(&self.saved_as, cursor).await.map_err(failed)?;
+                saved.put(&self.cursor_key, cursor).await.map_err(failed)?;
             }
         }
     }
 
-    /// Writes the next changes. Returns whether all entries have to be written again.
-    async fn write_changes(&self, changes: &mut ChangeStream, is_brief: bool) -> Result<bool, Failure> {
-        let next = match is_brief {
+    /// Writes the next batch of changes. Returns whether a full copy is needed.
+    async fn write_changes(&self, changes: &mut ChangeStream, is_copying: bool) -> Result<bool, Failure> {
+        let next = match is_copying {
             true => match timeout(BETWEEN_PAGES, changes.receive()).await {
                 Ok(next) => next,
                 Err(_) => return Ok(false),
             },
             false => changes.receive().await,
         };
-        let mut next = Some(next.map_err(|error| failure(error, false, &About::Cluster))?);
-        let (mut records, mut misses_some) = (Vec::new(), false);
-        while let Some(ReceivedEvent { name, data, .. }) = next {
+        let mut next = Some(next.map_err(|error| failure(error, false, &Subject::Cluster))?);
+        let (mut records, mut needs_full_copy) = (Vec::new(), false);
+        while let Some(RawEvent { name, data, .. }) = next {
             match name.as_str() {
                 "progress" => {}
                 "put" | "delete" | "expire" | "evict" => records.push(record(&name, &data)?),
-                _ => misses_some = true,
+                _ => needs_full_copy = true,
             }
-            next = if records.len() < EVENTS_TOGETHER { changes.received() } else { None };
+            next = if records.len() < BATCH_EVENTS_MAX { changes.try_receive() } else { None };
         }
         self.write(records).await?;
-        Ok(misses_some)
+        Ok(needs_full_copy)
     }
 
     /// Writes a page of entries. Returns the cursor of the next one.
     async fn write_page(&self, cursor: &str) -> Result<Option<String>, Failure> {
-        let (namespace, prefix) = (encode(self.from.name().as_bytes()), encode(self.prefix.as_bytes()));
+        let (namespace, prefix) = (encode(self.from.namespace_name().as_bytes()), encode(self.prefix.as_bytes()));
         let cursor =
             if cursor.is_empty() { String::new() } else { format!("&cursor={}", encode(cursor.as_bytes())) };
         let path = format!("/v1/kv/{namespace}?prefix={prefix}&limit={PAGE_KEYS}{cursor}");
-        let answer = self.from.call(&ApiRequest::new(Method::GET, path)).await;
-        let page: EntriesPage = answer
-            .and_then(|answer| answer.parse())
-            .map_err(|error| failure(error, false, &About::Cluster))?;
+        let response = self.from.call(&ApiRequest::new(Method::GET, path)).await;
+        let page: EntriesPage = response
+            .and_then(|response| response.parse())
+            .map_err(|error| failure(error, false, &Subject::Cluster))?;
         let records =
             page.entries.iter().map(|entry| record("put", entry.get())).collect::<Result<_, _>>()?;
         self.write(records).await?;
         Ok(page.cursor)
     }
 
-    /// Writes records, those of a key always to the same partition. All replicas in sync have them when this returns.
+    /// Writes records, partitioned by key. Returns once all in-sync replicas have them.
     async fn write(&self, records: Vec<Record>) -> Result<(), Failure> {
         let mut by_partition: BTreeMap<usize, Vec<Record>> = BTreeMap::new();
         for record in records {
@@ -155,7 +156,7 @@ impl KafkaMirror {
         let writes = by_partition.into_iter().map(|(partition, records)| {
             self.partitions[partition].produce(records, Compression::NoCompression)
         });
-        futures_util::future::try_join_all(writes).await.map_err(broken)?;
+        futures_util::future::try_join_all(writes).await.map_err(kafka_failure)?;
         Ok(())
     }
 }
@@ -172,9 +173,9 @@ async fn partitions(kafka: &Kafka, topic: &str) -> rskafka::client::error::Resul
 
 /// Returns the record of an event.
 fn record(event: &str, data: &str) -> Result<Record, Failure> {
-    let senseless = |detail: String| Failure::new(Exit::Error, "The answer makes no sense", detail);
-    let fields: RecordFields = serde_json::from_str(data).map_err(|error| senseless(error.to_string()))?;
-    let key = key_of(fields.key, fields.key_b64).ok_or_else(|| senseless("no key".into()))?;
+    let invalid = |detail: String| Failure::new(Exit::Error, "Invalid response", detail);
+    let fields: RecordFields = serde_json::from_str(data).map_err(|error| invalid(error.to_string()))?;
+    let key = decode_key(fields.key, fields.key_b64).ok_or_else(|| invalid("no key".into()))?;
     let headers = [("event", event.to_owned()), ("version", fields.version.to_string())];
     Ok(Record {
         key: Some(key.into()),
@@ -184,8 +185,8 @@ fn record(event: &str, data: &str) -> Result<Record, Failure> {
     })
 }
 
-fn broken(error: rskafka::client::error::Error) -> Failure {
-    Failure::new(Exit::Unavailable, "Kafka does not take it", error.to_string())
+fn kafka_failure(error: rskafka::client::error::Error) -> Failure {
+    Failure::new(Exit::Unavailable, "Kafka request failed", error.to_string())
 }
 
 #[cfg(test)]
@@ -193,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_has_the_entry_or_nothing_if_the_key_is_gone() {
+    fn record_holds_entry_or_tombstone() {
         let put = record("put", r#"{"key":"a","value":1,"version":7}"#).unwrap();
         assert_eq!((put.key.as_deref(), put.headers["version"].as_slice()), (Some(&b"a"[..]), &b"7"[..]));
         assert!(put.value.unwrap().starts_with(b"{"));

@@ -1,4 +1,4 @@
-//! `quorate mirror`: keeps keys of one cluster in another one too, until it is ended.
+//! `quorate mirror`: continuously copies keys to another cluster or to Kafka, until it is interrupted.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,44 +11,45 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use crate::client::failure;
-use crate::error::{About, Failure, NAMESPACE_DEFAULT};
-use crate::output::note;
+use crate::error::{Subject, Failure, NAMESPACE_DEFAULT};
+use crate::output::progress_message;
 use crate::session::ApiSession;
-use quorate_client::{Mirror, MirrorFigures, parse_endpoint};
+use quorate_client::{Mirror, MirrorStats, parse_endpoint};
 use quorate_util::redact::redact_url;
 
 #[cfg(feature = "kafka")]
 mod kafka;
 
-/// How often it says how far it is.
-const SAYS_EVERY: Duration = Duration::from_secs(10);
+/// How often progress is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is to be done to write to Kafka.
+/// The hint on how to enable Kafka support.
 const KAFKA: &str = "for kafka://HOST:PORT/TOPIC, build with: cargo build --release --features kafka";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct MirrorArgs {
-    /// HTTP addresses of nodes of the cluster whose keys are copied
+    /// HTTP addresses of nodes of the source cluster
     #[arg(long, value_name = "URL", required = true, value_delimiter = ',', value_parser = parse_endpoint)]
     from: Vec<String>,
-    /// HTTP addresses of nodes of the cluster that gets them, or kafka://HOST:PORT/TOPIC
+    /// HTTP addresses of nodes of the destination cluster, or kafka://HOST:PORT/TOPIC
     #[arg(long, value_name = "URL", required = true)]
     to: String,
-    /// Only keys that begin with this
+    /// Mirror only keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Their namespace, which both clusters have
+    /// Namespace to mirror; it must exist in both clusters
     #[arg(long, value_name = "NAME", default_value = NAMESPACE_DEFAULT)]
     ns: String,
-    /// Where to serve figures at /metrics, such as 127.0.0.1:7079; not with Kafka
+    /// Address at which to serve Prometheus metrics (/metrics), such as 127.0.0.1:7079; not supported with
+    /// Kafka
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
 }
 
-/// Carries what changes from one cluster to the other.
+/// Runs the mirror until it fails or is interrupted.
 pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Failure> {
-    let failed = |error| failure(error, false, &About::Cluster);
-    let from = session.client.at(args.from).namespace(&args.ns);
+    let failed = |error| failure(error, false, &Subject::Cluster);
+    let from = session.client.inner_at(args.from).namespace(&args.ns);
     if args.to.contains('@') {
         let detail = format!("{}: credentials in the URL are not supported", redact_url(&args.to));
         return Err(Failure::usage("Invalid --to", detail).hint("the same command with --token-file FILE"));
@@ -56,55 +57,55 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     #[cfg(feature = "kafka")]
     if args.to.starts_with(kafka::SCHEME) {
         if args.metrics.is_some() {
-            return Err(Failure::usage("No figures", "only a mirror to a cluster has --metrics"));
+            return Err(Failure::usage("Invalid --metrics", "--metrics is not supported when mirroring to Kafka"));
         }
         return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
     }
     let endpoints: Result<Vec<String>, String> = args.to.split(',').map(parse_endpoint).collect();
-    let endpoints = endpoints.map_err(|error| Failure::usage("No cluster", error).hint(KAFKA))?;
-    let to = session.client.at(endpoints).namespace(&args.ns);
+    let endpoints = endpoints.map_err(|error| Failure::usage("Invalid --to", error).hint(KAFKA))?;
+    let to = session.client.inner_at(endpoints).namespace(&args.ns);
     let mirror = Arc::new(Mirror::new(from, to, &args.prefix).await.map_err(failed)?);
     if let Some(address) = args.metrics {
         let (listener, mirror) = (TcpListener::bind(address).await?, mirror.clone());
-        let metrics = Router::new().route("/metrics", get(async move || text(mirror.figures())));
+        let metrics = Router::new().route("/metrics", get(async move || render_metrics(mirror.stats())));
         tokio::spawn(async move { axum::serve(listener, metrics).await });
     }
-    note("Carrying what changes. Ctrl-C ends this, and another start goes on from here.");
+    progress_message("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
     tokio::select! {
-        ended = mirror.run() => ended.map_err(failed),
-        () = say(mirror.figures()) => Ok(()),
+        result = mirror.run() => result.map_err(failed),
+        () = report_progress(mirror.stats()) => Ok(()),
     }
 }
 
-/// Says now and then how far the mirror is.
-async fn say(figures: &MirrorFigures) {
+/// Prints the mirror's progress periodically.
+async fn report_progress(stats: &MirrorStats) {
     loop {
-        sleep(SAYS_EVERY).await;
-        let taken = figures.taken.load(Relaxed);
-        match figures.lag() {
-            Some(lag) => note(&format!("{taken} changes taken; {:.1} s behind", lag.as_secs_f64())),
-            None => note(&format!("{taken} keys taken; the first copy is under way")),
+        sleep(PROGRESS_INTERVAL).await;
+        let applied = stats.applied.load(Relaxed);
+        match stats.lag() {
+            Some(lag) => progress_message(&format!("{applied} changes applied; {:.1} s behind", lag.as_secs_f64())),
+            None => progress_message(&format!("{applied} keys applied; the initial copy is in progress")),
         }
     }
 }
 
-/// Returns the figures as Prometheus text.
-fn text(figures: &MirrorFigures) -> String {
-    let (taken, older) = (figures.taken.load(Relaxed), figures.older.load(Relaxed));
-    // Without a whole copy, nobody knows how far the other cluster is behind.
-    let lag = figures.lag().map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+/// Renders the statistics in the Prometheus text format.
+fn render_metrics(stats: &MirrorStats) -> String {
+    let (applied, older) = (stats.applied.load(Relaxed), stats.older.load(Relaxed));
+    // The lag is unknown until a full copy has completed.
+    let lag = stats.lag().map_or(f64::INFINITY, |lag| lag.as_secs_f64());
     let lag = if lag.is_finite() { lag.to_string() } else { "+Inf".to_owned() };
     format!(
-        "# HELP quorate_mirror_lag_seconds How far the other cluster is behind.\n\
+        "# HELP quorate_mirror_lag_seconds How far the destination lags behind the source.\n\
          # TYPE quorate_mirror_lag_seconds gauge\n\
          quorate_mirror_lag_seconds {lag}\n\
-         # HELP quorate_mirror_states_total States of keys that were carried, by what became of them.\n\
+         # HELP quorate_mirror_states_total Key states sent to the destination, by result.\n\
          # TYPE quorate_mirror_states_total counter\n\
-         quorate_mirror_states_total{{result=\"taken\"}} {taken}\n\
+         quorate_mirror_states_total{{result=\"applied\"}} {applied}\n\
          quorate_mirror_states_total{{result=\"older\"}} {older}\n\
-         # HELP quorate_mirror_copies_total Copies of all keys that were begun.\n\
+         # HELP quorate_mirror_copies_total Full copies started.\n\
          # TYPE quorate_mirror_copies_total counter\n\
          quorate_mirror_copies_total {}\n",
-        figures.copies.load(Relaxed)
+        stats.copies.load(Relaxed)
     )
 }

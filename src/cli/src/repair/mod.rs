@@ -1,8 +1,9 @@
-//! `quorate repair`: helps with a node whose log is damaged, with a command or key that stops every replica, or when most nodes
-//! are lost. It works on the data directory of a node, which must not be running.
+//! `quorate repair`: offline recovery from a damaged log, from a command or key that crashes every replica,
+//! or from the loss of a majority of nodes. It works on the data directory of a stopped node.
 //!
-//! A node without its log is replaced, never repaired; `node::lost` explains why. This command moves the folder away.
-//! Then it prints the commands that remove the node from the cluster and add another.
+//! A node that has lost its log is replaced, never repaired, because it may have forgotten votes and
+//! acknowledged entries. This command moves its data directory aside, then prints the commands that remove
+//! the node from the cluster and add a new one.
 
 mod removal;
 
@@ -10,23 +11,24 @@ use std::path::PathBuf;
 
 use quorate_base::GroupId;
 
-use crate::confirm::{ask, must_ask};
+use crate::confirm::{confirm, needs_confirmation};
 use crate::error::{Exit, Failure, quote};
 use crate::output::Output;
 use crate::table::Table;
 use quorate_util::clock::wall_ms;
 use raft_store::recovery::ReplicaEnd;
 use quorate_node::recovery::force_new_cluster::Survivor;
-use quorate_node::recovery::lost_wal::{LostNode, aside_of, examine, set_aside};
+use quorate_node::recovery::lost_wal::{LostNode, set_aside_path, examine, set_aside};
 use raft_store::repair::{CommandAddress, KeyAddress};
 use quorate_node::recovery::OfflineNode;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct RepairArgs {
-    /// Folder of the node that does not start
+    /// Data directory of the node that does not start
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Most other nodes are lost for good: make this one a cluster of its own. What they had and it has not is gone
+    /// After the permanent loss of a majority, make this node a new single-node cluster. Data that only the
+    /// other nodes had is lost
     #[arg(long, group = "action")]
     force_new_quorum: bool,
     /// Apply a group's log in memory and print each command first, to find the one that stops the node. Changes nothing
@@ -38,34 +40,35 @@ pub(crate) struct RepairArgs {
     /// Remove a key whose invalid value stops every replica. Run this on every node that has a replica of the group
     #[arg(long, group = "action", value_name = "GROUP:NAMESPACE:KEY")]
     remove_key: Option<KeyAddress>,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(long)]
     yes: bool,
 }
 
-/// Examines the folder and, if the node is lost, sets it aside.
+/// Examines the data directory and, if the node's log is lost, moves the directory aside.
 pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     if args.force_new_quorum {
-        return crate::in_this_thread(force_new_quorum(args, output));
+        return crate::block_on(force_new_quorum(args, output));
     }
     if let Some(group) = args.replay {
-        return crate::in_this_thread(removal::replay(args, group, output));
+        return crate::block_on(removal::replay(args, group, output));
     }
     if let Some(address) = args.skip_command {
-        return crate::in_this_thread(removal::skip_command(args, address, output));
+        return crate::block_on(removal::skip_command(args, address, output));
     }
     if let Some(address) = &args.remove_key {
-        return crate::in_this_thread(removal::remove_key(args, address, output));
+        return crate::block_on(removal::remove_key(args, address, output));
     }
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
         output.line(
-            "The log is whole: start the node. A damaged snapshot is replaced from the other nodes by itself.",
+            "The log is intact: start the node. A damaged snapshot is replaced automatically from the \
+             other nodes.",
         )?;
-        return crate::in_this_thread(report_snapshots(args, output));
+        return crate::block_on(report_snapshots(args, output));
     };
-    let aside = aside_of(&args.data_dir).map_err(failed)?;
-    if must_ask(args.yes)? {
-        ask(&format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display()))?;
+    let aside = set_aside_path(&args.data_dir).map_err(failed)?;
+    if needs_confirmation(args.yes)? {
+        confirm(&format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display()))?;
     }
     let aside = set_aside(&args.data_dir).map_err(failed)?;
     output.line(&next_steps(&lost, args, &aside.display().to_string()))?;
@@ -82,23 +85,24 @@ async fn report_snapshots(args: &RepairArgs, mut output: Output) -> Result<(), F
     node.close().await.map_err(failed)
 }
 
-/// Shows what the node has, and makes it a cluster of its own.
+/// Shows the state of the node's replicas, and converts the node into a new single-node cluster.
 async fn force_new_quorum(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let survivor = Survivor::open(&args.data_dir).await.map_err(failed)?;
     let node = survivor.node();
     output.line(&render(&survivor.groups, wall_ms()))?;
     output.line(&render_lost(survivor.lost_groups().await))?;
-    if must_ask(args.yes)? {
-        ask(&format!(
-            "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that restart empty. If another node \
-             that is left has newer entries, use its folder. Node {node} becomes a cluster of its own, and no node of the old one can \
-             come back: they join it as new ones, with empty folders and new ids."
+    if needs_confirmation(args.yes)? {
+        confirm(&format!(
+            "Writes that the other nodes acknowledged later are lost, and so are the keys of groups that \
+             restart empty. If another surviving node has newer entries, use its data directory instead. \
+             Node {node} becomes a new single-node cluster, and no node of the old cluster can return: \
+             they must join as new nodes, with empty data directories and new ids."
         ))?;
     }
-    let cluster_id = survivor.stand_alone(&args.data_dir).await.map_err(failed)?;
+    let cluster_id = survivor.force_new_cluster(&args.data_dir).await.map_err(failed)?;
     output.line(&format!(
-        "Node {node} is cluster {cluster_id} now. Start it as before, then other nodes with new ids and empty folders, \
-         with its peer address in --seeds."
+        "Node {node} is cluster {cluster_id} now. Start it as before, then start other nodes with new ids, \
+         empty data directories, and its peer address in --seeds."
     ))?;
     Ok(())
 }
@@ -128,7 +132,7 @@ fn render_lost(lost: anyhow::Result<Vec<(GroupId, String)>>) -> String {
 }
 
 fn failed(error: anyhow::Error) -> Failure {
-    Failure::new(Exit::Error, "The folder was not repaired", format!("{error:#}"))
+    Failure::new(Exit::Error, "The data directory was not repaired", format!("{error:#}"))
         .hint("quorate repair --help")
 }
 
@@ -143,13 +147,13 @@ fn next_steps(lost: &LostNode, args: &RepairArgs, aside: &str) -> String {
     let dir = quote(&args.data_dir.display().to_string());
     let seeds = if seeds.is_empty() { "HOST:PORT".to_owned() } else { quote(&seeds.join(",")) };
     format!(
-        "{verdict}\nIts folder is now {aside}.\n\n\
-         1. Take it out, asking any running node:\n\
+        "{verdict}\nIts data directory was moved to {aside}.\n\n\
+         1. Remove it through any running node:\n\
          \x20  quorate --endpoint HOST:PORT member remove {node}\n\
-         2. Start its successor, here or on another machine:\n\
+         2. Start its replacement, here or on another machine:\n\
          \x20  quorate serve --id {new} --data-dir {dir} --seeds {seeds}\n\
-         \x20  It gets its replicas by itself.\n\
-         3. Only where `quorate rebalance status` says paused, for each group that node {node} was in:\n\
+         \x20  It receives its replicas automatically.\n\
+         3. Only if `quorate rebalance status` says paused, for each group that node {node} was in:\n\
          \x20  quorate --endpoint HOST:PORT group add-voter GROUP {new}\n\n\
          {new} stands for an id that this cluster never used; {node} is never used again.",
         verdict = verdict(lost),
@@ -164,7 +168,7 @@ mod tests {
     use quorate_node::recovery::lost_wal::LostLog;
 
     #[test]
-    fn the_next_steps_name_the_lost_node_an_unused_id_and_the_others() {
+    fn next_steps_name_lost_node_new_id_and_seeds() {
         let peers = BTreeMap::from([(1, "a:7170".to_owned()), (7, "c:7170".to_owned())]);
         let lost = LostLog { dir: "data/log".into(), why: "3.wal is damaged at byte 512".into() };
         let lost = LostNode { node: 2, peers, lost };

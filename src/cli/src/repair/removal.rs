@@ -4,7 +4,7 @@ use quorate_base::GroupId;
 use quorate_state::command::Command;
 
 use super::{RepairArgs, failed};
-use crate::confirm::{ask, must_ask};
+use crate::confirm::{confirm, needs_confirmation};
 use crate::error::Failure;
 use crate::output::Output;
 use raft_store::repair::{CommandAddress, KeyAddress};
@@ -38,8 +38,8 @@ pub(super) async fn skip_command(
     let result = match node.command_to_skip(address).await.map_err(failed)? {
         Some(command) => {
             let command = describe(&command);
-            if must_ask(args.yes)? {
-                ask(&format!(
+            if needs_confirmation(args.yes)? {
+                confirm(&format!(
                     "Command {address} ({command}) will never be applied. Skip it only if no replica can apply it."
                 ))?;
             }
@@ -63,8 +63,8 @@ pub(super) async fn remove_key(
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     let plan =
         format!("Key {address} will be deleted when its group has a leader, if its value is still invalid.");
-    if must_ask(args.yes)? {
-        ask(&plan)?;
+    if needs_confirmation(args.yes)? {
+        confirm(&plan)?;
     }
     node.remove_key(address).await.map_err(failed)?;
     node.close().await.map_err(failed)?;
@@ -75,7 +75,7 @@ pub(super) async fn remove_key(
 fn describe(command: &Command) -> String {
     let name = match command {
         Command::OnCollection(on) => on.call.command.name,
-        _ => Command::NAMES[command.place()],
+        _ => Command::NAMES[command.kind_index()],
     };
     command.key().map_or_else(|| name.to_owned(), |key| format!("{name} {key:?}"))
 }

@@ -9,9 +9,9 @@ use quorate_common::limits::TLS_FILES_INTERVAL;
 use quorate_net::tls::Security;
 
 /// Loads changed files until it is dropped. Once it exists, SIGHUP does not end the process.
-pub(super) struct Watch(AbortHandle);
+pub(super) struct CertificateWatcher(AbortHandle);
 
-impl Watch {
+impl CertificateWatcher {
     /// Starts to watch the files. Without certificates it only handles the signal.
     ///
     /// # Errors
@@ -26,7 +26,7 @@ impl Watch {
                     _ = hangup.recv() => {}
                     _ = ticks.tick() => {}
                 }
-                if security.is_on() {
+                if security.is_enabled() {
                     reload(security.clone()).await;
                 }
             }
@@ -35,7 +35,7 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for CertificateWatcher {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -44,6 +44,6 @@ impl Drop for Watch {
 async fn reload(security: Security) {
     let reloaded = quorate_base::blocking::run(move || security.reload()).await;
     if let Err(error) = reloaded {
-        warn!(%error, "cannot look at the files of certificates");
+        warn!(%error, "cannot check the certificate files");
     }
 }

@@ -1,5 +1,4 @@
-//! Sets up the log of a node: its destination, its format, and a filter that can be changed. It also sets up
-//! where spans go.
+//! Initialises a node's logging: the destination, the format, the reloadable filter, and span export.
 
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
-use super::log_writer::Lines;
+use super::log_writer::LogWriter;
 use crate::error::Failure;
 use crate::output;
 use quorate_common::config::settings::{LogFormat, Settings};
@@ -21,7 +20,7 @@ pub(super) use super::otlp::Exporter as SpanExporter;
 /// A layer that receives events and spans.
 pub(super) type Sink = Box<dyn tracing_subscriber::Layer<Registry> + Send + Sync>;
 
-/// An exporter that never exists, because this program was built without the feature `otlp`.
+/// An uninhabited exporter, for builds without the `otlp` feature.
 #[cfg(not(feature = "otlp"))]
 #[derive(Debug)]
 pub(super) enum SpanExporter {}
@@ -37,13 +36,13 @@ impl SpanExporter {
 /// Starts the log on stderr, and starts to send spans if the settings say so. The caller must stop the
 /// exporter at the end.
 pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<SpanExporter>, Failure> {
-    let filter = parse(&settings.log).map_err(|error| Failure::usage("--log makes no sense", error))?;
+    let filter = parse(&settings.log).map_err(|error| Failure::usage("Invalid --log", error))?;
     let (filter, handle) = reload::Layer::new(filter);
     let (exporter, spans) = export(settings, runtime)?.unzip();
     let lines = lines(settings.log_format).with_filter(filter).boxed();
     let sinks: Vec<Sink> = spans.into_iter().chain([lines]).collect();
     tracing_subscriber::registry().with(sinks).init();
-    log_filter::started(&settings.log, move |text| {
+    log_filter::register(&settings.log, move |text| {
         let filter = parse(text)?;
         handle.reload(filter).map_err(|error| error.to_string())
     });
@@ -61,7 +60,7 @@ fn export(settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter
     match settings.otlp_endpoint {
         None => Ok(None),
         Some(_) => Err(Failure::usage(
-            "--otlp-endpoint is not in this program",
+            "--otlp-endpoint is not supported by this binary",
             "it was built without OpenTelemetry: cargo build --features otlp".to_owned(),
         )),
     }
@@ -71,14 +70,14 @@ fn parse(filter: &str) -> Result<Targets, String> {
     let targets: Targets = filter.parse().map_err(|error: ParseError| error.to_string())?;
     let is_path = |target: &str| target.chars().all(|c| c.is_ascii_alphanumeric() || "_:-.".contains(c));
     match targets.iter().find(|(target, _)| !is_path(target)) {
-        Some((odd, _)) => Err(format!("{odd:?} is no part of a program")),
+        Some((odd, _)) => Err(format!("{odd:?} is not a valid log target")),
         None => Ok(targets),
     }
 }
 
 fn lines(format: LogFormat) -> Sink {
     let colour = output::on_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    let lines = fmt::layer().with_writer(Arc::new(Lines::new(std::io::stderr())));
+    let lines = fmt::layer().with_writer(Arc::new(LogWriter::new(std::io::stderr())));
     match format {
         LogFormat::Human => lines.with_ansi(colour).boxed(),
         LogFormat::Json => lines.json().boxed(),
@@ -90,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_names_levels_and_parts() {
+    fn filter_accepts_levels_and_targets() {
         assert!(parse("quorate::request=debug,info").is_ok());
         for odd in ["quorate=loud", "a=b=c", "quorate[=debug"] {
             assert!(parse(odd).is_err(), "{odd}");

@@ -29,39 +29,39 @@ use quorate_node::Starting;
 use quorate_node::recovery::lost_wal::LostLog;
 use quorate_net::tls::{ClientListener, Security};
 use resp::RespListeners;
-use shutdown::{StopTimes, StoppedClients};
+use shutdown::{ShutdownBudget, ClientListeners};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
-    /// Die when this process, the parent, does
+    /// Exit when the parent process, which must have this PID, exits
     #[arg(long, value_name = "PID", hide = true)]
     die_with_parent: Option<i32>,
     #[command(flatten)]
     sources: Sources,
 }
 
-/// Runs the node. Returns once the node was stopped in good order.
+/// Runs the node. Returns after a graceful shutdown.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
-        parent_death::die_with(parent)?;
+        parent_death::exit_with_parent(parent)?;
     }
     let (settings, _) = args.sources.settings()?;
     let security = crate::config::security(&settings)?;
-    quorate_alloc::keep_large_blocks_apart();
+    quorate_alloc::configure_malloc();
     let runtime = threads::runtime(settings.threads)?;
     let exporter = log::start(&settings, runtime.handle())?;
-    rlimit::open_many(settings.node.resp_connections);
+    rlimit::raise_open_file_limit(settings.node.resp_connections);
     let data_dir = settings.node.data_dir.clone();
-    let times = StopTimes::within(Duration::from_millis(settings.drain_timeout));
-    let whole = async {
-        let served = serve(settings.node, security, times).await;
+    let budget = ShutdownBudget::within(Duration::from_millis(settings.drain_timeout));
+    let main_future = async {
+        let served = serve(settings.node, security, budget).await;
         if let Some(exporter) = exporter {
             exporter.stop().await;
         }
         served
     };
-    let served = runtime.block_on(whole);
-    // Dropping the runtime would wait for blocking work, and wait for ever if a disk hangs.
+    let served = runtime.block_on(main_future);
+    // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
     served.map_err(|error| {
         let hint = match error.chain().any(|cause| cause.is::<LostLog>()) {
@@ -72,9 +72,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     })
 }
 
-async fn serve(mut config: Config, security: Security, times: StopTimes) -> anyhow::Result<()> {
+async fn serve(mut config: Config, security: Security, budget: ShutdownBudget) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot listen for signals")?;
-    let _watch = certificates::Watch::new(security.clone()).context("cannot listen for SIGHUP")?;
+    let _watch = certificates::CertificateWatcher::new(security.clone()).context("cannot listen for SIGHUP")?;
     let listener = bind(config.http).await?;
     let http = listener.local_addr()?;
     let resp = RespListeners::bind(&mut config).await?;
@@ -83,21 +83,20 @@ async fn serve(mut config: Config, security: Security, times: StopTimes) -> anyh
     let starting = Starting::secured(security.clone());
     let (stop, stopped) = oneshot::channel();
     let stopped = async { stopped.await.unwrap_or_default() };
-    // The node serves before it opens its stores, which may take a while. So clients can see the progress of
-    // the start.
+    // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
     let listener = ClientListener::new(listener, security.clients());
-    let serving = quorate_http::serve_within(listener, starting.clone(), stopped, times.clients());
+    let serving = quorate_http::serve_with_grace_period(listener, starting.clone(), stopped, budget.clients());
     let serving = tokio::spawn(serving);
-    let resp = resp.serve(&config, &security, &starting, times.clients());
+    let resp = resp.serve(&config, &security, &starting, budget.clients());
     info!(node = id, %http, "starting");
     let node = tokio::select! {
         node = starting.start(config, http) => node?,
         () = signals.next() => return Ok(()),
     };
-    resp.join(&node);
+    resp.attach(&node);
     info!(node = id, %http, "serving");
-    let clients = StoppedClients { http: serving, stop_http: stop, resp };
-    shutdown::serve_until_stopped(clients, &node, signals, times).await
+    let clients = ClientListeners { http: serving, stop_http: stop, resp };
+    shutdown::serve_until_stopped(clients, &node, signals, budget).await
 }
 
 async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -107,22 +106,22 @@ async fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Warns about open ports at each start, because the user who allowed them may have forgotten it.
+/// Warns about insecure listeners at each start, because the operator may have forgotten `--allow-insecure`.
 fn warn_exposed(config: &Config) {
     let addresses = |open: Vec<(&str, SocketAddr)>| {
         let open: Vec<String> = open.iter().map(|(_, address)| address.to_string()).collect();
         (!open.is_empty()).then(|| open.join(", "))
     };
-    if let Some(addresses) = addresses(config.exposed()) {
+    if let Some(addresses) = addresses(config.unencrypted_listeners()) {
         warn!(
             addresses,
             "open to other machines without encryption: let only trusted networks reach these ports"
         );
     }
-    if let Some(addresses) = addresses(config.anonymous()) {
+    if let Some(addresses) = addresses(config.unauthenticated_listeners()) {
         warn!(
             addresses,
-            "open to other machines without a token: whoever reaches these ports may do everything"
+            "open to other machines without a token: any client that can reach these ports has full access"
         );
     }
 }

@@ -1,9 +1,8 @@
-//! Sends the spans of requests to an OpenTelemetry collector, over HTTP with protobuf (OTLP).
+//! Exports request spans to an OpenTelemetry collector, over HTTP with protobuf (OTLP).
 //!
-//! Spans are sent in the background and in batches. If too many are waiting, the SDK drops new ones. The SDK
-//! takes its bounds and its sampling from the environment (`OTEL_BSP_…`, `OTEL_TRACES_SAMPLER`). Requests use
-//! the HTTP client that this program has anyway, without TLS. So the collector should be on this machine or
-//! in a trusted network.
+//! Spans are sent in batches in the background. If too many are queued, the SDK drops new ones. The SDK takes
+//! its limits and its sampler from the environment (`OTEL_BSP_…`, `OTEL_TRACES_SAMPLER`). The export does not
+//! use TLS, so the collector should be on this machine or in a trusted network.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::log::Sink;
 use crate::error::Failure;
-use quorate_common::limits::{OTLP_ANSWER_BYTES_MAX, OTLP_TIMEOUT};
+use quorate_common::limits::{OTLP_RESPONSE_BYTES_MAX, OTLP_TIMEOUT};
 use quorate_common::trace::TARGET;
 
 /// The path for traces at a collector.
@@ -47,7 +46,7 @@ pub(super) fn start(endpoint: &str, node: u64, runtime: &Handle) -> Result<(Expo
         .with_endpoint(format!("{}{PATH}", endpoint.trim_end_matches('/')))
         .with_timeout(OTLP_TIMEOUT)
         .build()
-        .map_err(|error| Failure::usage("--otlp-endpoint makes no sense", error.to_string()))?;
+        .map_err(|error| Failure::usage("Invalid --otlp-endpoint", error.to_string()))?;
     let instance = KeyValue::new("service.instance.id", node.to_string());
     let resource = Resource::builder().with_service_name("quorate").with_attribute(instance).build();
     let provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build();
@@ -81,16 +80,16 @@ struct Collector {
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let (http, request) = (self.http.clone(), request.map(Full::new));
-        let answer = async move { timeout(OTLP_TIMEOUT, answered(http, request)).await? };
-        self.runtime.spawn(answer).await?
+        let response = async move { timeout(OTLP_TIMEOUT, send_request(http, request)).await? };
+        self.runtime.spawn(response).await?
     }
 }
 
-async fn answered(
+async fn send_request(
     http: Client<HttpConnector, Full<Bytes>>,
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Bytes>, HttpError> {
     let (parts, body) = http.request(request).await?.into_parts();
-    let body = Limited::new(body, OTLP_ANSWER_BYTES_MAX).collect().await?.to_bytes();
+    let body = Limited::new(body, OTLP_RESPONSE_BYTES_MAX).collect().await?.to_bytes();
     Ok(Response::from_parts(parts, body))
 }

@@ -1,4 +1,4 @@
-//! Ties a child of `demo` to the life of its parent.
+//! Terminates a node started by `demo` when its parent process dies.
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
@@ -8,7 +8,7 @@ use crate::error::{Exit, Failure};
 ///
 /// The kernel watches the parent's thread that started this process. `demo` starts nodes from its main
 /// thread, which lives as long as the process.
-pub(super) fn die_with(parent: i32) -> Result<(), Failure> {
+pub(super) fn exit_with_parent(parent: i32) -> Result<(), Failure> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(std::io::Error::from)?;
     // The parent may have died before the line above took effect.
     if getppid().map(|pid| pid.as_raw_nonzero().get()) == Some(parent) {

@@ -1,4 +1,4 @@
-//! The two listeners of the Redis protocol, as `serve` starts and stops them.
+//! Starts and stops the two Redis listeners (standalone and cluster) for `serve`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use tracing::info;
 
 use quorate_common::config::Config;
 use quorate_node::{Node, Starting};
-use quorate_resp::{Face, Resp};
+use quorate_resp::{ListenerKind, Resp};
 use quorate_net::tls::{ClientListener, Security};
 
 /// Listeners that are bound but do not serve yet.
 pub(super) struct RespListeners {
-    bound: Vec<(Face, TcpListener)>,
+    bound: Vec<(ListenerKind, TcpListener)>,
 }
 
-/// Listeners that serve.
+/// Listeners that are serving.
 pub(super) struct RespServing {
     resp: Resp,
     stop: watch::Sender<bool>,
@@ -33,51 +33,51 @@ impl RespListeners {
     /// Fails if an address cannot be bound. The message names the flag that chooses another.
     pub(super) async fn bind(config: &mut Config) -> anyhow::Result<Self> {
         let mut bound = Vec::new();
-        for (face, flag, address) in [
-            (Face::Plain, "--resp", &mut config.resp),
-            (Face::Cluster, "--resp-cluster", &mut config.resp_cluster),
+        for (port_kind, flag, address) in [
+            (ListenerKind::Standalone, "--resp", &mut config.resp),
+            (ListenerKind::Cluster, "--resp-cluster", &mut config.resp_cluster),
         ] {
             if let Some(address) = address {
                 let listener = bind(*address, flag).await?;
                 *address = listener.local_addr()?;
-                bound.push((face, listener));
+                bound.push((port_kind, listener));
             }
         }
         Ok(Self { bound })
     }
 
-    /// Serves clients. Until the node has started, they get the answer that it is loading. After a stop,
-    /// running commands may take `patience` to finish.
+    /// Starts serving clients. Until the node has started, commands get a `LOADING` error. At shutdown,
+    /// running commands have `grace_period` to finish.
     pub(super) fn serve(
         self,
         config: &Config,
         security: &Security,
         starting: &Starting,
-        patience: Duration,
+        grace_period: Duration,
     ) -> RespServing {
         let resp = Resp::new(config.clone(), starting.clone());
         let (stop, stopping) = watch::channel(false);
         let mut listeners = JoinSet::new();
-        for (face, listener) in self.bound {
+        for (port_kind, listener) in self.bound {
             let (resp, mut stopping) = (resp.clone(), stopping.clone());
             let listener = ClientListener::new(listener, security.clients());
             listeners.spawn(async move {
                 // If the sender was dropped, the listener stops too.
                 let stopped = async { drop(stopping.wait_for(|stop| *stop).await) };
-                resp.serve_within(listener, face, stopped, patience).await
+                resp.serve_with_grace_period(listener, port_kind, stopped, grace_period).await
             });
         }
         if let Some(resp) = config.resp {
-            info!(%resp, "speaking the Redis protocol");
+            info!(%resp, "serving the Redis protocol");
         }
         RespServing { resp, stop, listeners }
     }
 }
 
 impl RespServing {
-    /// Makes the Redis protocol known to the node.
-    pub(super) fn join(&self, node: &Node) {
-        self.resp.join(node);
+    /// Attaches the Redis protocol server to the started node.
+    pub(super) fn attach(&self, node: &Node) {
+        self.resp.register(node);
     }
 
     /// Resolves if a listener ends before [`Self::stop`], which only a panic causes.
@@ -87,7 +87,8 @@ impl RespServing {
         }
     }
 
-    /// Accepts no more connections, and lets running commands finish within the `patience` given to `serve`.
+    /// Stops accepting connections, and lets running commands finish within the grace period given to
+    /// `serve`.
     pub(super) async fn stop(mut self) {
         self.stop.send_replace(true);
         while self.listeners.join_next().await.is_some() {}

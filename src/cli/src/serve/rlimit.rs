@@ -4,12 +4,12 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Asks for as many open files as the system allows. Logs a warning if they are too few for `connections`.
-pub(super) fn open_many(connections: usize) {
+/// Raises the limit on open files to the hard limit. Logs a warning if that is too low for `connections`.
+pub(super) fn raise_open_file_limit(connections: usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let asked = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     // `None` means that there is no limit.
-    let allowed = if asked.is_ok() { maximum } else { current };
+    let allowed = if raised.is_ok() { maximum } else { current };
     if let Some(allowed) = allowed.filter(|allowed| *allowed <= connections as u64) {
         warn!(allowed, connections, "the system allows fewer open files than --resp-connections needs");
     }

@@ -1,9 +1,9 @@
-//! Stops a node in good order and within a time limit. First the requests of clients finish. Then the node
-//! hands over its leaderships and closes the log.
+//! Graceful shutdown with a timeout. In-flight client requests finish first; then the node transfers its
+//! leaderships and closes the log.
 //!
-//! Guarantees: the stop ends within `--drain-timeout` of the first signal, and says what was left undone. A
-//! second signal ends the process at once. After the stop, a hanging disk or span collector can delay the end
-//! of the process, but only within short limits (`BLOCKED_WORK_TIMEOUT`, `OTLP_TIMEOUT`).
+//! Shutdown ends within `--drain-timeout` of the first signal, and reports any step that it did not complete.
+//! A second signal exits immediately. Afterwards, a hanging disk or span collector can delay the exit, but
+//! only briefly (`BLOCKED_WORK_TIMEOUT`, `OTLP_TIMEOUT`).
 
 use std::time::Duration;
 
@@ -19,49 +19,49 @@ use crate::signals::Signals;
 use quorate_common::limits::NODE_STOP_RESERVE;
 use quorate_node::Node;
 
-/// How the time for a stop is divided.
+/// Divides the shutdown timeout between client requests and the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct StopTimes {
-    whole: Duration,
+pub(super) struct ShutdownBudget {
+    total: Duration,
 }
 
-impl StopTimes {
-    /// Creates the times for a stop that takes at most `whole`.
-    pub(super) fn within(whole: Duration) -> Self {
-        Self { whole }
+impl ShutdownBudget {
+    /// Creates the budget for a shutdown that takes at most `total`.
+    pub(super) fn within(total: Duration) -> Self {
+        Self { total }
     }
 
-    /// Returns how long running requests of clients may take. The rest of the time is for the node.
+    /// Returns the grace period for in-flight client requests. The remaining time is reserved for the node.
     pub(super) fn clients(self) -> Duration {
-        self.whole - NODE_STOP_RESERVE.min(self.whole / 2)
+        self.total - NODE_STOP_RESERVE.min(self.total / 2)
     }
 }
 
 /// The listeners that serve clients.
-pub(super) struct StoppedClients {
+pub(super) struct ClientListeners {
     /// The task of the HTTP listener. It ends when the listener has ended.
     pub(super) http: JoinHandle<std::io::Result<()>>,
-    /// Tells the HTTP listener to stop.
+    /// Signals the HTTP listener to stop.
     pub(super) stop_http: oneshot::Sender<()>,
     /// The listeners of the Redis protocol.
     pub(super) resp: RespServing,
 }
 
-/// Serves until a signal arrives or the node cannot go on, and then stops.
+/// Serves until a signal arrives or the node fails, and then shuts down gracefully.
 pub(super) async fn serve_until_stopped(
-    mut clients: StoppedClients,
+    mut clients: ClientListeners,
     node: &Node,
     mut signals: Signals,
-    times: StopTimes,
+    budget: ShutdownBudget,
 ) -> anyhow::Result<()> {
     let mut has_resp_failed = false;
     let served = tokio::select! {
         () = signals.next() => {
-            info!(within_ms = times.whole.as_millis() as u64, "stopping; a second signal ends the process at once");
+            info!(within_ms = budget.total.as_millis() as u64, "stopping; a second signal ends the process at once");
             None
         }
         _ = node.failed() => {
-            info!("stopping: the node cannot go on");
+            info!("stopping: the node has failed");
             None
         }
         served = &mut clients.http => Some(served),
@@ -70,31 +70,32 @@ pub(super) async fn serve_until_stopped(
             None
         }
     };
-    let ends_at = Instant::now() + times.whole;
+    let deadline = Instant::now() + budget.total;
     node.drain();
-    tokio::spawn(end_at_second(signals));
-    let StoppedClients { http, stop_http, resp } = clients;
-    // If the listener has failed, nobody receives this.
+    tokio::spawn(exit_on_second_signal(signals));
+    let ClientListeners { http, stop_http, resp } = clients;
+    // If the listener has failed, the receiver is gone.
     let _ = stop_http.send(());
     let http = async { if let Some(served) = served { served } else { http.await } };
     let (served, ()) = tokio::join!(http, resp.stop());
-    info!("clients are served; handing over what this node leads");
-    let stopped = node.shutdown_by(ends_at).await;
-    if let Some(why) = node.failure() {
-        bail!(why);
+    info!("client requests have finished; transferring leaderships");
+    let stopped = node.shutdown_by(deadline).await;
+    if let Some(reason) = node.failure() {
+        bail!(reason);
     }
     if has_resp_failed {
         bail!("a Redis protocol listener failed");
     }
-    stopped.context("the node did not stop in good order")?;
+    stopped.context("the node did not shut down cleanly")?;
     served?.context("the HTTP listener failed")
 }
 
-/// Ends the process at the next signal, whatever is still running. Acknowledged writes are on disk.
-async fn end_at_second(mut signals: Signals) {
+/// Exits at the next signal, whatever is still running. Acknowledged writes are on disk.
+async fn exit_on_second_signal(mut signals: Signals) {
     signals.next().await;
     error!(
-        "a second signal: ending at once; requests under way are cut off, leaderships are not handed over"
+        "a second signal: exiting immediately; in-flight requests are aborted and leaderships are not \
+         transferred"
     );
     std::process::exit(Exit::Error as i32);
 }
@@ -104,8 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_has_its_part_of_the_time_however_short_that_is() {
-        let clients = |whole| StopTimes::within(Duration::from_secs(whole)).clients().as_secs_f64();
+    fn short_timeouts_still_reserve_time_for_node() {
+        let clients = |total| ShutdownBudget::within(Duration::from_secs(total)).clients().as_secs_f64();
         assert_eq!([1, 4, 8, 10, 60].map(clients), [0.5, 2.0, 4.0, 6.0, 56.0]);
     }
 }

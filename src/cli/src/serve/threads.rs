@@ -1,8 +1,8 @@
-//! Chooses the number of threads that a node runs on.
+//! Chooses the number of runtime threads of a node.
 //!
-//! A request passes through many tasks, and each does little. Between threads, each step costs a wake-up,
-//! which takes 10 µs and more on a virtual machine. Within one thread it costs almost nothing. So a node uses
-//! few threads, and only one if that is enough.
+//! A request passes through many small tasks. Across threads, each step costs a wake-up, which takes 10 µs or
+//! more on a virtual machine; within one thread it costs almost nothing. A node therefore uses few threads,
+//! and only one if that is enough.
 
 use std::io;
 use std::thread::available_parallelism;
@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 /// other cores are for the threads of the log, which write at the same time, and for the kernel.
 pub(super) fn runtime(threads: usize) -> io::Result<Runtime> {
     let threads = match threads {
-        0 => suited_to(available_parallelism().map_or(1, usize::from)),
+        0 => default_threads(available_parallelism().map_or(1, usize::from)),
         given => given,
     };
     let mut builder = match threads {
@@ -23,7 +23,7 @@ pub(super) fn runtime(threads: usize) -> io::Result<Runtime> {
     builder.worker_threads(threads).enable_all().build()
 }
 
-fn suited_to(cores: usize) -> usize {
+fn default_threads(cores: usize) -> usize {
     (cores / 2).max(1)
 }
 
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_cores_and_at_least_one_thread() {
-        assert_eq!([1, 2, 3, 4, 16].map(suited_to), [1, 1, 1, 2, 8]);
+    fn default_is_half_the_cores_and_at_least_one() {
+        assert_eq!([1, 2, 3, 4, 16].map(default_threads), [1, 1, 1, 2, 8]);
     }
 }

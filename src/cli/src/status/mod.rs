@@ -6,10 +6,10 @@ use hyper::Method;
 use quorate_base::slot::SLOTS;
 
 use crate::client::CliRequest;
-use crate::error::{About, Failure};
+use crate::error::{Subject, Failure};
 use crate::output::Format;
 use crate::session::ApiSession;
-use crate::table::{Table, human, human_of, ids, maybe};
+use crate::table::{Table, format_bytes, format_usage, ids, format_optional};
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeView};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
@@ -19,7 +19,7 @@ const MEMORY_WIDTH: usize = 9;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
-    /// Keep showing it: redrawn on a terminal, otherwise a line for each change
+    /// Keep watching: redraws on a terminal, otherwise prints a line for each change
     #[arg(long)]
     watch: bool,
 }
@@ -29,17 +29,17 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
     if args.watch {
         return watch::run(session).await;
     }
-    let answer = session.client.call(request()).await?;
+    let response = session.client.call(request()).await?;
     match session.output.format {
-        Format::Json => session.output.json(&answer.body)?,
-        Format::Table | Format::Raw => session.output.line(&render(&answer.read()?))?,
+        Format::Json => session.output.json(&response.body)?,
+        Format::Table | Format::Raw => session.output.line(&render(&response.read()?))?,
     }
     Ok(())
 }
 
 /// Returns the request for the state of the cluster.
 pub(crate) fn request() -> CliRequest {
-    CliRequest::new(Method::GET, "/v1/cluster", About::Cluster)
+    CliRequest::new(Method::GET, "/v1/cluster", Subject::Cluster)
 }
 
 fn render(cluster: &ClusterView) -> String {
@@ -63,7 +63,7 @@ fn count(number: u32, what: &str) -> String {
 /// Returns the table of nodes.
 pub(crate) fn nodes(nodes: &[NodeView]) -> String {
     let headings = ["NODE", "ADDR", "ZONE", "STATE", "VERSION", "LEADS", "REPLICAS", "MEM", "DISK"];
-    let mut table = Table::new(&headings).at_least(1, ADDRESS_WIDTH).at_least(7, MEMORY_WIDTH);
+    let mut table = Table::new(&headings).min_width(1, ADDRESS_WIDTH).min_width(7, MEMORY_WIDTH);
     for node in nodes {
         table.row(vec![
             node.id.to_string(),
@@ -73,33 +73,33 @@ pub(crate) fn nodes(nodes: &[NodeView]) -> String {
             node.version.clone(),
             or_unknown(node.leads, |groups| groups.to_string()),
             or_unknown(node.replicas, |groups| groups.to_string()),
-            or_unknown(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| human_of(used, most)),
-            or_unknown(node.disk_bytes, human),
+            or_unknown(node.memory_bytes.zip(node.memory_bytes_max), |(used, most)| format_usage(used, most)),
+            or_unknown(node.disk_bytes, format_bytes),
         ]);
     }
     table.render()
 }
 
-/// Returns a known value in the words of `tell`, or else an empty cell.
-pub(crate) fn or_unknown<T>(known: Option<T>, tell: impl FnOnce(T) -> String) -> String {
-    known.map(tell).unwrap_or_default()
+/// Formats `value` with `render`, or returns an empty cell if it is unknown.
+pub(crate) fn or_unknown<T>(value: Option<T>, render: impl FnOnce(T) -> String) -> String {
+    value.map(render).unwrap_or_default()
 }
 
-/// The state of a node that has sent nothing to another for a moment, as views name it.
+/// The liveness state of a node that has been briefly silent.
 const SUSPECT: &str = "suspect";
 
-/// Returns what a person needs to know first about a node.
+/// Returns the STATE cell of a node. A full disk or a repair takes precedence.
 fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
         (Some(_), _) => "disk full".into(),
-        (None, []) => seen(node).unwrap_or(&node.state).into(),
+        (None, []) => suspect_state(node).unwrap_or(&node.state).into(),
         (None, _) => "repairing".into(),
     }
 }
 
-/// Returns `suspect` if the node that answers has received nothing from this one for a moment, but this one
-/// does not count as down yet.
-fn seen(node: &NodeView) -> Option<&str> {
+/// Returns `suspect` if the responding node has received nothing from this node for a moment, but does not
+/// consider it down yet.
+fn suspect_state(node: &NodeView) -> Option<&str> {
     let suspect = node.seen.as_ref().filter(|seen| seen.state == SUSPECT)?;
     (node.state == "active").then_some(&suspect.state)
 }
@@ -116,7 +116,7 @@ fn groups(groups: &[GroupSummary]) -> String {
 pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
     vec![
         group.id.to_string(),
-        maybe(group.leader),
+        format_optional(group.leader),
         or_unknown(group.term, |term| term.to_string()),
         ids(&group.voters),
         ids(&group.learners),
@@ -131,7 +131,7 @@ mod tests {
 
     fn down(id: u64, http: &str, zone: &str) -> NodeView {
         let (http, peer, zone) = (http.into(), "127.0.0.1:7170".into(), zone.into());
-        NodeView::unheard(MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
+        NodeView::from_member(MemberSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
     }
 
     fn active(id: u64, http: &str, zone: &str) -> NodeView {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shape_of_the_interface_document() {
+    fn renders_documented_layout() {
         let expected = "\
 CLUSTER  demo  epoch 4   3 nodes up   3 groups ok   16384/16384 slots served
 NODE  ADDR             ZONE  STATE   VERSION  LEADS  REPLICAS  MEM        DISK
@@ -178,9 +178,9 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
         assert_eq!(render(&cluster()), expected);
     }
 
-    /// `--output json` prints the answer of the API, and scripts rely on these names.
+    /// `--output json` prints the API's response, and scripts rely on these names.
     #[test]
-    fn the_json_that_scripts_read() {
+    fn json_field_names_are_stable() {
         let down = serde_json::to_value(&cluster().nodes[1]).unwrap();
         let expected = serde_json::json!({
             "id": 2, "http": "127.0.0.1:7071", "peer": "127.0.0.1:7170", "zone": "", "state": "down", "version": "",

@@ -18,13 +18,13 @@ const REDRAW: &str = "\x1b[H\x1b[2J";
 /// Shows the cluster until the process ends or the reader of its output has gone away.
 pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
     let redraw = std::io::stdout().is_terminal() && session.output.format == Format::Table;
-    let mut before: Option<Sight> = None;
+    let mut before: Option<Observation> = None;
     while !session.output.closed {
-        let now = look(&session).await;
+        let now = poll_cluster(&session).await;
         if redraw {
-            session.output.line(&format!("{REDRAW}{}", now.drawn()))?;
+            session.output.line(&format!("{REDRAW}{}", now.render()))?;
         } else {
-            for line in now.since(before.as_ref(), session.output.format) {
+            for line in now.diff_lines(before.as_ref(), session.output.format) {
                 session.output.line(&line)?;
             }
         }
@@ -34,39 +34,39 @@ pub(super) async fn run(mut session: ApiSession) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn look(session: &ApiSession) -> Sight {
-    let answer = match session.client.call(request()).await {
-        Ok(answer) => answer.read(),
+async fn poll_cluster(session: &ApiSession) -> Observation {
+    let response = match session.client.call(request()).await {
+        Ok(response) => response.read(),
         Err(failure) => Err(failure),
     };
-    answer.map_or_else(|failure| Sight::Nothing(why(&failure)), |seen| Sight::Cluster(Box::new(seen)))
+    response.map_or_else(|failure| Observation::Unavailable(describe_failure(&failure)), |seen| Observation::Cluster(Box::new(seen)))
 }
 
-fn why(failure: &Failure) -> String {
+fn describe_failure(failure: &Failure) -> String {
     format!("{}: {}", failure.title, failure.detail)
 }
 
 /// The result of one query.
-enum Sight {
+enum Observation {
     Cluster(Box<ClusterView>),
-    /// No node answered, for this reason.
-    Nothing(String),
+    /// No node responded, for this reason.
+    Unavailable(String),
 }
 
-impl Sight {
-    fn drawn(&self) -> String {
+impl Observation {
+    fn render(&self) -> String {
         match self {
             Self::Cluster(cluster) => render(cluster),
-            Self::Nothing(why) => format!("NO ANSWER  {why}\n"),
+            Self::Unavailable(reason) => format!("UNAVAILABLE  {reason}\n"),
         }
     }
 
-    /// Returns the lines to print: a summary at first, and then what differs from `before`. As JSON, returns
-    /// the whole view if anything differs.
-    fn since(&self, before: Option<&Self>, format: Format) -> Vec<String> {
+    /// Returns the lines to print: a summary at first, and then the differences from `before`. In JSON
+    /// format, returns the entire view if anything differs.
+    fn diff_lines(&self, before: Option<&Self>, format: Format) -> Vec<String> {
         let lines = match (before, self) {
-            (Some(Self::Nothing(_)), Self::Nothing(_)) => Vec::new(),
-            (_, Self::Nothing(why)) => vec![format!("no answer: {why}")],
+            (Some(Self::Unavailable(_)), Self::Unavailable(_)) => Vec::new(),
+            (_, Self::Unavailable(reason)) => vec![format!("unavailable: {reason}")],
             (Some(Self::Cluster(before)), Self::Cluster(now)) => changes(before, now),
             (_, Self::Cluster(now)) => vec![summary(now)],
         };
@@ -75,7 +75,7 @@ impl Sight {
             (Format::Json, Self::Cluster(now)) => {
                 vec![serde_json::to_string(now).expect("a view is plain data")]
             }
-            (Format::Json, Self::Nothing(why)) => vec![serde_json::json!({ "no_answer": why }).to_string()],
+            (Format::Json, Self::Unavailable(reason)) => vec![serde_json::json!({ "unavailable": reason }).to_string()],
             (Format::Table | Format::Raw, _) => lines,
         }
     }
@@ -92,13 +92,13 @@ fn changes(before: &ClusterView, now: &ClusterView) -> Vec<String> {
     if before.epoch != now.epoch {
         lines.push(format!("slot table: epoch {} -> {}", before.epoch, now.epoch));
     }
-    each(&mut lines, "node", &before.nodes, &now.nodes, |node| node.id, node);
-    each(&mut lines, "group", &before.groups, &now.groups, |group| u64::from(group.id), group);
+    diff_items(&mut lines, "node", &before.nodes, &now.nodes, |node| node.id, node);
+    diff_items(&mut lines, "group", &before.groups, &now.groups, |group| u64::from(group.id), group);
     lines
 }
 
-/// Compares things by their id. Adds a line for each one that is new, gone or described differently.
-fn each<T>(
+/// Compares items by id. Adds a line for each item that was added, removed or changed.
+fn diff_items<T>(
     lines: &mut Vec<String>,
     what: &str,
     before: &[T],
@@ -106,15 +106,15 @@ fn each<T>(
     id: impl Fn(&T) -> u64,
     state: impl Fn(&T) -> String,
 ) {
-    for thing in now {
-        let new = state(thing);
-        match before.iter().find(|old| id(old) == id(thing)).map(&state) {
+    for item in now {
+        let new = state(item);
+        match before.iter().find(|old| id(old) == id(item)).map(&state) {
             Some(old) if old == new => {}
-            Some(old) => lines.push(format!("{what} {}: {old} -> {new}", id(thing))),
-            None => lines.push(format!("{what} {}: new, {new}", id(thing))),
+            Some(old) => lines.push(format!("{what} {}: {old} -> {new}", id(item))),
+            None => lines.push(format!("{what} {}: new, {new}", id(item))),
         }
     }
-    let gone = before.iter().filter(|old| !now.iter().any(|thing| id(thing) == id(old)));
+    let gone = before.iter().filter(|old| !now.iter().any(|item| id(item) == id(old)));
     lines.extend(gone.map(|old| format!("{what} {}: gone", id(old))));
 }
 
@@ -130,7 +130,7 @@ fn group(group: &GroupSummary) -> String {
     if !group.learners.is_empty() {
         state += &format!(" learners {}", super::ids(&group.learners));
     }
-    // The meta group holds no client's keys.
+    // The meta group stores no user keys.
     if group.id != 0 {
         state += &format!(" slots {}", group.slots);
     }
@@ -142,27 +142,27 @@ mod tests {
     use super::super::tests::cluster;
     use super::*;
 
-    fn seen(change: impl FnOnce(&mut ClusterView)) -> Sight {
+    fn observed(change: impl FnOnce(&mut ClusterView)) -> Observation {
         let mut view = cluster();
         change(&mut view);
-        Sight::Cluster(Box::new(view))
+        Observation::Cluster(Box::new(view))
     }
 
-    fn lines(before: &Sight, now: &Sight) -> Vec<String> {
-        now.since(Some(before), Format::Table)
+    fn lines(before: &Observation, now: &Observation) -> Vec<String> {
+        now.diff_lines(Some(before), Format::Table)
     }
 
     #[test]
-    fn the_first_line_is_the_health_of_all() {
-        let first = seen(|_| {}).since(None, Format::Table);
+    fn first_line_is_cluster_summary() {
+        let first = observed(|_| {}).diff_lines(None, Format::Table);
         assert_eq!(first, ["CLUSTER  demo  epoch 4   3 nodes up   3 groups ok   16384/16384 slots served"]);
     }
 
     #[test]
-    fn each_change_is_a_line_and_sizes_are_none() {
-        let before = seen(|_| {});
-        assert_eq!(lines(&before, &seen(|c| c.nodes[0].memory_bytes = Some(1))), Vec::<String>::new());
-        let now = seen(|c| {
+    fn prints_line_per_change_and_ignores_sizes() {
+        let before = observed(|_| {});
+        assert_eq!(lines(&before, &observed(|c| c.nodes[0].memory_bytes = Some(1))), Vec::<String>::new());
+        let now = observed(|c| {
             c.epoch = 5;
             c.nodes[1].state = "active".into();
             c.groups[1].leader = Some(2);
@@ -181,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_told_once_and_its_end_as_well() {
-        let (silent, seen) = (Sight::Nothing("No node could be reached".into()), seen(|_| {}));
-        assert_eq!(lines(&seen, &silent), ["no answer: No node could be reached"]);
-        assert_eq!(lines(&silent, &Sight::Nothing("other".into())), Vec::<String>::new());
+    fn outage_and_recovery_are_reported_once() {
+        let (silent, seen) = (Observation::Unavailable("No node could be reached".into()), observed(|_| {}));
+        assert_eq!(lines(&seen, &silent), ["unavailable: No node could be reached"]);
+        assert_eq!(lines(&silent, &Observation::Unavailable("other".into())), Vec::<String>::new());
         assert!(lines(&silent, &seen)[0].starts_with("CLUSTER  demo"));
-        let json = seen.since(Some(&silent), Format::Json);
+        let json = seen.diff_lines(Some(&silent), Format::Json);
         assert!(json.len() == 1 && json[0].starts_with(r#"{"cluster_id":"demo""#), "{json:?}");
     }
 }

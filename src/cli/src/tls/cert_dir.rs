@@ -1,4 +1,4 @@
-//! A folder of certificates. Each has the files `NAME.pem` and `NAME.key`; those of the authority are named
+//! A directory of certificates. Each certificate has the files `NAME.pem` and `NAME.key`; the CA's are named
 //! `ca`.
 
 use std::fs::{DirBuilder, OpenOptions};
@@ -8,25 +8,25 @@ use std::path::{Path, PathBuf};
 
 use super::failed;
 use crate::error::{Exit, Failure, quote};
-use quorate_net::tls::ca::{Authority, Issued};
+use quorate_net::tls::ca::{CertificateAuthority, Issued};
 
-/// The name of the authority's files.
-const AUTHORITY: &str = "ca";
-/// The file mode of certificates: everybody may read them.
+/// The base name of the CA's files.
+const CA_FILE_STEM: &str = "ca";
+/// The file mode of certificates: world-readable.
 const PUBLIC: u32 = 0o644;
 /// The file mode of keys: only their owner may read them.
 const SECRET: u32 = 0o600;
 
-/// A folder of certificates.
-pub(super) struct TlsFolder(PathBuf);
+/// A directory of certificates.
+pub(super) struct TlsDir(PathBuf);
 
-impl TlsFolder {
-    /// Opens an existing folder.
+impl TlsDir {
+    /// Opens an existing directory.
     pub(super) fn open(dir: &Path) -> Self {
         Self(dir.to_owned())
     }
 
-    /// Creates a folder if it does not exist. Only its owner has access.
+    /// Creates the directory if it does not exist, accessible only to its owner.
     pub(super) fn create(dir: &Path) -> Result<Self, Failure> {
         let cannot = |error| failed(format!("{}: {error}", dir.display()));
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(cannot)?;
@@ -43,40 +43,40 @@ impl TlsFolder {
         self.0.join(format!("{name}.key"))
     }
 
-    /// Returns the file of the authority's certificate.
-    pub(super) fn authority_cert(&self) -> PathBuf {
-        self.cert(AUTHORITY)
+    /// Returns the path of the CA certificate.
+    pub(super) fn ca_cert(&self) -> PathBuf {
+        self.cert(CA_FILE_STEM)
     }
 
-    /// Refuses names whose files already exist, before anything is written.
-    pub(super) fn refuse_existing(&self, names: &[String]) -> Result<(), Failure> {
-        let authority = AUTHORITY.to_owned();
-        let all = names.iter().chain([&authority]);
-        self.refuse(all.flat_map(|name| [self.cert(name), self.key(name)]))
+    /// Fails if the CA's files or those of any of `names` exist. Called before anything is written.
+    pub(super) fn ensure_all_absent(&self, names: &[String]) -> Result<(), Failure> {
+        let ca = CA_FILE_STEM.to_owned();
+        let all = names.iter().chain([&ca]);
+        self.ensure_files_absent(all.flat_map(|name| [self.cert(name), self.key(name)]))
     }
 
-    /// Refuses a name whose files already exist.
-    pub(super) fn refuse_one(&self, name: &str) -> Result<(), Failure> {
-        self.refuse([self.cert(name), self.key(name)].into_iter())
+    /// Fails if the files of `name` exist.
+    pub(super) fn ensure_absent(&self, name: &str) -> Result<(), Failure> {
+        self.ensure_files_absent([self.cert(name), self.key(name)].into_iter())
     }
 
-    fn refuse(&self, mut files: impl Iterator<Item = PathBuf>) -> Result<(), Failure> {
-        let Some(there) = files.find(|file| file.exists()) else { return Ok(()) };
-        let detail = format!("{} is there already, and nothing is overwritten", there.display());
-        let hint = format!("quorate tls show {}", quote(&there.with_extension("pem").display().to_string()));
+    fn ensure_files_absent(&self, mut files: impl Iterator<Item = PathBuf>) -> Result<(), Failure> {
+        let Some(existing) = files.find(|file| file.exists()) else { return Ok(()) };
+        let detail = format!("{} already exists and will not be overwritten", existing.display());
+        let hint = format!("quorate tls show {}", quote(&existing.with_extension("pem").display().to_string()));
         Err(Failure::new(Exit::Conflict, "Nothing was written", detail).hint(hint))
     }
 
-    /// Reads the authority.
-    pub(super) fn authority(&self) -> Result<Authority, Failure> {
-        let [cert, key] = [self.cert(AUTHORITY), self.key(AUTHORITY)].map(|file| read(&file));
-        Authority::open(&cert?, &key?).map_err(failed)
+    /// Reads the CA.
+    pub(super) fn read_ca(&self) -> Result<CertificateAuthority, Failure> {
+        let [cert, key] = [self.cert(CA_FILE_STEM), self.key(CA_FILE_STEM)].map(|file| read(&file));
+        CertificateAuthority::open(&cert?, &key?).map_err(failed)
     }
 
-    /// Writes a new authority.
-    pub(super) fn write_authority(&self, authority: &Authority) -> Result<(), Failure> {
-        write_new(&self.key(AUTHORITY), &authority.key(), SECRET)?;
-        write_new(&self.cert(AUTHORITY), authority.certificate(), PUBLIC)
+    /// Writes a new CA.
+    pub(super) fn write_ca(&self, ca: &CertificateAuthority) -> Result<(), Failure> {
+        write_new(&self.key(CA_FILE_STEM), &ca.key(), SECRET)?;
+        write_new(&self.cert(CA_FILE_STEM), ca.certificate(), PUBLIC)
     }
 
     /// Writes a new certificate and its key.

@@ -1,8 +1,7 @@
-//! `quorate tls`: a small certificate authority, for development and for clusters that have no other. It also
-//! shows certificates.
+//! `quorate tls`: a minimal certificate authority (CA) for development and for clusters without their own
+//! PKI. It also displays certificates.
 //!
-//! It works only on files of this machine. Guarantees: no key is overwritten, and only its owner can read a
-//! key.
+//! It only works on local files. It never overwrites a key, and keys are readable only by their owner.
 
 mod cert_dir;
 mod init;
@@ -20,71 +19,70 @@ use quorate_net::tls::ca::Validity;
 
 /// How long certificates of nodes and clients are valid by default, in days.
 const DAYS: u32 = 365;
-/// How long an authority is valid, in days.
-const AUTHORITY_DAYS: u32 = 3650;
-/// How long before their creation certificates become valid, in seconds. The clocks of other machines may be
-/// behind.
+/// The validity of the CA certificate, in days.
+const CA_DAYS: u32 = 3650;
+/// How far the start of a certificate's validity is backdated, in seconds, to tolerate clock skew.
 const BACKDATED_S: u64 = 3600;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TlsCommand {
-    /// Make an authority, and certificates for nodes and for a client
+    /// Create a CA, and certificates for the nodes and for one client
     Init(InitArgs),
-    /// Make one more certificate with the authority in a folder
+    /// Issue another certificate from the CA in a directory
     Issue(IssueArgs),
-    /// Renew certificates in a folder, with the same keys and names; running nodes load them
+    /// Renew certificates in a directory, keeping their keys and names; running nodes reload them
     Renew(RenewArgs),
-    /// Print who certificates are for, who signed them and when they expire
+    /// Print the subject, issuer and expiry of certificates
     Show(ShowArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
-    /// Where to write; created if it is not there
+    /// Output directory; created if missing
     dir: PathBuf,
-    /// Nodes to make certificates for: node-1, node-2, …
+    /// Number of node certificates: node-1, node-2, …
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
-    /// Name or address nodes are reached at, besides localhost and their own; may be given again
+    /// Host name or IP address of the nodes, besides localhost and the node's name; repeatable
     #[arg(long = "host", value_name = "NAME|IP")]
     hosts: Vec<String>,
-    /// How many days certificates are valid
-    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=AUTHORITY_DAYS as i64))]
+    /// Validity of the certificates, in days
+    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=CA_DAYS as i64))]
     days: u32,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct IssueArgs {
-    /// Where the authority is: ca.pem and ca.key
+    /// Directory of the CA (ca.pem and ca.key)
     dir: PathBuf,
     /// Name of the node or client, and of its files
     name: String,
-    /// Name or address it is reached at, besides localhost and its own; may be given again
+    /// Host name or IP address of the node, besides localhost and its name; repeatable
     #[arg(long = "host", value_name = "NAME|IP", conflicts_with = "client")]
     hosts: Vec<String>,
-    /// For a client; nodes cannot use it
+    /// Issue a client certificate, which nodes cannot use
     #[arg(long)]
     client: bool,
-    /// How many days it is valid
-    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=AUTHORITY_DAYS as i64))]
+    /// Validity of the certificate, in days
+    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=CA_DAYS as i64))]
     days: u32,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RenewArgs {
-    /// Where the authority is: ca.pem and ca.key
+    /// Directory of the CA (ca.pem and ca.key)
     dir: PathBuf,
     /// Names of the certificates, such as node-1
     #[arg(required = true)]
     names: Vec<String>,
-    /// How many days they are valid from now
-    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=AUTHORITY_DAYS as i64))]
+    /// New validity from now, in days
+    #[arg(long, value_name = "N", default_value_t = DAYS, value_parser = clap::value_parser!(u32).range(1..=CA_DAYS as i64))]
     days: u32,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
-    /// Certificates, PEM
+    /// Certificate files (PEM)
     #[arg(required = true)]
     files: Vec<PathBuf>,
 }
@@ -100,7 +98,7 @@ pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failur
     Ok(output.line(&text)?)
 }
 
-/// Makes what `demo` needs: an authority, and certificates for its nodes.
+/// Creates a CA and node certificates for `quorate demo`.
 pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
     init::run(&InitArgs { dir: dir.to_owned(), nodes, hosts: Vec::new(), days: DAYS }).map(drop)
@@ -113,7 +111,7 @@ fn for_days(days: u32) -> Validity {
     Validity { not_before_s: now_s.saturating_sub(BACKDATED_S), not_after_s }
 }
 
-/// Returns the names that every node has on its own machine, and those that were given.
+/// Returns a node certificate's host names: the node's name, the loopback names and `given`.
 fn hosts(name: &str, given: &[String]) -> Vec<String> {
     let own = [name, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut all: Vec<String> = own.into_iter().chain(given.iter().cloned()).collect();
@@ -123,5 +121,5 @@ fn hosts(name: &str, given: &[String]) -> Vec<String> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Error, "The certificate was not made", error.to_string()).hint("quorate tls --help")
+    Failure::new(Exit::Error, "The certificate could not be created", error.to_string()).hint("quorate tls --help")
 }

@@ -15,7 +15,7 @@ pub(super) fn run(args: &ShowArgs, format: Format) -> Result<String, Failure> {
     for file in &args.files {
         let file_name = file.display().to_string();
         let found = Certificate::all(read(file)?.as_bytes()).map_err(|error| {
-            Failure::new(Exit::Error, "That is no certificate", format!("{file_name}: {error}"))
+            Failure::new(Exit::Error, "Invalid certificate", format!("{file_name}: {error}"))
         })?;
         all.extend(found.into_iter().map(|certificate| (file_name.clone(), certificate)));
     }
@@ -38,7 +38,7 @@ fn as_json(file: &str, certificate: &Certificate) -> serde_json::Value {
         "subject": certificate.subject,
         "issuer": certificate.issuer,
         "names": certificate.names,
-        "authority": certificate.authority,
+        "ca": certificate.authority,
         "node": certificate.serves && !certificate.authority,
         "not_before_ms": certificate.not_before_s * 1000,
         "not_after_ms": certificate.not_after_s * 1000,
@@ -52,7 +52,7 @@ pub(super) fn block(file: &str, certificate: &Certificate, now_s: i64) -> String
         left => format!("{} days left", left / 86_400),
     };
     let (names, kind) = match (certificate.authority, certificate.serves) {
-        (true, _) => ("-".to_owned(), "an authority"),
+        (true, _) => ("-".to_owned(), "a CA"),
         (false, true) => (certificate.names.join(", "), "a node or server"),
         (false, false) => ("-".to_owned(), "a client"),
     };

@@ -1,4 +1,4 @@
-//! What is written, to whom it is readable, and that nothing is overwritten.
+//! Tests of `quorate tls`: the files written, their permissions, and overwrite protection.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,7 +21,7 @@ fn days_left(certificate: &Certificate) -> i64 {
 }
 
 #[test]
-fn init_makes_an_authority_nodes_and_a_client() {
+fn init_creates_ca_node_and_client_certificates() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("certs");
     let text = init(&dir).unwrap();
@@ -44,7 +44,7 @@ fn nothing_is_overwritten() {
     let before = std::fs::read(dir.path().join("ca.key")).unwrap();
     assert_eq!(init(dir.path()).unwrap_err().exit, Exit::Conflict);
     assert_eq!(std::fs::read(dir.path().join("ca.key")).unwrap(), before);
-    // One file of many is enough, and then not one is written.
+    // If any one of the files exists, none is written.
     let half = tempfile::tempdir().unwrap();
     std::fs::write(half.path().join("client.key"), "mine").unwrap();
     assert_eq!(init(half.path()).unwrap_err().exit, Exit::Conflict);
@@ -52,7 +52,7 @@ fn nothing_is_overwritten() {
 }
 
 #[test]
-fn more_are_issued_and_renewed_by_the_authority_that_is_there() {
+fn issue_and_renew_use_existing_ca() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path()).unwrap();
     let (name, hosts) = ("node-3".to_owned(), vec!["third".to_owned()]);
@@ -76,7 +76,7 @@ fn more_are_issued_and_renewed_by_the_authority_that_is_there() {
 }
 
 #[test]
-fn a_certificate_is_shown_with_the_time_it_has_left() {
+fn show_prints_remaining_validity() {
     let certificate = Certificate {
         subject: "CN=node-1".into(),
         issuer: "CN=CA".into(),

@@ -10,55 +10,55 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::*;
-use crate::{AnswerBody, PeerClient, PeerError};
+use crate::{ResponseBody, PeerClient, PeerError};
 
 const SECOND: u64 = 1_000_000_000;
 
 fn shared() -> NearShared {
-    let shared = NearShared::new(NearOptions { max_age: Duration::from_secs(2), ..NearOptions::default() });
+    let shared = NearShared::new(NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() });
     shared.followed_from_ns.store(10 * SECOND, Release);
     shared
 }
 
-/// Returns an absence that was read at this second.
+/// Returns a cached miss that was read at this second.
 fn read_at(second: u64) -> NearEntry {
-    NearEntry { found: None, read_ns: second * SECOND, ends_ns: u64::MAX }
+    NearEntry { found: None, read_ns: second * SECOND, expires_ns: u64::MAX }
 }
 
 #[test]
-fn an_entry_lives_as_long_as_its_age_is_known_to_be_within_the_bound() {
+fn entry_is_served_only_within_max_age() {
     let shared = shared();
-    let age = |kept: &NearEntry, known: u64, now: u64| {
-        shared.check(kept, known * SECOND, now * SECOND).map(|age| age.as_secs())
+    let age = |cached: &NearEntry, known: u64, now: u64| {
+        shared.check(cached, known * SECOND, now * SECOND).map(|age| age.as_secs())
     };
-    let kept = read_at(20);
-    assert_eq!((age(&kept, 0, 22), age(&kept, 0, 23)), (Some(2), None), "nothing was confirmed");
-    assert_eq!((age(&kept, 98, 99), age(&kept, 98, 101)), (Some(1), None));
+    let cached = read_at(20);
+    assert_eq!((age(&cached, 0, 22), age(&cached, 0, 23)), (Some(2), None), "nothing was confirmed");
+    assert_eq!((age(&cached, 98, 99), age(&cached, 98, 101)), (Some(1), None));
     assert_eq!(age(&read_at(9), 98, 99), None, "it was read before changes were followed");
-    let ends = NearEntry { ends_ns: 99 * SECOND, ..kept };
-    assert_eq!((age(&ends, 98, 98), age(&ends, 98, 99)), (Some(0), None), "its time is over");
+    let ends = NearEntry { expires_ns: 99 * SECOND, ..cached };
+    assert_eq!((age(&ends, 98, 98), age(&ends, 98, 99)), (Some(0), None), "the entry has expired");
 }
 
-/// A node with a map, whose watchers hear what the test says.
+/// A fake node with a map of keys. The test decides which events its watchers receive.
 #[derive(Debug, Default)]
 struct TestNode {
     keys: Mutex<BTreeMap<String, u64>>,
     reads: Mutex<u64>,
-    /// Lets the next read answer.
-    answers: Notify,
+    /// Allows the next read to respond.
+    release_read: Notify,
     watchers: Mutex<Vec<mpsc::UnboundedSender<Bytes>>>,
     watched: Notify,
 }
 
 impl TestNode {
-    fn tell(&self, event: &str, data: &str) {
+    fn send_event(&self, event: &str, data: &str) {
         let text = Bytes::from(format!("event: {event}\nid: x\ndata: {data}\n\n"));
         self.watchers.lock().iter().for_each(|watcher| drop(watcher.send(text.clone())));
     }
 
-    async fn answer(&self, request: Request<Bytes>) -> Response<AnswerBody> {
+    async fn respond(&self, request: Request<Bytes>) -> Response<ResponseBody> {
         let path = request.uri().path().to_owned();
-        let answer = |status: u16, text: String| {
+        let response = |status: u16, text: String| {
             let body = http_body_util::Full::new(Bytes::from(text)).map_err(|never| match never {});
             Response::builder().status(status).body(body.boxed_unsync()).unwrap()
         };
@@ -74,30 +74,30 @@ impl TestNode {
         if request.method() == Method::PUT {
             let version =
                 self.keys.lock().entry(path).and_modify(|version| *version += 1).or_insert(1).to_owned();
-            return answer(200, format!(r#"{{"version":{version},"created":false}}"#));
+            return response(200, format!(r#"{{"version":{version},"created":false}}"#));
         }
         *self.reads.lock() += 1;
         let found = self.keys.lock().get(&path).copied();
-        self.answers.notified().await;
+        self.release_read.notified().await;
         match found {
             Some(version) => {
-                answer(200, format!(r#"{{"value":{version},"version":{version},"created_ms":1}}"#))
+                response(200, format!(r#"{{"value":{version},"version":{version},"created_ms":1}}"#))
             }
-            None => answer(404, r#"{"type":"/miss"}"#.to_owned()),
+            None => response(404, r#"{"type":"/miss"}"#.to_owned()),
         }
     }
 }
 
 impl PeerClient for Arc<TestNode> {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<AnswerBody>, PeerError>> {
-        Box::pin(async { Ok(self.answer(request).await) })
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
+        Box::pin(async { Ok(self.respond(request).await) })
     }
 }
 
 async fn cache() -> (Arc<TestNode>, Arc<NearCache>) {
     let node = Arc::new(TestNode::default());
-    let client = Client::with(Arc::new(vec!["http://node".to_owned()]), Arc::new(node.clone()));
-    let options = NearOptions { max_age: Duration::from_secs(3600), ..NearOptions::default() };
+    let client = Client::from_parts(Arc::new(vec!["http://node".to_owned()]), Arc::new(node.clone()));
+    let options = NearCacheOptions { max_age: Duration::from_secs(3600), ..NearCacheOptions::default() };
     let cache = Arc::new(NearCache::new(client, options));
     node.watched.notified().await;
     while cache.shared.followed_from_ns.load(Acquire) == u64::MAX {
@@ -113,28 +113,28 @@ impl NearCache {
 }
 
 #[tokio::test]
-async fn a_key_is_read_once_until_it_changes() {
+async fn key_is_cached_until_it_changes() {
     let (node, cache) = cache().await;
     let both = async { tokio::join!(cache.version(), cache.version()) };
-    node.answers.notify_one();
+    node.release_read.notify_one();
     assert_eq!(both.await, (None, None), "they share one request");
     assert_eq!((cache.version().await, *node.reads.lock()), (None, 1));
     assert_eq!(cache.put("k", "v").await.unwrap().version, 1);
-    node.answers.notify_one();
-    assert_eq!(cache.version().await, Some(1), "the own write is seen without an event");
-    // Somebody else changes it.
+    node.release_read.notify_one();
+    assert_eq!(cache.version().await, Some(1), "a write through the cache is visible without an event");
+    // Another client changes the key.
     node.keys.lock().values_mut().for_each(|version| *version = 7);
     assert_eq!(cache.version().await, Some(1));
-    node.tell("put", r#"{"key":"k","version":7}"#);
+    node.send_event("put", r#"{"key":"k","version":7}"#);
     while cache.shared.read(b"k").is_some() {
         tokio::task::yield_now().await;
     }
-    node.answers.notify_one();
+    node.release_read.notify_one();
     assert_eq!((cache.version().await, *node.reads.lock()), (Some(7), 3));
 }
 
 #[tokio::test]
-async fn an_answer_that_a_change_has_overtaken_is_not_kept() {
+async fn response_racing_with_change_is_not_cached() {
     let (node, cache) = cache().await;
     let first = tokio::spawn({
         let cache = cache.clone();
@@ -145,27 +145,27 @@ async fn an_answer_that_a_change_has_overtaken_is_not_kept() {
     }
     cache.put("k", "v").await.unwrap();
     let second = cache.version();
-    node.answers.notify_one();
-    let answers = async {
-        assert_eq!(first.await.unwrap(), None, "it was so when the read began");
-        node.answers.notify_one();
+    node.release_read.notify_one();
+    let release_second = async {
+        assert_eq!(first.await.unwrap(), None, "the key was absent when the read began");
+        node.release_read.notify_one();
     };
-    assert_eq!(tokio::join!(second, answers).0, Some(1));
-    assert_eq!((cache.version().await, *node.reads.lock()), (Some(1), 2), "the newer answer is kept");
+    assert_eq!(tokio::join!(second, release_second).0, Some(1));
+    assert_eq!((cache.version().await, *node.reads.lock()), (Some(1), 2), "the newer response is cached");
 }
 
 #[tokio::test]
-async fn after_missed_changes_everything_is_read_again() {
+async fn reset_invalidates_all_entries() {
     let (node, cache) = cache().await;
-    node.answers.notify_one();
+    node.release_read.notify_one();
     assert_eq!(cache.version().await, None);
     for event in ["reset", "invalidate"] {
         let before = *node.reads.lock();
-        node.tell(event, r#"{"slots":[[0,16383]],"version":3}"#);
+        node.send_event(event, r#"{"slots":[[0,16383]],"version":3}"#);
         while cache.shared.read(b"k").is_some() {
             tokio::task::yield_now().await;
         }
-        node.answers.notify_one();
+        node.release_read.notify_one();
         assert_eq!((cache.version().await, *node.reads.lock()), (None, before + 1), "{event}");
     }
 }

@@ -1,4 +1,4 @@
-//! Which endpoint gets a request, and when it is never sent again; against scripted servers.
+//! Tests of endpoint failover and retry safety, against scripted servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,25 +9,26 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::HttpPeers;
 
-/// A server that gives every connection one answer and counts them; an empty answer hangs up.
-async fn server(answer: &'static str) -> (String, Arc<AtomicUsize>) {
+/// Starts a server that sends `response` on every connection and counts the requests. An empty response
+/// closes the connection.
+async fn server(response: &'static str) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let asked = Arc::new(AtomicUsize::new(0));
-    let count = Arc::clone(&asked);
+    let requests = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&requests);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 4096];
             let _ = stream.read(&mut request).await;
             count.fetch_add(1, Ordering::SeqCst);
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    (endpoint, asked)
+    (endpoint, requests)
 }
 
 /// An endpoint where nothing listens.
-async fn nobody() -> String {
+async fn dead_endpoint() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
@@ -38,22 +39,22 @@ const NOT_APPLIED: &str = "HTTP/1.1 503 x\r\ncontent-length: 45\r\nconnection: c
 const UNKNOWN: &str = "HTTP/1.1 503 x\r\ncontent-length: 43\r\nconnection: close\r\n\r\n\
                        {\"title\":\"No leader\",\"outcome\":\"unknown\"}   ";
 
-async fn call(method: Method, endpoints: &[&String]) -> Result<ApiAnswer, ClientError> {
+async fn call(method: Method, endpoints: &[&String]) -> Result<ApiResponse, ClientError> {
     client(endpoints, Duration::from_secs(5)).call(&ApiRequest::new(method, "/v1/kv/default/k")).await
 }
 
-/// The version of the key is another one.
+/// A version mismatch response.
 const CHANGED: &str = "HTTP/1.1 412 x\r\ncontent-length: 55\r\nconnection: close\r\n\r\n\
                        {\"type\":\"/version-mismatch\", \"outcome\":\"not_applied\"}  ";
 
 /// Returns a client that tries these endpoints in order.
 fn client(endpoints: &[&String], timeout: Duration) -> Client {
     let endpoints: Vec<String> = endpoints.iter().map(|endpoint| (*endpoint).clone()).collect();
-    Client::with(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(timeout)
+    Client::from_parts(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(timeout)
 }
 
 #[test]
-fn the_node_is_told_how_long_it_has() {
+fn timeout_is_passed_to_node() {
     let second = Duration::from_secs(1);
     assert_eq!(with_timeout("/v1/kv/default/k", second), "/v1/kv/default/k?timeout=1000ms");
     assert_eq!(with_timeout("/v1/x?wait=1s", second * 90), "/v1/x?wait=1s&timeout=60000ms");
@@ -61,42 +62,42 @@ fn the_node_is_told_how_long_it_has() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_goes_to_the_next_endpoint() {
-    let (good, asked) = server(OK).await;
-    let answer = call(Method::PUT, &[&nobody().await, &good]).await.unwrap();
-    assert_eq!((&answer.body[..], asked.load(Ordering::SeqCst)), (&b"{}"[..], 1));
+async fn refused_connection_fails_over() {
+    let (good, requests) = server(OK).await;
+    let response = call(Method::PUT, &[&dead_endpoint().await, &good]).await.unwrap();
+    assert_eq!((&response.body[..], requests.load(Ordering::SeqCst)), (&b"{}"[..], 1));
 }
 
 #[tokio::test]
-async fn a_write_that_was_not_applied_goes_to_the_next_endpoint() {
-    let ((refusing, _), (good, asked)) = (server(NOT_APPLIED).await, server(OK).await);
+async fn not_applied_write_fails_over() {
+    let ((refusing, _), (good, requests)) = (server(NOT_APPLIED).await, server(OK).await);
     call(Method::PUT, &[&refusing, &good]).await.unwrap();
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
-async fn a_write_that_may_have_happened_is_never_sent_again() {
-    for answer in [UNKNOWN, ""] {
-        let ((first, first_asked), (second, second_asked)) = (server(answer).await, server(OK).await);
+async fn write_with_unknown_outcome_is_not_retried() {
+    for response in [UNKNOWN, ""] {
+        let ((first, first_requests), (second, second_requests)) = (server(response).await, server(OK).await);
         let error = call(Method::PUT, &[&first, &second]).await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::Unknown);
-        assert_eq!(first_asked.load(Ordering::SeqCst), 1);
-        assert_eq!(second_asked.load(Ordering::SeqCst), 0);
+        assert_eq!(first_requests.load(Ordering::SeqCst), 1);
+        assert_eq!(second_requests.load(Ordering::SeqCst), 0);
     }
 }
 
 #[tokio::test]
-async fn a_read_goes_on_whatever_happened() {
-    for answer in [UNKNOWN, ""] {
-        let ((first, _), (second, asked)) = (server(answer).await, server(OK).await);
+async fn read_fails_over_after_unknown_outcome() {
+    for response in [UNKNOWN, ""] {
+        let ((first, _), (second, requests)) = (server(response).await, server(OK).await);
         call(Method::GET, &[&first, &second]).await.unwrap();
-        assert_eq!(asked.load(Ordering::SeqCst), 1);
+        assert_eq!(requests.load(Ordering::SeqCst), 1);
     }
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_leaves_a_read_time_for_the_next() {
-    // Connections are accepted by the kernel and never answered.
+async fn read_fails_over_from_hanging_node() {
+    // The kernel accepts connections, but nothing ever responds.
     let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let first = format!("http://{}", hanging.local_addr().unwrap());
     let (second, _) = server(OK).await;
@@ -107,21 +108,21 @@ async fn a_node_that_hangs_leaves_a_read_time_for_the_next() {
 }
 
 #[tokio::test]
-async fn the_refusal_of_a_node_tells_more_than_a_dead_endpoint() {
+async fn rejection_is_preferred_to_unreachable_error() {
     let (refusing, _) = server(NOT_APPLIED).await;
-    let error = call(Method::PUT, &[&refusing, &nobody().await]).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Refused(problem) if problem.title == "Not ready"), "{error}");
-    let error = call(Method::PUT, &[&nobody().await]).await.unwrap_err();
-    assert!(matches!(error, ClientError::Unreached { .. }), "{error}");
+    let error = call(Method::PUT, &[&refusing, &dead_endpoint().await]).await.unwrap_err();
+    assert!(matches!(&error, ClientError::Rejected(problem) if problem.title == "Not ready"), "{error}");
+    let error = call(Method::PUT, &[&dead_endpoint().await]).await.unwrap_err();
+    assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn a_write_of_one_version_is_sent_again_and_stays_unknown_if_the_version_has_changed() {
+async fn conditional_write_is_retried_and_mismatch_stays_unknown() {
     let write = ApiRequest::new(Method::PUT, "/v1/kv/default/k").if_version(7);
     let call = async |second| {
-        let ((first, _), (second, asked)) = (server("").await, server(second).await);
-        let answer = client(&[&first, &second], Duration::from_secs(5)).call(&write).await;
-        (answer.map_err(|error| error.outcome()).map(|_| ()), asked.load(Ordering::SeqCst))
+        let ((first, _), (second, requests)) = (server("").await, server(second).await);
+        let response = client(&[&first, &second], Duration::from_secs(5)).call(&write).await;
+        (response.map_err(|error| error.outcome()).map(|_| ()), requests.load(Ordering::SeqCst))
     };
     assert_eq!(call(OK).await, (Ok(()), 1));
     assert_eq!(call(CHANGED).await, (Err(Outcome::Unknown), 1));

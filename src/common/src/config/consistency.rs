@@ -1,33 +1,33 @@
-//! How fresh a read must be. The request, the connection or a setting chooses it.
+//! Read consistency levels. The request, the connection or a setting selects the level.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {
     /// The read sees every write that was acknowledged before the read began. It uses a read index.
     Linearizable,
-    /// The read sees every write that was acknowledged before the read began. The leader answers on its own
-    /// while its lease holds, and uses a read index otherwise.
+    /// The read sees every write that was acknowledged before the read began. The leader serves it without
+    /// contacting a quorum while its lease is valid, and uses a read index otherwise.
     Lease,
-    /// The read sees what a replica has at the moment. The answer says how stale that may be.
+    /// A stale read from the local replica. The response states the maximum staleness.
     Local,
 }
 
-/// The error of a text that names no consistency.
+/// The error returned when a string is not the name of a consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is linearizable, lease or local")]
-pub struct NoConsistency;
+#[error("expected linearizable, lease or local")]
+pub struct ParseConsistencyError;
 
 impl FromStr for Consistency {
-    type Err = NoConsistency;
+    type Err = ParseConsistencyError;
 
-    fn from_str(text: &str) -> Result<Self, NoConsistency> {
+    fn from_str(text: &str) -> Result<Self, ParseConsistencyError> {
         let known = [Self::Linearizable, Self::Lease, Self::Local];
-        known.into_iter().find(|known| known.name().eq_ignore_ascii_case(text)).ok_or(NoConsistency)
+        known.into_iter().find(|known| known.name().eq_ignore_ascii_case(text)).ok_or(ParseConsistencyError)
     }
 }
 
@@ -47,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_read_back() {
+    fn names_round_trip() {
         for known in [Consistency::Linearizable, Consistency::Lease, Consistency::Local] {
             assert_eq!(known.name().to_ascii_uppercase().parse(), Ok(known));
         }
-        assert_eq!("stale".parse::<Consistency>(), Err(NoConsistency));
+        assert_eq!("stale".parse::<Consistency>(), Err(ParseConsistencyError));
     }
 }

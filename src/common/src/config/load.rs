@@ -1,7 +1,7 @@
-//! Combines the sources of a node's settings. A flag overrides the environment, which overrides the file,
-//! which overrides the default.
+//! Configuration loading. A flag overrides the environment, which overrides the file, which overrides the
+//! default.
 //!
-//! The caller provides the flags and the environment, so this module is pure except that it reads the file.
+//! The caller provides the flags and the environment, so the only I/O is reading the file.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub enum LoadError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The file is not TOML.
@@ -29,7 +29,7 @@ pub enum LoadError {
         source: toml::de::Error,
     },
     /// The file has an unknown key.
-    #[error("{}: unknown key `{key}`; known are: {known}", path.display())]
+    #[error("{}: unknown key `{key}`; valid keys: {known}", path.display())]
     UnknownKey {
         /// The file.
         path: PathBuf,
@@ -38,13 +38,13 @@ pub enum LoadError {
         /// The list of all known keys.
         known: String,
     },
-    /// A value cannot be read.
-    #[error("{from}: {why}")]
+    /// A value is invalid.
+    #[error("{from}: {reason}")]
     Value {
         /// The flag, variable or key.
         from: String,
         /// What is wrong with the value.
-        why: String,
+        reason: String,
     },
 }
 
@@ -72,9 +72,9 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The text from which one setting was read.
+/// The raw text of one setting, and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct RawSetting {
     /// The name of the setting.
     pub name: &'static str,
     /// The text as it was written, or `None` if the setting has no default and no value was given.
@@ -83,7 +83,7 @@ pub struct Given {
     pub origin: Origin,
 }
 
-impl Given {
+impl RawSetting {
     fn default_of(setting: &'static Setting) -> Self {
         let text = setting.default.map(ToOwned::to_owned);
         Self { name: setting.name, text, origin: Origin::Default }
@@ -112,22 +112,22 @@ pub fn load_with_origins(
     file: Option<&Path>,
     env: impl Fn(&str) -> Option<String>,
     flag: impl Fn(&str) -> Option<String>,
-) -> Result<(Settings, Vec<Given>), LoadError> {
+) -> Result<(Settings, Vec<RawSetting>), LoadError> {
     let mut settings = Settings::default();
-    let mut all: Vec<Given> = SETTINGS.iter().map(Given::default_of).collect();
+    let mut all: Vec<RawSetting> = SETTINGS.iter().map(RawSetting::default_of).collect();
     if let Some(path) = file {
         read_file(&mut settings, &mut all, path)?;
     }
-    for (setting, given) in SETTINGS.iter().zip(&mut all) {
+    for (setting, raw) in SETTINGS.iter().zip(&mut all) {
         let name = setting.env();
         // An empty variable counts as unset, because scripts and container tools write unset ones like that.
         if let Some(text) = env(&name).filter(|text| !text.is_empty()) {
             apply(setting, &mut settings, &text, || name.clone())?;
-            (given.text, given.origin) = (Some(text), Origin::Environment(name));
+            (raw.text, raw.origin) = (Some(text), Origin::Environment(name));
         }
         if let Some(text) = flag(setting.name) {
             apply(setting, &mut settings, &text, || format!("--{}", setting.name))?;
-            (given.text, given.origin) = (Some(text), Origin::Flag(setting.name));
+            (raw.text, raw.origin) = (Some(text), Origin::Flag(setting.name));
         }
     }
     Ok((settings, all))
@@ -139,35 +139,35 @@ fn apply(
     text: &str,
     from: impl FnOnce() -> String,
 ) -> Result<(), LoadError> {
-    setting.apply(settings, text).map_err(|why| {
+    setting.apply(settings, text).map_err(|reason| {
         // The message quotes the value, or a part of it. The masked value is invalid for the same reason.
         let masked = setting.apply(&mut Settings::default(), &redact_url(text));
-        LoadError::Value { from: from(), why: masked.err().unwrap_or(why) }
+        LoadError::Value { from: from(), reason: masked.err().unwrap_or(reason) }
     })
 }
 
-fn read_file(settings: &mut Settings, all: &mut [Given], path: &Path) -> Result<(), LoadError> {
+fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Result<(), LoadError> {
     let text =
         std::fs::read_to_string(path).map_err(|source| LoadError::Read { path: path.to_owned(), source })?;
     let table: toml::Table =
         text.parse().map_err(|source| LoadError::Syntax { path: path.to_owned(), source })?;
     for (key, value) in &table {
         let known = SETTINGS.iter().zip(&mut *all).find(|(setting, _)| setting.name == key);
-        let (setting, given) = known.ok_or_else(|| unknown(path, key))?;
+        let (setting, raw) = known.ok_or_else(|| unknown_key_error(path, key))?;
         let from = || format!("{} in {}", key, path.display());
-        let text = as_text(value).map_err(|why| LoadError::Value { from: from(), why })?;
+        let text = as_text(value).map_err(|reason| LoadError::Value { from: from(), reason })?;
         apply(setting, settings, &text, from)?;
-        (given.text, given.origin) = (Some(text), Origin::File(path.to_owned()));
+        (raw.text, raw.origin) = (Some(text), Origin::File(path.to_owned()));
     }
     Ok(())
 }
 
-fn unknown(path: &Path, key: &str) -> LoadError {
+fn unknown_key_error(path: &Path, key: &str) -> LoadError {
     let known: Vec<&str> = SETTINGS.iter().map(|s| s.name).collect();
     LoadError::UnknownKey { path: path.to_owned(), key: key.to_owned(), known: known.join(", ") }
 }
 
-/// Returns a value of the file in the form in which a flag would have it.
+/// Converts a TOML value to the text that the equivalent flag would take.
 fn as_text(value: &toml::Value) -> Result<String, String> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),
@@ -176,7 +176,7 @@ fn as_text(value: &toml::Value) -> Result<String, String> {
             let items: Result<Vec<_>, _> = items.iter().map(as_text).collect();
             Ok(items?.join(","))
         }
-        other => Err(format!("a {} does not fit here", other.type_str())),
+        other => Err(format!("expected a string, an integer or an array, found a {}", other.type_str())),
     }
 }
 

@@ -1,7 +1,7 @@
-//! The configuration of a node and its sources: flags, environment, file and defaults.
+//! Node configuration and its sources: flags, environment, file and defaults.
 //!
-//! [`settings`] lists every setting once. [`load`] combines the sources. [`validation`] refuses configurations
-//! that cannot work.
+//! [`settings`] defines every setting once. [`load`] merges the sources. [`check`] rejects invalid
+//! configurations.
 
 pub mod validation;
 pub mod consistency;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use quorate_base::NodeId;
 use serde::{Deserialize, Serialize};
 
-pub use consistency::{Consistency, NoConsistency};
+pub use consistency::{Consistency, ParseConsistencyError};
 pub use tls::TlsFiles;
 
 /// The complete configuration of a node. Every field is also a flag of `serve`, a key of its file and an
@@ -24,18 +24,18 @@ pub use tls::TlsFiles;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Node id: unique for ever, from 1.
+    /// The node id, starting at 1. It must never be reused.
     pub id: NodeId,
-    /// Folder of the log, the snapshots and the identity; locked while the node runs.
+    /// The directory of the log, the snapshots and the node identity. Locked while the node runs.
     pub data_dir: PathBuf,
-    /// Where the HTTP API listens.
+    /// The listen address of the HTTP API.
     pub http: SocketAddr,
-    /// Where peers connect.
+    /// The listen address for peer connections.
     pub peer: SocketAddr,
-    /// Where the Redis protocol listens for ordinary clients, or `None` if it does not. Any node answers for
+    /// The listen address of the standalone Redis port, or `None` if disabled. On this port any node serves
     /// any key.
     pub resp: Option<SocketAddr>,
-    /// Where the Redis protocol listens for clients of Redis Cluster, or `None` if it does not.
+    /// The listen address of the Redis Cluster port, or `None` if disabled.
     pub resp_cluster: Option<SocketAddr>,
     /// HTTP address that other nodes and clients use, if it differs from `http`.
     pub advertise_http: Option<String>,
@@ -45,25 +45,25 @@ pub struct Config {
     pub advertise_resp: Option<String>,
     /// Address that clients of Redis Cluster use, if it differs from `resp_cluster`.
     pub advertise_resp_cluster: Option<String>,
-    /// How fresh reads of the Redis protocol are unless a connection asks for less.
+    /// The default read consistency of Redis connections.
     pub resp_consistency: Consistency,
-    /// Connections of the Redis protocol served at once, on each of its two addresses.
+    /// The maximum number of concurrent connections on each of the two Redis ports.
     pub resp_connections: usize,
     /// Whether the Redis protocol's `DEBUG` is allowed: for tests only.
     pub resp_debug: bool,
-    /// Certificate for clients, and for peers unless there is a separate one. `None`: plain text.
+    /// The certificate for clients, and for peers unless they have a separate one. `None` disables TLS.
     pub tls_cert: Option<PathBuf>,
     /// Private key of `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// Authorities that sign the certificates of peers, and those of clients if these must show one.
+    /// The CAs that sign peer certificates, and client certificates if these are required.
     pub tls_ca: Option<PathBuf>,
-    /// Whether clients must show a certificate.
+    /// Whether clients must present a certificate (mutual TLS).
     pub tls_client_auth: bool,
     /// Certificate for peers, if it differs from `tls_cert`.
     pub peer_tls_cert: Option<PathBuf>,
     /// Private key of `peer_tls_cert`.
     pub peer_tls_key: Option<PathBuf>,
-    /// Authorities that sign the certificates of peers, if they differ from `tls_ca`.
+    /// The CAs that sign peer certificates, if they differ from `tls_ca`.
     pub peer_tls_ca: Option<PathBuf>,
     /// Whether other machines may reach this node without encryption.
     pub allow_insecure: bool,
@@ -76,25 +76,26 @@ pub struct Config {
     /// Host names that HTTP clients may use for this node besides its own, in lower case. `*.example` stands
     /// for all names below `example`, and `*` for any name.
     pub allowed_hosts: Vec<String>,
-    /// Time in ms from which an operation is logged and kept as slow. 0: none is.
+    /// The slow log threshold, in ms. 0 disables the slow log.
     pub slow_log: u64,
     /// Whether the key of a slow operation may be logged.
     pub log_keys: bool,
-    /// Failure zone, for people and placement.
+    /// The failure zone, used for replica placement and shown to operators.
     pub zone: String,
-    /// Peer addresses of nodes to form the cluster with, to join, or to find again after a move.
+    /// Peer addresses used to bootstrap the cluster, to join it, or to rediscover it after an address change.
     pub seeds: Vec<String>,
-    /// Form a new cluster once this many fresh nodes found each other; 0: only join.
+    /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
+    /// cluster.
     pub bootstrap_expect: usize,
-    /// Data groups of a new cluster; 0: one for each node of the first cluster.
+    /// The number of data groups of a new cluster. 0: one for each initial node.
     pub groups: u32,
-    /// Voters of each group of a new cluster.
+    /// The replication factor of a new cluster: the number of voters per group.
     pub replication: usize,
-    /// Whether replicas and leaderships of a new cluster move by themselves.
+    /// Whether a new cluster rebalances replicas and leaders automatically.
     pub rebalance: bool,
-    /// Milliseconds after which others replace a node that is down.
+    /// How long a node may be down before its replicas are replaced on other nodes, in ms.
     pub replace_after: u64,
-    /// Bytes that the maps and the log of this node may hold in memory; past it writes answer `quota-exceeded`.
+    /// The memory limit for this node's maps and log, in bytes. Above it, writes fail with `quota-exceeded`.
     pub memory_max: u64,
     /// Limit for the buffers of all clients, in bytes. 0 derives it from `memory_max`.
     pub client_memory_max: u64,
@@ -106,7 +107,7 @@ pub struct Config {
     pub snapshot_log: u64,
     /// Seconds after which a group with new entries takes a snapshot.
     pub snapshot_interval: u64,
-    /// Bytes of snapshots this node sends each second, over all followers.
+    /// The limit on snapshot bytes sent per second, to all followers combined.
     pub snapshot_rate: u64,
     /// Heartbeat interval, ms.
     pub heartbeat: u64,
@@ -114,8 +115,8 @@ pub struct Config {
     pub election_min: u64,
     /// Longest election timeout, ms.
     pub election_max: u64,
-    /// Time in ms without requests after which a group rests, that is, stops its heartbeats. 0: never.
-    pub rest_after: u64,
+    /// How long a group must be idle before it quiesces (stops its heartbeats), in ms. 0: never.
+    pub quiesce_after: u64,
     /// The longest time in ms from a `semi-sync` write to the start of its sync.
     pub sync_within: u64,
 }
@@ -167,7 +168,7 @@ impl Default for Config {
             heartbeat: 50,
             election_min: 250,
             election_max: 500,
-            rest_after: 1000,
+            quiesce_after: 1000,
             sync_within: 100,
         }
     }

@@ -1,9 +1,8 @@
-//! Reads sizes and durations such as `64MiB` and `50ms`. A number without a unit has the unit that the
-//! setting names.
+//! Parsing of sizes and durations such as `64MiB` and `50ms`. A bare number has the setting's default unit.
 
 use std::time::Duration;
 
-/// The units of size and their bytes: the binary units, and the decimal ones that disk makers use.
+/// Size units and their values in bytes, both binary and decimal.
 const SIZES: [(&str, u64); 9] = [
     ("b", 1),
     ("kib", 1 << 10),
@@ -20,39 +19,39 @@ const SIZES: [(&str, u64); 9] = [
 const DURATIONS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Reads a size such as `64MiB`, `4GiB`, `10MB` or plain `1048576`, and returns its bytes.
+/// Parses a size such as `64MiB`, `4GiB`, `10MB` or `1048576`, and returns it in bytes.
 ///
 /// # Errors
-/// A sentence for the user if the text is not a size, or does not fit into 63 bits.
+/// A message for the user if the text is not a size, or does not fit into 63 bits.
 pub fn size(text: &str) -> Result<u64, String> {
     let example = "a size like 64MiB, 4GiB or a number of bytes";
-    measure(text, &SIZES, Some(1), example)
+    parse_quantity(text, &SIZES, Some(1), example)
 }
 
-/// Reads a duration with a unit: `50ms`, `30s`, `10m`, `2h`, `1d`.
+/// Parses a duration with a unit: `50ms`, `30s`, `10m`, `2h`, `1d`.
 ///
 /// # Errors
-/// A sentence for the user if the unit is missing or unknown.
+/// A message for the user if the unit is missing or unknown.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    duration_or(text, None).map(Duration::from_millis)
+    duration_ms(text, None).map(Duration::from_millis)
 }
 
-/// Reads a duration and returns its milliseconds. A number without a unit counts in units of `bare_ms`.
+/// Parses a duration and returns it in ms. A bare number is multiplied by `bare_ms`.
 ///
 /// # Errors
-/// A sentence for the user if the text is not a duration.
-pub fn duration_or(text: &str, bare_ms: Option<u64>) -> Result<u64, String> {
-    measure(text, &DURATIONS, bare_ms, "a duration like 50ms, 30s, 10m or 2h")
+/// A message for the user if the text is not a duration.
+pub fn duration_ms(text: &str, bare_ms: Option<u64>) -> Result<u64, String> {
+    parse_quantity(text, &DURATIONS, bare_ms, "a duration like 50ms, 30s, 10m or 2h")
 }
 
-/// Returns a duration of so many milliseconds in the largest unit that tells it exactly.
-pub fn duration_text(ms: u64) -> String {
+/// Formats a duration of `ms` milliseconds in the largest unit that represents it exactly.
+pub fn format_duration(ms: u64) -> String {
     let fits = |(_, unit_ms): &&(&str, u64)| ms.is_multiple_of(*unit_ms);
     let (name, unit_ms) = DURATIONS.iter().rev().find(fits).unwrap_or(&DURATIONS[0]);
     format!("{}{name}", ms / unit_ms)
 }
 
-fn measure(text: &str, units: &[(&str, u64)], bare: Option<u64>, example: &str) -> Result<u64, String> {
+fn parse_quantity(text: &str, units: &[(&str, u64)], bare: Option<u64>, example: &str) -> Result<u64, String> {
     let wrong = || format!("`{text}` is not {example}");
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -84,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_told_exactly() {
-        let told = [1, 1_500, 90_000, 3_600_000, 172_800_000].map(duration_text);
-        assert_eq!(told, ["1ms", "1500ms", "90s", "1h", "2d"]);
+    fn durations_are_formatted_exactly() {
+        let formatted = [1, 1_500, 90_000, 3_600_000, 172_800_000].map(format_duration);
+        assert_eq!(formatted, ["1ms", "1500ms", "90s", "1h", "2d"]);
     }
 
     #[test]
@@ -100,8 +99,8 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_number_takes_the_settings_unit() {
-        assert_eq!(duration_or("600", Some(1_000)), Ok(600_000));
-        assert_eq!(duration_or("600ms", Some(1_000)), Ok(600));
+    fn bare_number_uses_default_unit() {
+        assert_eq!(duration_ms("600", Some(1_000)), Ok(600_000));
+        assert_eq!(duration_ms("600ms", Some(1_000)), Ok(600));
     }
 }

@@ -1,4 +1,4 @@
-//! Refuses configurations that cannot work, before anything is opened. Pure.
+//! Configuration validation, which runs before anything is opened. Performs no I/O.
 
 use std::net::SocketAddr;
 
@@ -14,100 +14,100 @@ pub const SNAPSHOT_RATE_MIN: u64 = 64 << 10;
 /// The number of heartbeats that must fit into the shortest election timeout, so that two may be lost.
 pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
 
-/// Returns everything that is wrong with `config`, as one sentence each that names the flags. The list is
-/// empty if the configuration can work.
+/// Validates `config`. Returns one message for each problem, naming the flags involved; empty if the
+/// configuration is valid.
 pub fn problems(config: &Config) -> Vec<String> {
-    let mut found = Vec::new();
-    identity(config, &mut found);
-    forming(config, &mut found);
-    sizes(config, &mut found);
-    timing(config, &mut found);
-    super::tls::problems(config, &mut found);
-    found
+    let mut errors = Vec::new();
+    check_identity(config, &mut errors);
+    check_bootstrap(config, &mut errors);
+    check_sizes(config, &mut errors);
+    check_timing(config, &mut errors);
+    super::tls::problems(config, &mut errors);
+    errors
 }
 
-/// Adds `message` to `found` unless `ok`.
-fn need(found: &mut Vec<String>, ok: bool, message: impl Into<String>) {
+/// Adds `message` to `errors` unless `ok`.
+fn require(errors: &mut Vec<String>, ok: bool, message: impl Into<String>) {
     if !ok {
-        found.push(message.into());
+        errors.push(message.into());
     }
 }
 
-fn identity(config: &Config, found: &mut Vec<String>) {
-    need(found, config.id >= 1, "--id must be at least 1 and unique for ever: give each node its own");
-    need(found, !config.data_dir.as_os_str().is_empty(), "--data-dir must name a folder");
-    let listens = [
+fn check_identity(config: &Config, errors: &mut Vec<String>) {
+    require(errors, config.id >= 1, "--id must be at least 1, unique among the nodes, and never reused");
+    require(errors, !config.data_dir.as_os_str().is_empty(), "--data-dir must not be empty");
+    let listeners = [
         ("--http", Some(config.http)),
         ("--peer", Some(config.peer)),
         ("--resp", config.resp),
         ("--resp-cluster", config.resp_cluster),
     ];
-    for (at, (name, address)) in listens.iter().enumerate() {
+    for (index, (name, address)) in listeners.iter().enumerate() {
         let same = |other: &&(&str, Option<SocketAddr>)| {
             address.is_some_and(|a| a.port() != 0 && other.1 == Some(a))
         };
-        if let Some((other, _)) = listens[..at].iter().find(same) {
-            found.push(format!("{other} and {name} must differ"));
+        if let Some((other, _)) = listeners[..index].iter().find(same) {
+            errors.push(format!("{other} and {name} must differ"));
         }
     }
-    need(
-        found,
+    require(
+        errors,
         !config.auth || config.root_token_file.is_some(),
-        "--auth yes needs --root-token-file: the token in it makes all others",
+        "--auth yes needs --root-token-file: the root token is required to create other tokens",
     );
-    need(found, config.resp_connections >= 1, "--resp-connections must be at least 1");
+    require(errors, config.resp_connections >= 1, "--resp-connections must be at least 1");
 }
 
-fn forming(config: &Config, found: &mut Vec<String>) {
+fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     let (expect, seeds) = (config.bootstrap_expect, config.seeds.len());
-    need(
-        found,
+    require(
+        errors,
         expect <= 1 || seeds >= 1,
         format!("--bootstrap-expect {expect} needs --seeds: the peer addresses of its nodes"),
     );
-    need(found, expect <= NODES_MAX, format!("--bootstrap-expect is at most {NODES_MAX}"));
-    need(found, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
+    require(errors, expect <= NODES_MAX, format!("--bootstrap-expect must be at most {NODES_MAX}"));
+    require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
     // `--groups` does not count the meta group.
-    need(found, config.groups < GROUPS_MAX, format!("--groups is at most {}", GROUPS_MAX - 1));
+    require(errors, config.groups < GROUPS_MAX, format!("--groups must be at most {}", GROUPS_MAX - 1));
     let replication = 1..=NODES_MAX;
-    need(found, replication.contains(&config.replication), format!("--replication is from 1 to {NODES_MAX}"));
+    require(errors, replication.contains(&config.replication), format!("--replication must be from 1 to {NODES_MAX}"));
 }
 
-fn sizes(config: &Config, found: &mut Vec<String>) {
-    need(found, config.memory_max >= 1, "--memory-max must be at least 1 byte");
+fn check_sizes(config: &Config, errors: &mut Vec<String>) {
+    require(errors, config.memory_max >= 1, "--memory-max must be at least 1 byte");
     let value = 1..=VALUE_BYTES_CEILING;
-    need(
-        found,
+    require(
+        errors,
         value.contains(&config.value_max),
-        format!("--value-max is from 1 byte to {}MiB", VALUE_BYTES_CEILING >> 20),
+        format!("--value-max must be from 1 byte to {}MiB", VALUE_BYTES_CEILING >> 20),
     );
-    need(
-        found,
+    require(
+        errors,
         config.log_segment >= LOG_SEGMENT_MIN,
-        format!("--log-segment is at least {}MiB", LOG_SEGMENT_MIN >> 20),
+        format!("--log-segment must be at least {}MiB", LOG_SEGMENT_MIN >> 20),
     );
-    need(found, config.snapshot_log >= 1, "--snapshot-log must be at least 1 byte");
-    need(found, config.snapshot_rate >= SNAPSHOT_RATE_MIN, "--snapshot-rate is at least 64KiB");
-    need(found, config.snapshot_interval >= 1, "--snapshot-interval must be at least 1s");
+    require(errors, config.snapshot_log >= 1, "--snapshot-log must be at least 1 byte");
+    require(errors, config.snapshot_rate >= SNAPSHOT_RATE_MIN, "--snapshot-rate must be at least 64KiB");
+    require(errors, config.snapshot_interval >= 1, "--snapshot-interval must be at least 1s");
 }
 
-fn timing(config: &Config, found: &mut Vec<String>) {
+fn check_timing(config: &Config, errors: &mut Vec<String>) {
     let (heartbeat, shortest, longest) = (config.heartbeat, config.election_min, config.election_max);
-    need(
-        found,
+    require(
+        errors,
         config.sync_within <= SYNC_WITHIN_MS_MAX,
         format!("--sync-within must be at most {SYNC_WITHIN_MS_MAX}ms"),
     );
-    need(found, heartbeat >= 1, "--heartbeat must be at least 1ms");
-    need(
-        found,
+    require(errors, heartbeat >= 1, "--heartbeat must be at least 1ms");
+    require(
+        errors,
         heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) <= shortest,
         format!(
             "--election-min ({shortest}ms) must be at least {HEARTBEATS_PER_ELECTION_MIN} times --heartbeat ({heartbeat}ms)"
         ),
     );
-    need(
-        found,
+    require(
+        errors,
         shortest < longest,
         format!("--election-min ({shortest}ms) must be below --election-max ({longest}ms)"),
     );
@@ -131,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn the_default_with_an_id_can_run() {
+    fn default_config_with_id_is_valid() {
         assert_eq!(problems(&good()), Vec::<String>::new());
         assert_eq!(problems(&Config { bootstrap_expect: 1, ..good() }), Vec::<String>::new());
     }
 
     #[test]
-    fn each_rule_refuses_with_the_flag_named() {
+    fn each_error_names_its_flag() {
         assert!(problem(|c| c.id = 0).starts_with("--id"));
         assert!(problem(|c| c.peer = c.http).starts_with("--http and --peer"));
         assert_eq!(problem(|c| c.resp_cluster = c.resp), "--resp and --resp-cluster must differ");
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bounds_themselves_are_allowed() {
+    fn boundary_values_are_valid() {
         let config =
             Config { groups: 1024, heartbeat: 50, election_min: 150, log_segment: 1 << 20, ..good() };
         assert_eq!(problems(&config), Vec::<String>::new());

@@ -30,11 +30,11 @@ pub const RESP_OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 pub const RESP_OUTPUT_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// With this many unsent bytes, further messages stay in a subscriber's queue, where all subscribers share one copy.
 pub const SUBSCRIBER_OUTPUT_BYTES_MAX: usize = 64 << 10;
-/// Most channels and patterns to which one connection subscribes.
+/// Maximum number of channels and patterns to which one connection subscribes.
 pub const SUBSCRIPTIONS_MAX: usize = 1 << 20;
-/// Most messages queued for one subscriber. With more, it is disconnected.
+/// Maximum number of messages queued for one subscriber. With more, it is disconnected.
 pub const SUBSCRIBER_MESSAGES_MAX: usize = 1 << 17;
-/// Most bytes of messages queued for one subscriber: the default of Redis.
+/// Maximum bytes of messages queued for one subscriber: the default of Redis.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// How often a read checks whether evicted clients have freed their buffers.
 pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);

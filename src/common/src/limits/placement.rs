@@ -1,13 +1,14 @@
-//! Bounds of what moves between nodes and groups: replicas, leaderships and slots.
+//! Limits of rebalancing: replica moves, leadership transfers and slot migrations.
 
 use std::time::Duration;
 
 /// How often the leader of the meta group looks for replicas and leaderships that should move.
 pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it looks while nothing had to move, and neither the cluster's document nor any node's health has changed.
-pub const REBALANCE_CALM_INTERVAL: Duration = Duration::from_secs(5);
-/// How long no leadership moves after one stayed where it was. On a busy machine a voter may not take over in time, and while
-/// it tries, its group waits.
+/// The rebalancing interval while nothing needs to move, and neither the cluster metadata nor any node's
+/// health has changed.
+pub const REBALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long leader balancing pauses after a failed leadership transfer. On a busy machine a transfer may time
+/// out, and its group is unavailable meanwhile.
 pub const LEADERS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the replicas of a group stay after the move of one has failed.
 pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
@@ -15,46 +16,48 @@ pub const REBALANCE_PAUSE: Duration = Duration::from_secs(30);
 pub const BUSY_OPERATIONS: u64 = 10_000;
 /// Groups with fewer bytes than this, on average, count as equally large.
 pub const LARGE_BYTES: u64 = 256 << 20;
-/// Most moves of replicas that a plan shows.
+/// Maximum number of moves of replicas that a plan shows.
 pub const PLANNED_MOVES_MAX: usize = 64;
-/// Most leaderships that move at once.
+/// Maximum number of leaderships that move at once.
 pub const LEADERS_MOVED_MAX: usize = 32;
-/// How long a node must have been up before it gets replicas and leaderships. Each further time that it went down
-/// within [`FALLS_REMEMBERED`] makes this four times as long.
+/// How long a node must have been up before it gets replicas and leaderships. Each further failure within
+/// [`FLAP_WINDOW`] quadruples this.
 pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
-/// The most that this grows to.
+/// Maximum time that a flapping node must be up before it gets replicas and leaderships.
 pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
-/// How long it is remembered that a node went down.
-pub const FALLS_REMEMBERED: Duration = Duration::from_secs(600);
-/// The most groups that one request adds.
+/// How long a node failure counts towards flap detection.
+pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
+/// Maximum number of groups that one request adds.
 pub const GROUPS_ADDED_MAX: u32 = 64;
-/// The bytes of entries that change hands together, or one slot if that has more. The new owner holds them before it may
+/// Bytes migrated in one step, or one slot if that is larger. The destination must store them before it may
 /// evict them.
-pub const SLOTS_AT_ONCE_BYTES: u64 = 8 << 20;
-/// Returns the same for a node with this `memory-max` while nobody else writes. Each step costs some ten entries, one after the other.
-pub fn slots_at_once_idle_bytes(memory_max: u64) -> u64 {
+pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
+/// Returns the bytes migrated in one step while there are no client writes, for a node with this
+/// `memory-max`. Each step costs about ten sequential entries.
+pub fn migration_idle_step_bytes(memory_max: u64) -> u64 {
     (memory_max / 16)
-        .clamp(SLOTS_AT_ONCE_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - SLOTS_AT_ONCE_BYTES)
+        .clamp(MIGRATION_STEP_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
 }
-/// About how many bytes of keys one log entry copies to their new owner.
-pub const SLOTS_PART_BYTES: usize = 512 << 10;
-/// The same while nobody else writes. Such a part fills an entry, so it is not copied once more to share one.
-pub const SLOTS_PART_IDLE_BYTES: usize = quorate_base::limits::PACKED_BYTES_TARGET / 4 * 5;
-/// How many of these parts are under way at once.
-pub const SLOTS_PARTS_AT_ONCE: usize = 5;
-/// How often the clocks of two groups are compared at most before slots go from one to the other.
+/// Approximate bytes of keys that one log entry copies to the destination group.
+pub const MIGRATION_CHUNK_BYTES: usize = 512 << 10;
+/// The migration chunk size while there are no client writes. Such a chunk fills an entry, so it is not
+/// copied again to share one.
+pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_base::limits::BATCH_BYTES_TARGET / 4 * 5;
+/// Number of migration chunks in flight.
+pub const MIGRATION_CHUNKS_IN_FLIGHT: usize = 5;
+/// Maximum attempts to measure the clock offset between two groups before a slot migration.
 pub const CLOCKS_COMPARED_MAX: usize = 5;
-/// A comparison that took no longer is good enough.
+/// A clock offset measurement that takes at most this long is accurate enough.
 pub const CLOCKS_COMPARED_WITHIN: Duration = Duration::from_millis(10);
-/// How long it counts that a copy saw nobody else write. A later one begins slowly.
-pub const SLOTS_IDLE_TRUSTED: Duration = Duration::from_secs(1);
-/// While others write, the copy pauses for so many times as long as a part took.
-pub const SLOTS_YIELDED_SHARE: u32 = 6;
-/// The most keys that may still have changed since they were copied when the old owner of slots stops.
-pub const SLOTS_CHANGED_FEW: usize = 64;
-/// How often changed keys are copied again before the old owner stops, however many there are.
-pub const SLOTS_ROUNDS_MAX: usize = 8;
-/// How long it may take to hand slots over, and how long a move of slots tries before it fails.
-pub const SLOTS_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before slots that could not be handed over are tried again.
-pub const SLOTS_MOVE_PAUSE: Duration = Duration::from_millis(200);
+/// How long an observation of no client writes stays valid. A migration that starts later starts throttled.
+pub const MIGRATION_IDLE_VALID_FOR: Duration = Duration::from_secs(1);
+/// Under write load, a migration pauses for this multiple of the time that a chunk took.
+pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
+/// Maximum number of dirty keys at which the source group stops writes for the cut-over.
+pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
+/// Maximum rounds of copying dirty keys before the cut-over, however many remain.
+pub const MIGRATION_ROUNDS_MAX: usize = 8;
+/// Timeout of one migration step, and how long a slot migration retries before it fails.
+pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay before a failed migration step is retried.
+pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);

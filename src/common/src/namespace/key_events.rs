@@ -1,4 +1,4 @@
-//! Which events about keys a namespace tells its subscribers of, in the form of Redis's `notify-keyspace-events`.
+//! The keyspace events that a namespace publishes, in the format of Redis's `notify-keyspace-events`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,60 +10,60 @@ const CLASSES: &str = "g$lshzxetd";
 /// The two kinds of channels, and the class of new keys, which `A` leaves out.
 const OTHERS: &str = "KEn";
 
-/// Letters that stand for classes of events, and `K` and `E` for the two kinds of channels. Without either of these, nobody is
-/// told of anything.
+/// The `notify-keyspace-events` flags: event classes, plus `K` and `E` for the keyspace and keyevent
+/// channels. Without `K` or `E`, no events are published.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct KeyEventLetters(String);
+pub struct KeyspaceEventFlags(String);
 
-/// The error of a text that is no [`KeyEventLetters`].
+/// The error returned when a string is not a valid [`KeyspaceEventFlags`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid event class character. Use 'Ag$lshzxeKEtdn'.")]
-pub struct NoKeyEvents;
+pub struct ParseKeyspaceEventFlagsError;
 
-impl KeyEventLetters {
-    /// Returns whether a letter is there. `A` stands for several.
+impl KeyspaceEventFlags {
+    /// Returns whether a flag is set, directly or through `A`.
     pub fn has(&self, letter: char) -> bool {
         self.0.contains(letter) || self.0.contains('A') && CLASSES.contains(letter)
     }
 
-    /// Returns whether anybody is told of anything.
-    pub fn are_any(&self) -> bool {
+    /// Returns whether any events are published, which requires `K` or `E`.
+    pub fn is_enabled(&self) -> bool {
         self.has('K') || self.has('E')
     }
 }
 
-impl FromStr for KeyEventLetters {
-    type Err = NoKeyEvents;
+impl FromStr for KeyspaceEventFlags {
+    type Err = ParseKeyspaceEventFlagsError;
 
-    fn from_str(text: &str) -> Result<Self, NoKeyEvents> {
+    fn from_str(text: &str) -> Result<Self, ParseKeyspaceEventFlagsError> {
         let is_known = |letter| letter == 'A' || CLASSES.contains(letter) || OTHERS.contains(letter);
         if !text.chars().all(is_known) {
-            return Err(NoKeyEvents);
+            return Err(ParseKeyspaceEventFlagsError);
         }
         let has = |letter: &char| text.contains(*letter);
-        let are_all = has(&'A') || CLASSES.chars().all(|letter| has(&letter));
-        let classes = if are_all { "A".to_owned() } else { CLASSES.chars().filter(has).collect() };
+        let has_all = has(&'A') || CLASSES.chars().all(|letter| has(&letter));
+        let classes = if has_all { "A".to_owned() } else { CLASSES.chars().filter(has).collect() };
         Ok(Self(classes + &OTHERS.chars().filter(has).collect::<String>()))
     }
 }
 
-impl fmt::Display for KeyEventLetters {
+impl fmt::Display for KeyspaceEventFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl TryFrom<String> for KeyEventLetters {
-    type Error = NoKeyEvents;
+impl TryFrom<String> for KeyspaceEventFlags {
+    type Error = ParseKeyspaceEventFlagsError;
 
-    fn try_from(text: String) -> Result<Self, NoKeyEvents> {
+    fn try_from(text: String) -> Result<Self, ParseKeyspaceEventFlagsError> {
         text.parse()
     }
 }
 
-impl From<KeyEventLetters> for String {
-    fn from(letters: KeyEventLetters) -> Self {
+impl From<KeyspaceEventFlags> for String {
+    fn from(letters: KeyspaceEventFlags) -> Self {
         letters.0
     }
 }
@@ -73,16 +73,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_come_in_redis_order_and_all_classes_are_one_letter() {
-        let shown = |text: &str| text.parse::<KeyEventLetters>().unwrap().to_string();
+    fn flags_are_normalised_as_in_redis() {
+        let shown = |text: &str| text.parse::<KeyspaceEventFlags>().unwrap().to_string();
         for (given, expected) in
             [("", ""), ("EKg", "gKE"), ("$lshzxeKE", "$lshzxeKE"), ("KA", "AK"), ("g$lshzxetdE", "AE")]
         {
             assert_eq!(shown(given), expected);
         }
-        assert_eq!("Km".parse::<KeyEventLetters>(), Err(NoKeyEvents));
-        let all: KeyEventLetters = "AE".parse().unwrap();
-        assert!(all.has('x') && !all.has('n') && all.are_any());
-        assert!(!"g".parse::<KeyEventLetters>().unwrap().are_any());
+        assert_eq!("Km".parse::<KeyspaceEventFlags>(), Err(ParseKeyspaceEventFlagsError));
+        let all: KeyspaceEventFlags = "AE".parse().unwrap();
+        assert!(all.has('x') && !all.has('n') && all.is_enabled());
+        assert!(!"g".parse::<KeyspaceEventFlags>().unwrap().is_enabled());
     }
 }

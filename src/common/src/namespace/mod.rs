@@ -1,5 +1,5 @@
-//! What a namespace may hold, and which keys go when it holds more. The cluster's document has these settings,
-//! and they can change at any time.
+//! Namespace settings: quotas, eviction policy, TTL policy, replication mode and read-through loader. They
+//! are stored in the cluster metadata and can change at any time.
 
 mod key_events;
 
@@ -8,46 +8,46 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_base::limits::TTL_MS_MAX;
-use quorate_state::map::{JITTER_PERCENT_MAX, Lifetimes};
+use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};
 use serde::{Deserialize, Serialize};
 
-pub use key_events::KeyEventLetters;
+pub use key_events::KeyspaceEventFlags;
 
 use crate::limits::{ABSENT_MS_DEFAULT, LOAD_TIMEOUT_DEFAULT, LOAD_TIMEOUT_MAX, LOADER_URL_BYTES_MAX};
 use quorate_util::redact::has_credentials;
 
-/// How keys are chosen that have to make room.
+/// The eviction policy: which keys are evicted when memory or a quota is exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Eviction {
-    /// No key goes. Writes that need more room are refused.
+pub enum EvictionPolicy {
+    /// No eviction. Writes that need more memory are rejected.
     #[default]
     None,
-    /// The key that was not used for the longest time goes.
+    /// Evict the least recently used key.
     Lru,
-    /// The key that is used least often goes.
+    /// Evict the least frequently used key.
     Lfu,
-    /// New keys that nobody reads again go first, then those that were not read since they were last looked at (Yang et
-    /// al., "FIFO queues are all you need for cache eviction", SOSP 2023).
+    /// Evict new keys that were never read first, then keys that were not read since the last eviction pass
+    /// (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023).
     S3Fifo,
-    /// The key that expires first goes. Keys without a deadline stay.
+    /// Evict the key that expires first. Keys without a TTL are never evicted.
     VolatileTtl,
-    /// As `lru`, but keys without a deadline stay.
+    /// Like `lru`, but only evicts keys with a TTL.
     VolatileLru,
-    /// As `lfu`, but keys without a deadline stay.
+    /// Like `lfu`, but only evicts keys with a TTL.
     VolatileLfu,
-    /// As `s3-fifo`, but keys without a deadline stay.
+    /// Like `s3-fifo`, but only evicts keys with a TTL.
     VolatileS3Fifo,
 }
 
-/// The error of a text that names no [`Eviction`].
+/// The error returned when a string is not the name of an [`EvictionPolicy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or volatile-s3-fifo")]
-pub struct NoEviction;
+#[error("expected none, lru, lfu, s3-fifo, volatile-ttl, volatile-lru, volatile-lfu or volatile-s3-fifo")]
+pub struct ParseEvictionPolicyError;
 
-impl Eviction {
-    /// Every way, in the order of the documentation.
+impl EvictionPolicy {
+    /// All policies, in documentation order.
     pub const ALL: [Self; 8] = [
         Self::None,
         Self::Lru,
@@ -73,9 +73,9 @@ impl Eviction {
         }
     }
 
-    /// Returns whether a key with such a deadline may go. `is_queue` says whether it is a collection without a deadline, which
-    /// is probably somebody's queue. Only who chooses `lru` or `lfu` wants those to go as well.
-    pub fn takes(self, deadline: Option<u64>, is_queue: bool) -> bool {
+    /// Returns whether this policy may evict a key with the given deadline. `is_queue` marks a collection
+    /// without a deadline, which is probably a job queue; only `lru` and `lfu` evict those.
+    pub fn can_evict(self, deadline: Option<u64>, is_queue: bool) -> bool {
         match self {
             Self::None => false,
             Self::Lru | Self::Lfu => true,
@@ -87,37 +87,39 @@ impl Eviction {
     }
 }
 
-impl fmt::Display for Eviction {
+impl fmt::Display for EvictionPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for Eviction {
-    type Err = NoEviction;
+impl FromStr for EvictionPolicy {
+    type Err = ParseEvictionPolicyError;
 
-    fn from_str(text: &str) -> Result<Self, NoEviction> {
-        Self::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(text)).ok_or(NoEviction)
+    fn from_str(text: &str) -> Result<Self, ParseEvictionPolicyError> {
+        Self::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(text)).ok_or(ParseEvictionPolicyError)
     }
 }
 
-/// When a write is acknowledged, the safest first.
+/// The replication mode: when a write is acknowledged. Ordered from safest to fastest.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, clap::ValueEnum,
 )]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Replication {
-    /// Once a majority has it on disk. Nothing loses it.
+pub enum ReplicationMode {
+    /// Acknowledge once a majority has the write on disk. Acknowledged writes are never lost.
     #[default]
     Sync,
-    /// Once a majority has it in memory. The last 100 ms are lost if a majority loses power.
+    /// Acknowledge once a majority has the write in memory. The last 100 ms are lost if a majority loses
+    /// power.
     SemiSync,
-    /// Plain SETs of Redis clients once the leader has them. The last 100 ms may be lost with a leader.
+    /// Acknowledge simple Redis SETs once the leader has them. The last 100 ms may be lost if the leader
+    /// fails.
     Async,
 }
 
-impl Replication {
+impl ReplicationMode {
     /// Returns the name that settings use.
     pub fn name(self) -> &'static str {
         match self {
@@ -128,77 +130,79 @@ impl Replication {
     }
 }
 
-/// The settings of one namespace. `eviction` and `key_events` are as in the namespace `default` if they are not set. Anything else that is not
-/// set has no bound.
+/// The settings of one namespace. If unset, `eviction` and `key_events` are inherited from the `default`
+/// namespace, and limits do not apply.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceSettings {
-    /// How keys are chosen that have to make room.
+    /// The eviction policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub eviction: Option<Eviction>,
-    /// When writes are acknowledged. `sync` if it is not set.
+    pub eviction: Option<EvictionPolicy>,
+    /// The replication mode, which decides when writes are acknowledged. Default: `sync`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replication: Option<Replication>,
-    /// Most bytes of keys and values in the whole cluster, each counted once. From 1 on.
+    pub replication: Option<ReplicationMode>,
+    /// Cluster-wide quota for the bytes of keys and values, not counting replicas. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_bytes: Option<u64>,
-    /// Most keys in the whole cluster. From 1 on.
+    /// Cluster-wide quota for the number of keys. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_keys: Option<u64>,
-    /// The time to live of keys that are written without one, ms.
+    /// The TTL of keys that are written without one, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub default_ttl_ms: Option<u64>,
-    /// The longest time to live, ms. Keys that would live longer, or for ever, get this one.
+    /// The maximum TTL, in ms. Keys with a longer TTL, or none, get this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_ttl_ms: Option<u64>,
-    /// By how much a time to live may be shortened at random, in percent, so that keys that are written together do not
-    /// expire together. A write with a condition, and one in a script, gets exactly the time that it asks for.
+    /// The maximum percentage by which a TTL is randomly shortened, so that keys written at the same time do
+    /// not all expire at once. Conditional writes and writes in scripts get exactly the requested TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 50))]
     pub ttl_jitter_percent: Option<u64>,
-    /// The time after which a key goes that nobody reads or writes, ms. It may stay half as long again.
+    /// A key that is neither read nor written for this long is removed, in ms. Removal may take up to 50 %
+    /// longer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub idle_ttl_ms: Option<u64>,
-    /// Most operations a second through each node. What comes beyond is refused.
+    /// Rate limit in operations per second, per node. Excess operations are rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub operations_per_second: Option<u64>,
-    /// Values of this many bytes or more are compressed, if that makes them an eighth smaller.
+    /// Values of at least this many bytes are compressed, if that saves at least an eighth.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub compress_min_bytes: Option<u64>,
-    /// Where the keys come from. Missing ones are fetched when somebody reads them.
+    /// The read-through loader, which fetches a missing key from the origin when it is read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loader: Option<LoaderSettings>,
-    /// Which events about keys the subscribers of the Redis protocol are told of: the letters of `notify-keyspace-events`.
+    /// The keyspace events that are published to Redis subscribers, as the flags of `notify-keyspace-events`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, pattern = "^[Ag$lshzxetdKEn]*$"))]
-    pub key_events: Option<KeyEventLetters>,
+    pub key_events: Option<KeyspaceEventFlags>,
 }
 
-/// Where the keys of a namespace come from.
+/// Read-through settings: how missing keys are fetched from the origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LoaderSettings {
-    /// The address of a key over HTTP, with `{key}` where the percent-encoded key goes.
+    /// The origin's HTTP URL. `{key}` is replaced by the percent-encoded key.
     #[cfg_attr(feature = "openapi", schema(pattern = r"^https?://[a-z0-9.:-]{1,60}/[a-z0-9/_-]{0,60}\{key\}$"))]
     pub url: String,
-    /// How long fetching a key may take, ms. 5 s if it is not set.
+    /// The timeout for fetching a key, in ms. Default: 5 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 30_000))]
     pub timeout_ms: Option<u64>,
-    /// How long it is remembered that there is no such key, ms. 1 s if it is not set.
+    /// How long a key that is missing at the origin is negatively cached, in ms. Default: 1 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub absent_ttl_ms: Option<u64>,
-    /// The last part of its life in which a value is fetched anew, ms. Everybody reads it meanwhile, also if that fails.
+    /// Refresh-ahead window: a value is fetched again when its remaining TTL is below this, in ms. Readers
+    /// get the old value meanwhile, even if the refresh fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub refresh_ms: Option<u64>,
@@ -207,27 +211,27 @@ pub struct LoaderSettings {
 impl LoaderSettings {
     const KEY: &str = "{key}";
 
-    /// Returns settings with only an address.
-    pub fn at(url: impl Into<String>) -> Self {
+    /// Returns default settings for the given URL.
+    pub fn with_url(url: impl Into<String>) -> Self {
         Self { url: url.into(), timeout_ms: None, absent_ttl_ms: None, refresh_ms: None }
     }
 
-    /// Returns the address of a key, which is percent-encoded.
+    /// Returns the origin URL of `key`, which must already be percent-encoded.
     pub fn url_of(&self, key: &str) -> String {
         self.url.replace(Self::KEY, key)
     }
 
-    /// Returns how long fetching a key may take.
+    /// Returns the timeout for fetching a key.
     pub fn timeout(&self) -> Duration {
         self.timeout_ms.map_or(LOAD_TIMEOUT_DEFAULT, Duration::from_millis)
     }
 
-    /// Returns the last part of its life in which a value is fetched anew.
+    /// Returns the refresh-ahead window at the end of a value's TTL.
     pub fn refresh(&self) -> Duration {
         Duration::from_millis(self.refresh_ms.unwrap_or(0))
     }
 
-    /// Returns how long it is remembered that there is no such key, ms.
+    /// Returns how long a missing key is negatively cached, in ms.
     pub fn absent_ms(&self) -> u64 {
         self.absent_ttl_ms.unwrap_or(ABSENT_MS_DEFAULT)
     }
@@ -243,20 +247,20 @@ impl LoaderSettings {
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));
         if !is_address || !self.url.contains(Self::KEY) || self.url.len() > LOADER_URL_BYTES_MAX {
-            return Err(format!("the url of a loader is like http://origin/{}", Self::KEY));
+            return Err(format!("invalid loader url: expected an HTTP or HTTPS URL such as http://origin/{}", Self::KEY));
         }
         let longest_ms = LOAD_TIMEOUT_MAX.as_millis() as u64;
-        let bounds =
+        let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
-        match bounds.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
-            Some((_, max)) => Err(format!("a time of a loader is from 1 to {max} ms")),
+        match limits.iter().find(|(ms, max)| ms.is_some_and(|ms| !(1..=*max).contains(&ms))) {
+            Some((_, max)) => Err(format!("loader duration out of range: expected a value from 1 to {max} ms")),
             None => Ok(()),
         }
     }
 }
 
-/// The names of the numbers in the settings, each with the largest that makes sense.
-const BOUNDS: [(&str, u64); 8] = [
+/// The name and the maximum value of each numeric setting.
+const NUMERIC_LIMITS: [(&str, u64); 8] = [
     ("max_bytes", i64::MAX as u64),
     ("max_keys", i64::MAX as u64),
     ("default_ttl_ms", TTL_MS_MAX),
@@ -268,41 +272,41 @@ const BOUNDS: [(&str, u64); 8] = [
 ];
 
 impl NamespaceSettings {
-    /// Checks that every number makes sense.
+    /// Validates the ranges of the numeric settings, and the loader.
     ///
     /// # Errors
-    /// A sentence that says which does not.
+    /// A message that names the invalid setting.
     pub fn check(&self) -> Result<(), String> {
-        for ((name, max), number) in BOUNDS.into_iter().zip(self.clone().numbers()) {
+        for ((name, max), number) in NUMERIC_LIMITS.into_iter().zip(self.clone().numbers()) {
             if number.is_some_and(|number| !(1..=max).contains(&number)) {
-                return Err(format!("{name} is a whole number from 1 to {max}"));
+                return Err(format!("{name} must be an integer from 1 to {max}"));
             }
         }
         self.loader.as_ref().map_or(Ok(()), LoaderSettings::check)
     }
 
-    /// Returns these settings over others, which hold where these say nothing. A number that is 0 here is taken away, and so is a loader
-    /// without an address.
-    pub fn over(mut self, mut others: Self) -> Self {
-        for (own, other) in self.numbers().into_iter().zip(others.numbers()) {
+    /// Merges these settings over `base`, which supplies the unset values. A number set to 0, or a loader
+    /// with an empty URL, clears that setting.
+    pub fn merged_over(mut self, mut base: Self) -> Self {
+        for (own, other) in self.numbers().into_iter().zip(base.numbers()) {
             *own = own.or(*other).filter(|number| *number > 0);
         }
-        let (eviction, key_events) = (self.eviction.or(others.eviction), self.key_events.take());
-        let loader = self.loader.take().or(others.loader).filter(|loader| !loader.url.is_empty());
-        let replication = self.replication.or(others.replication).filter(|kind| *kind != Replication::Sync);
-        Self { eviction, replication, loader, key_events: key_events.or(others.key_events), ..self }
+        let (eviction, key_events) = (self.eviction.or(base.eviction), self.key_events.take());
+        let loader = self.loader.take().or(base.loader).filter(|loader| !loader.url.is_empty());
+        let replication = self.replication.or(base.replication).filter(|kind| *kind != ReplicationMode::Sync);
+        Self { eviction, replication, loader, key_events: key_events.or(base.key_events), ..self }
     }
 
-    /// Returns how long the keys live, if the settings say anything about that.
-    pub fn lifetimes(&self) -> Option<Lifetimes> {
+    /// Returns the TTL policy, or `None` if no TTL setting is set.
+    pub fn ttl_policy(&self) -> Option<TtlPolicy> {
         let Self { default_ttl_ms: default_ms, max_ttl_ms: max_ms, ttl_jitter_percent, .. } = *self;
         let jitter_percent = ttl_jitter_percent.unwrap_or(0) as u8;
-        let lifetimes = Lifetimes { default_ms, max_ms, jitter_percent };
-        (lifetimes != Lifetimes::default()).then_some(lifetimes)
+        let policy = TtlPolicy { default_ms, max_ms, jitter_percent };
+        (policy != TtlPolicy::default()).then_some(policy)
     }
 
-    /// Returns the numbers, in the order of [`BOUNDS`].
-    fn numbers(&mut self) -> [&mut Option<u64>; BOUNDS.len()] {
+    /// Returns the numeric settings, in the order of [`NUMERIC_LIMITS`].
+    fn numbers(&mut self) -> [&mut Option<u64>; NUMERIC_LIMITS.len()] {
         [
             &mut self.max_bytes,
             &mut self.max_keys,
@@ -321,30 +325,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_read_back_and_is_the_one_in_json() {
-        for known in Eviction::ALL {
+    fn eviction_policy_names_round_trip_and_match_json() {
+        for known in EvictionPolicy::ALL {
             assert_eq!(known.name().to_ascii_uppercase().parse(), Ok(known));
             assert_eq!(serde_json::to_value(known).unwrap(), known.name());
         }
-        assert_eq!("allkeys-random".parse::<Eviction>(), Err(NoEviction));
+        assert_eq!("allkeys-random".parse::<EvictionPolicy>(), Err(ParseEvictionPolicyError));
     }
 
     #[test]
-    fn settings_are_checked_and_laid_over_others() {
+    fn settings_are_validated_and_merged() {
         let of = |json: &str| serde_json::from_str::<NamespaceSettings>(json).unwrap();
         assert_eq!(of(r#"{"max_keys":1,"ttl_jitter_percent":50}"#).check(), Ok(()));
         for bad in [r#"{"max_keys":0}"#, r#"{"ttl_jitter_percent":51}"#, r#"{"max_ttl_ms":99999999999999}"#] {
             assert!(of(bad).check().is_err(), "{bad}");
         }
         let loader =
-            |url: &str| NamespaceSettings { loader: Some(LoaderSettings::at(url)), ..Default::default() };
+            |url: &str| NamespaceSettings { loader: Some(LoaderSettings::with_url(url)), ..Default::default() };
         assert_eq!(loader("https://origin:1/a/{key}?b=c").check(), Ok(()));
         for bad in ["http://origin/", "ftp://origin/{key}", "/{key}", "http://o/ {key}"] {
             assert!(loader(bad).check().is_err(), "{bad}");
         }
-        assert_eq!(loader("").over(loader("http://origin/{key}")), NamespaceSettings::default());
+        assert_eq!(loader("").merged_over(loader("http://origin/{key}")), NamespaceSettings::default());
         let before = of(r#"{"eviction":"lru","max_keys":5,"max_bytes":7}"#);
-        let after = of(r#"{"max_keys":0,"default_ttl_ms":9}"#).over(before);
+        let after = of(r#"{"max_keys":0,"default_ttl_ms":9}"#).merged_over(before);
         assert_eq!(after, of(r#"{"eviction":"lru","max_bytes":7,"default_ttl_ms":9}"#));
     }
 }

@@ -1,8 +1,8 @@
-//! The filter of the process's log, which can be changed while the process runs.
+//! The process's log filter, which can be changed at run time.
 //!
-//! A log belongs to a process and not to a node, so this state is global. The code that starts the log passes
-//! in how to change its filter. If other code started the log, as in a test or a simulator, the filter cannot
-//! be changed.
+//! Logging belongs to the process rather than to a node, so this state is global. The code that initialises
+//! logging registers a reload callback. If other code initialised logging, as in a test or a simulator, the
+//! filter cannot be changed.
 
 use std::sync::OnceLock;
 
@@ -10,59 +10,59 @@ use parking_lot::Mutex;
 
 use crate::limits::LOG_FILTER_BYTES_MAX;
 
-/// Replaces the filter in use. The error is a sentence for the user.
-type LevelChange = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+/// Replaces the active filter. The error is a message for the user.
+type ReloadFilter = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
-/// The filter in use, and the function that changes it.
-struct Control {
+/// The active filter and its reload callback.
+struct FilterControl {
     filter: Mutex<String>,
-    change: LevelChange,
+    change: ReloadFilter,
 }
 
-static CONTROL: OnceLock<Control> = OnceLock::new();
+static CONTROL: OnceLock<FilterControl> = OnceLock::new();
 
-/// The reason why the filter was not changed.
+/// An error from reading or changing the log filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LevelError {
-    /// This program did not start the log of the process.
-    #[error("the log of this process has no filter that could be changed")]
-    NoLog,
-    /// The text is not a filter.
+pub enum LogFilterError {
+    /// Logging was not initialised by this binary.
+    #[error("the log filter of this process cannot be changed")]
+    NotRegistered,
+    /// The filter is malformed.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// Notes that the log was started with `filter`, and how to change it. Only the first call has an effect.
-pub fn started(filter: &str, change: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static) {
-    // A process starts its log only once.
-    let _ = CONTROL.set(Control { filter: Mutex::new(filter.to_owned()), change: Box::new(change) });
+/// Registers the initial `filter` and the callback that changes it. Only the first call has an effect.
+pub fn register(filter: &str, change: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static) {
+    // Logging is initialised only once per process.
+    let _ = CONTROL.set(FilterControl { filter: Mutex::new(filter.to_owned()), change: Box::new(change) });
 }
 
 /// Returns the filter in use.
 ///
 /// # Errors
-/// [`LevelError::NoLog`].
-pub fn filter() -> Result<String, LevelError> {
-    Ok(CONTROL.get().ok_or(LevelError::NoLog)?.filter.lock().clone())
+/// [`LogFilterError::NotRegistered`].
+pub fn filter() -> Result<String, LogFilterError> {
+    Ok(CONTROL.get().ok_or(LogFilterError::NotRegistered)?.filter.lock().clone())
 }
 
 /// Changes the filter until the process ends. Returns the previous one.
 ///
 /// # Errors
 /// The filter could not be changed, and the previous one stays in use.
-pub fn set(filter: &str) -> Result<String, LevelError> {
-    CONTROL.get().ok_or(LevelError::NoLog)?.set(filter)
+pub fn set(filter: &str) -> Result<String, LogFilterError> {
+    CONTROL.get().ok_or(LogFilterError::NotRegistered)?.set(filter)
 }
 
-impl Control {
-    fn set(&self, filter: &str) -> Result<String, LevelError> {
+impl FilterControl {
+    fn set(&self, filter: &str) -> Result<String, LogFilterError> {
         let filter = filter.trim();
         if !(1..=LOG_FILTER_BYTES_MAX).contains(&filter.len()) {
-            return Err(LevelError::Invalid(format!("a filter has 1 to {LOG_FILTER_BYTES_MAX} bytes")));
+            return Err(LogFilterError::Invalid(format!("a log filter must be 1 to {LOG_FILTER_BYTES_MAX} bytes long")));
         }
         // The lock is held throughout, so that the stored text is always the filter in use.
         let mut current = self.filter.lock();
-        (self.change)(filter).map_err(LevelError::Invalid)?;
+        (self.change)(filter).map_err(LogFilterError::Invalid)?;
         Ok(std::mem::replace(&mut current, filter.to_owned()))
     }
 }
@@ -71,27 +71,27 @@ impl Control {
 mod tests {
     use super::*;
 
-    fn control() -> Control {
-        let change: LevelChange = Box::new(|filter| match filter {
+    fn control() -> FilterControl {
+        let change: ReloadFilter = Box::new(|filter| match filter {
             "odd" => Err("it is odd".to_owned()),
             _ => Ok(()),
         });
-        Control { filter: Mutex::new("info".to_owned()), change }
+        FilterControl { filter: Mutex::new("info".to_owned()), change }
     }
 
     #[test]
-    fn a_filter_is_told_once_it_is_in_use() {
+    fn set_replaces_filter_and_returns_previous() {
         let control = control();
         assert_eq!(control.set(" debug,openraft=warn "), Ok("info".to_owned()));
         assert_eq!(*control.filter.lock(), "debug,openraft=warn");
     }
 
     #[test]
-    fn one_that_is_refused_changes_nothing() {
+    fn invalid_filter_changes_nothing() {
         let control = control();
-        assert_eq!(control.set("odd"), Err(LevelError::Invalid("it is odd".to_owned())));
+        assert_eq!(control.set("odd"), Err(LogFilterError::Invalid("it is odd".to_owned())));
         for length in [0, LOG_FILTER_BYTES_MAX + 1] {
-            assert!(matches!(control.set(&"x".repeat(length)), Err(LevelError::Invalid(_))), "{length}");
+            assert!(matches!(control.set(&"x".repeat(length)), Err(LogFilterError::Invalid(_))), "{length}");
         }
         assert_eq!(*control.filter.lock(), "info");
     }

@@ -1,9 +1,8 @@
-//! What operators can see of a node's work, besides metrics: the filter of its log, the path of single
-//! requests through the cluster, and slow operations.
+//! Observability other than metrics: the log filter, request tracing across the cluster, and the slow log.
 //!
-//! The command line, the protocol adapters, the node and its groups use this module. It depends on none of
-//! them. While no tracing is enabled, it costs a request no allocation: its times are noted in place, and no
-//! spans are made.
+//! The CLI, the protocol adapters, the node and its groups use this module. It depends on none of them. While
+//! tracing is disabled, a request causes no allocation here: its timings are recorded in place, and no spans
+//! are created.
 
 pub mod log_filter;
 mod request_stats;
@@ -12,6 +11,6 @@ mod otlp;
 mod slow_log;
 mod span;
 
-pub use request_stats::{Kind, Noted, NotedRequest, Protocol, Times, carry_out, note, note_key, noting, protocol};
-pub use slow_log::{Slow, SlowLog};
-pub use span::{TARGET, Traced, enabled, is_sane_id, traced};
+pub use request_stats::{AccessKind, RequestStats, RequestContext, Protocol, RequestTimings, with_context, record, record_key, is_recording, protocol};
+pub use slow_log::{SlowLogEntry, SlowLog};
+pub use span::{TARGET, RequestTrace, enabled, is_valid_request_id, current_trace};

@@ -1,7 +1,7 @@
-//! Notes about the request that the present task carries out: what it accesses, and how long each step took.
+//! Per-request statistics, stored in a task-local: what the request accesses and how long each step took.
 //!
-//! An adapter wraps the work of one request in [`carry_out`]. Code further down calls [`note`] and needs no
-//! extra argument for it. Notes from other tasks are lost, which does no harm.
+//! A protocol adapter wraps each request in [`with_context`]. Lower layers then call [`record`] without needing an
+//! extra argument. Statistics recorded from other tasks are dropped, which is harmless.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quorate_base::GroupId;
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
 
-use super::span::Traced;
+use super::span::RequestTrace;
 
 /// The protocol between the client and this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,16 +37,16 @@ impl Protocol {
 
 /// The kind of access that a request makes. If it makes several, the last one in this order counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum AccessKind {
     /// The request reads keys.
     Read,
-    /// The request searches through many keys.
+    /// The request scans many keys.
     Scan,
     /// The request writes.
     Write,
 }
 
-impl Kind {
+impl AccessKind {
     /// All kinds, in order.
     pub const ALL: [Self; 3] = [Self::Read, Self::Scan, Self::Write];
 
@@ -62,35 +62,35 @@ impl Kind {
 
 /// The time that each step of a request took. If steps of one kind ran in parallel, the longest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Times {
-    /// The time until the commands were packed into an entry, if this node leads the group.
+pub struct RequestTimings {
+    /// The time until the commands were batched into a log entry, if this node leads the group.
     pub queued: Duration,
     /// The time from then until the entry was applied.
     pub applied: Duration,
-    /// The time until the leader was confirmed, if this node leads the group.
-    pub round: Duration,
-    /// The time until another node answered, including all its work.
+    /// The time until leadership was confirmed for a read (read index), if this node leads the group.
+    pub read_index: Duration,
+    /// The time until another node responded to the forwarded request, including its processing.
     pub forwarded: Duration,
 }
 
-/// The notes about one request.
+/// The statistics of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Noted {
-    /// The kind of access, or `None` if the request asked nothing of a group.
-    pub kind: Option<Kind>,
+pub struct RequestStats {
+    /// The kind of access, or `None` if the request accessed no group.
+    pub kind: Option<AccessKind>,
     /// The number of keys.
     pub keys: usize,
     /// The length of the first key, in bytes.
     pub key_bytes: usize,
-    /// The group that was asked last.
+    /// The group that was accessed last.
     pub group: Option<GroupId>,
     /// The time that each step took.
-    pub times: Times,
+    pub timings: RequestTimings,
 }
 
-impl Noted {
-    /// Notes that the request accesses this many keys.
-    pub fn asks(&mut self, kind: Kind, keys: usize, first_key_bytes: usize) {
+impl RequestStats {
+    /// Records that the request accesses `keys` more keys.
+    pub fn record_access(&mut self, kind: AccessKind, keys: usize, first_key_bytes: usize) {
         self.kind = self.kind.max(Some(kind));
         if self.keys == 0 {
             self.key_bytes = first_key_bytes;
@@ -99,73 +99,73 @@ impl Noted {
     }
 }
 
-/// A request that is about to be carried out.
+/// The task-local context of a request.
 #[derive(Debug)]
-pub struct NotedRequest {
+pub struct RequestContext {
     protocol: Protocol,
-    traced: Option<Arc<Traced>>,
-    noted: Cell<Noted>,
-    /// The first key. It is kept only if keys may be logged.
+    trace: Option<Arc<RequestTrace>>,
+    stats: Cell<RequestStats>,
+    /// The first key. Recorded only if keys may be logged.
     key: Option<RefCell<Vec<u8>>>,
 }
 
-impl NotedRequest {
-    /// Returns a request. `traced` is its trace, if there is one. `keeps_key` says whether to keep its first
-    /// key.
-    pub fn new(protocol: Protocol, traced: Option<Arc<Traced>>, keeps_key: bool) -> Self {
-        Self { protocol, traced, noted: Cell::default(), key: keeps_key.then(RefCell::default) }
+impl RequestContext {
+    /// Creates a context. `trace` is the request's trace, if any. `capture_key` enables recording of the
+    /// first key.
+    pub fn new(protocol: Protocol, trace: Option<Arc<RequestTrace>>, capture_key: bool) -> Self {
+        Self { protocol, trace, stats: Cell::default(), key: capture_key.then(RefCell::default) }
     }
 }
 
 tokio::task_local! {
-    static REQUEST: NotedRequest;
+    static REQUEST: RequestContext;
 }
 
-/// Does the work of a request. Also returns the notes made meanwhile, and the first key if it was kept.
-pub async fn carry_out<F: Future>(request: NotedRequest, work: F) -> (F::Output, Noted, Option<Vec<u8>>) {
-    let span = request.traced.as_ref().map_or_else(tracing::Span::none, |traced| traced.span().clone());
+/// Runs `work` in the context of `request`. Returns its output, the recorded statistics, and the first key if
+/// it was captured.
+pub async fn with_context<F: Future>(request: RequestContext, work: F) -> (F::Output, RequestStats, Option<Vec<u8>>) {
+    let span = request.trace.as_ref().map_or_else(tracing::Span::none, |trace| trace.span().clone());
     let work: Instrumented<_> = async {
-        let done = work.await;
-        let (noted, key) =
-            REQUEST.with(|request| (request.noted.get(), request.key.as_ref().map(RefCell::take)));
-        (done, noted, key)
+        let output = work.await;
+        let (stats, key) =
+            REQUEST.with(|request| (request.stats.get(), request.key.as_ref().map(RefCell::take)));
+        (output, stats, key)
     }
     .instrument(span);
     REQUEST.scope(request, work).await
 }
 
-/// Adds a note to the request that this task carries out. Does nothing outside of a request.
-pub fn note(what: impl FnOnce(&mut Noted)) {
-    // Outside of a request there is nothing to add the note to.
+/// Updates the statistics of the current request. Does nothing outside a request.
+pub fn record(update: impl FnOnce(&mut RequestStats)) {
     let _ = REQUEST.try_with(|request| {
-        let mut noted = request.noted.get();
-        what(&mut noted);
-        request.noted.set(noted);
+        let mut stats = request.stats.get();
+        update(&mut stats);
+        request.stats.set(stats);
     });
 }
 
-/// Keeps the first key, if keys may be logged.
-pub fn note_key(key: &[u8]) {
+/// Records the current request's first key, if keys may be logged.
+pub fn record_key(key: &[u8]) {
     let _ = REQUEST.try_with(|request| {
-        if let Some(kept) = request.key.as_ref().filter(|kept| kept.borrow().is_empty()) {
-            kept.borrow_mut().extend_from_slice(key);
+        if let Some(captured) = request.key.as_ref().filter(|captured| captured.borrow().is_empty()) {
+            captured.borrow_mut().extend_from_slice(key);
         }
     });
 }
 
-/// Returns whether this task carries out a request. If not, callers need not measure times for it.
-pub fn noting() -> bool {
+/// Returns whether this task is executing a request. If not, callers need not measure timings.
+pub fn is_recording() -> bool {
     REQUEST.try_with(|_| ()).is_ok()
 }
 
-/// Returns the protocol of the request that this task carries out.
+/// Returns the protocol of the current request.
 pub fn protocol() -> Option<Protocol> {
     REQUEST.try_with(|request| request.protocol).ok()
 }
 
-/// Returns the trace of the request that this task carries out, if it has one.
-pub(super) fn traced_here() -> Option<Arc<Traced>> {
-    REQUEST.try_with(|request| request.traced.clone()).ok().flatten()
+/// Returns the trace of the current request, if it has one.
+pub(super) fn context_trace() -> Option<Arc<RequestTrace>> {
+    REQUEST.try_with(|request| request.trace.clone()).ok().flatten()
 }
 
 #[cfg(test)]
@@ -175,31 +175,31 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test]
-    async fn what_is_noted_belongs_to_the_request_around_it() {
+    async fn stats_belong_to_enclosing_request() {
         let work = async {
-            note(|noted| noted.asks(Kind::Read, 2, 7));
+            record(|stats| stats.record_access(AccessKind::Read, 2, 7));
             tokio::task::yield_now().await;
-            note(|noted| noted.asks(Kind::Write, 1, 9));
-            note(|noted| noted.times.round = MS);
-            tokio::spawn(async { note(|noted| noted.group = Some(3)) }).await.unwrap();
-            (protocol(), noting())
+            record(|stats| stats.record_access(AccessKind::Write, 1, 9));
+            record(|stats| stats.timings.read_index = MS);
+            tokio::spawn(async { record(|stats| stats.group = Some(3)) }).await.unwrap();
+            (protocol(), is_recording())
         };
-        let request = NotedRequest::new(Protocol::Resp, None, false);
-        let (done, noted, key) = carry_out(request, work).await;
+        let request = RequestContext::new(Protocol::Resp, None, false);
+        let (done, stats, key) = with_context(request, work).await;
         assert_eq!(done, (Some(Protocol::Resp), true));
-        let times = Times { round: MS, ..Times::default() };
-        assert_eq!(noted, Noted { kind: Some(Kind::Write), keys: 3, key_bytes: 7, group: None, times });
-        assert_eq!((key, noting()), (None, false));
+        let times = RequestTimings { read_index: MS, ..RequestTimings::default() };
+        assert_eq!(stats, RequestStats { kind: Some(AccessKind::Write), keys: 3, key_bytes: 7, group: None, timings: times });
+        assert_eq!((key, is_recording()), (None, false));
     }
 
     #[tokio::test]
-    async fn the_first_key_is_kept_only_if_keys_may_be_told() {
+    async fn first_key_is_captured_only_when_enabled() {
         for (keeps, expected) in [(false, None), (true, Some(b"first".to_vec()))] {
             let work = async {
-                note_key(b"first");
-                note_key(b"second");
+                record_key(b"first");
+                record_key(b"second");
             };
-            assert_eq!(carry_out(NotedRequest::new(Protocol::Http, None, keeps), work).await.2, expected);
+            assert_eq!(with_context(RequestContext::new(Protocol::Http, None, keeps), work).await.2, expected);
         }
     }
 }

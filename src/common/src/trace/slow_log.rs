@@ -1,8 +1,8 @@
-//! The log of slow operations. The last ones are kept, and each is written to the log, up to a limit per
-//! second.
+//! The slow log. It retains the most recent slow operations and writes each to the process log, subject to a
+//! rate limit.
 //!
-//! Guarantees that values are never kept or logged, that keys are kept and logged only if this is enabled,
-//! and that the number of kept operations is bounded.
+//! Values are never retained or logged. Keys are retained and logged only if that is enabled. The number of
+//! retained entries is limited.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -12,59 +12,59 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use serde::Serialize;
 
-use super::request_stats::{Noted, Protocol, Times};
+use super::request_stats::{RequestStats, Protocol, RequestTimings};
 use quorate_util::clock::{boot_ms, wall_ms};
 use crate::limits::{SLOW_KEPT_DEFAULT, SLOW_KEPT_MAX, SLOW_KEY_BYTES_MAX, SLOW_LINES_PER_SECOND_MAX};
 
-/// An operation that took long. Times are in milliseconds; one that is left out was none of this operation's.
+/// A slow log entry. Times are in milliseconds; a time is omitted if the operation did not include that step.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Slow {
-    /// Its number; they grow.
+pub struct SlowLogEntry {
+    /// The entry's id. Ids increase.
     pub id: u64,
-    /// When it ended, by the wall clock, ms since 1970.
+    /// When the operation ended, as Unix time in ms.
     pub at_ms: u64,
-    /// How long it took.
+    /// The total duration.
     pub took_ms: f64,
     /// The request's id.
     pub request_id: String,
-    /// The protocol it came by.
+    /// The protocol of the request.
     pub protocol: &'static str,
-    /// What was asked for: the kind of an HTTP request, or the first command of those carried out together.
+    /// The kind of HTTP request, or the first command of a batch of Redis commands.
     pub operation: &'static str,
-    /// How many keys it is about.
+    /// The number of keys accessed.
     pub keys: usize,
-    /// Length of the first of them.
+    /// The length of the first key, in bytes.
     pub key_bytes: usize,
-    /// That key, cut after `SLOW_KEY_BYTES_MAX` bytes, if keys may be told.
+    /// The first key, truncated to `SLOW_KEY_BYTES_MAX` bytes. Present only if keys may be logged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The group that was asked last.
+    /// The group that was accessed last.
     pub group: Option<GroupId>,
-    /// Waiting to be packed into an entry.
+    /// Time spent waiting to be batched into a log entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queued_ms: Option<f64>,
-    /// From there until the entry was applied.
+    /// Time from batching until the log entry was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_ms: Option<f64>,
-    /// Waiting until the leader was confirmed.
+    /// Time spent confirming leadership for a read (read index).
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub round_ms: Option<f64>,
-    /// Asking another node.
+    pub read_index_ms: Option<f64>,
+    /// Time spent waiting for the node to which the request was forwarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forwarded_ms: Option<f64>,
 }
 
-impl Slow {
-    /// Returns the record of an operation. [`SlowLog::note`] gives it its number.
+impl SlowLogEntry {
+    /// Creates an entry. [`SlowLog::record`] assigns its id.
     pub fn new(
         protocol: Protocol,
         operation: &'static str,
         request_id: String,
         took: Duration,
-        noted: &Noted,
+        stats: &RequestStats,
     ) -> Self {
-        let Times { queued, applied, round, forwarded } = noted.times;
+        let RequestTimings { queued, applied, read_index: round, forwarded } = stats.timings;
         let known = |time: Duration| (!time.is_zero()).then(|| millis(time));
         Self {
             id: 0,
@@ -73,13 +73,13 @@ impl Slow {
             request_id,
             protocol: protocol.name(),
             operation,
-            keys: noted.keys,
-            key_bytes: noted.key_bytes,
+            keys: stats.keys,
+            key_bytes: stats.key_bytes,
             key: None,
-            group: noted.group,
+            group: stats.group,
             queued_ms: known(queued),
             applied_ms: known(applied),
-            round_ms: known(round),
+            read_index_ms: known(round),
             forwarded_ms: known(forwarded),
         }
     }
@@ -103,7 +103,7 @@ impl Slow {
             group = self.group,
             queued_ms = self.queued_ms,
             applied_ms = self.applied_ms,
-            round_ms = self.round_ms,
+            read_index_ms = self.read_index_ms,
             forwarded_ms = self.forwarded_ms,
             not_logged = (not_logged > 0).then_some(not_logged),
             "slow operation"
@@ -121,115 +121,116 @@ const NEVER: u64 = u64::MAX;
 /// The slow operations of a node.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// The threshold in microseconds from which an operation is slow. With [`NEVER`] none is.
-    from_us: AtomicU64,
-    kept_max: AtomicUsize,
-    kept: Mutex<KeptOperations>,
+    /// The slow log threshold in microseconds. [`NEVER`] disables the slow log.
+    threshold_us: AtomicU64,
+    max_len: AtomicUsize,
+    state: Mutex<SlowLogState>,
     total: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct KeptOperations {
-    last: VecDeque<Slow>,
+struct SlowLogState {
+    entries: VecDeque<SlowLogEntry>,
     next_id: u64,
-    lines: SlowLines,
+    limiter: LineLimiter,
 }
 
 impl SlowLog {
-    /// Returns a log in which operations are slow if they take `from_ms` or longer. With 0 none is.
-    pub fn new(from_ms: u64) -> Self {
+    /// Creates a slow log for operations that take `threshold_ms` or longer. 0 disables it.
+    pub fn new(threshold_ms: u64) -> Self {
         let log = Self {
-            from_us: AtomicU64::new(NEVER),
-            kept_max: AtomicUsize::new(SLOW_KEPT_DEFAULT),
-            kept: Mutex::default(),
+            threshold_us: AtomicU64::new(NEVER),
+            max_len: AtomicUsize::new(SLOW_KEPT_DEFAULT),
+            state: Mutex::default(),
             total: AtomicU64::new(0),
         };
-        log.set_from((from_ms > 0).then(|| Duration::from_millis(from_ms)));
+        log.set_threshold((threshold_ms > 0).then(|| Duration::from_millis(threshold_ms)));
         log
     }
 
     /// Returns whether an operation that took this long is slow.
     pub fn is_slow(&self, took: Duration) -> bool {
-        took.as_micros() >= self.from_us.load(Relaxed).into()
+        took.as_micros() >= self.threshold_us.load(Relaxed).into()
     }
 
-    /// Returns the threshold from which an operation is slow, or `None` if none is.
-    pub fn from(&self) -> Option<Duration> {
-        Some(self.from_us.load(Relaxed)).filter(|us| *us != NEVER).map(Duration::from_micros)
+    /// Returns the threshold, or `None` if the slow log is disabled.
+    pub fn threshold(&self) -> Option<Duration> {
+        Some(self.threshold_us.load(Relaxed)).filter(|us| *us != NEVER).map(Duration::from_micros)
     }
 
-    /// Sets the threshold from which an operation is slow. With `None` none is.
-    pub fn set_from(&self, from: Option<Duration>) {
-        let us = from.and_then(|from| u64::try_from(from.as_micros()).ok());
-        self.from_us.store(us.unwrap_or(NEVER), Relaxed);
+    /// Sets the threshold. `None` disables the slow log.
+    pub fn set_threshold(&self, threshold: Option<Duration>) {
+        let us = threshold.and_then(|threshold| u64::try_from(threshold.as_micros()).ok());
+        self.threshold_us.store(us.unwrap_or(NEVER), Relaxed);
     }
 
-    /// Returns the most operations that are kept.
-    pub fn kept_max(&self) -> usize {
-        self.kept_max.load(Relaxed)
+    /// Returns the maximum number of retained entries.
+    pub fn max_len(&self) -> usize {
+        self.max_len.load(Relaxed)
     }
 
-    /// Sets the most operations that are kept, up to `SLOW_KEPT_MAX`.
-    pub fn set_kept_max(&self, kept_max: usize) {
-        let kept_max = kept_max.min(SLOW_KEPT_MAX);
-        self.kept_max.store(kept_max, Relaxed);
-        self.kept.lock().last.truncate(kept_max);
+    /// Sets the maximum number of retained entries, capped at `SLOW_KEPT_MAX`.
+    pub fn set_max_len(&self, max_len: usize) {
+        let max_len = max_len.min(SLOW_KEPT_MAX);
+        self.max_len.store(max_len, Relaxed);
+        self.state.lock().entries.truncate(max_len);
     }
 
-    /// Keeps and logs a slow operation.
-    pub fn note(&self, mut slow: Slow) {
+    /// Retains and logs a slow operation.
+    pub fn record(&self, mut slow: SlowLogEntry) {
         self.total.fetch_add(1, Relaxed);
-        let due = {
-            let mut kept = self.kept.lock();
-            slow.id = kept.next_id;
-            kept.next_id += 1;
-            kept.last.push_front(slow.clone());
-            kept.last.truncate(self.kept_max());
-            kept.lines.take(boot_ms())
+        let permit = {
+            let mut state = self.state.lock();
+            slow.id = state.next_id;
+            state.next_id += 1;
+            state.entries.push_front(slow.clone());
+            state.entries.truncate(self.max_len());
+            state.limiter.try_acquire(boot_ms())
         };
-        if let Some(not_logged) = due {
+        if let Some(not_logged) = permit {
             slow.log(not_logged);
         }
     }
 
     /// Returns the last `count` slow operations, newest first.
-    pub fn last(&self, count: usize) -> Vec<Slow> {
-        self.kept.lock().last.iter().take(count).cloned().collect()
+    pub fn last(&self, count: usize) -> Vec<SlowLogEntry> {
+        self.state.lock().entries.iter().take(count).cloned().collect()
     }
 
-    /// Returns the number of operations that are kept.
+    /// Returns the number of retained entries.
     pub fn len(&self) -> usize {
-        self.kept.lock().last.len()
+        self.state.lock().entries.len()
     }
 
-    /// Returns whether no operation is kept.
+    /// Returns whether the slow log has no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Forgets the operations that are kept.
+    /// Discards all entries.
     pub fn reset(&self) {
-        self.kept.lock().last.clear();
+        self.state.lock().entries.clear();
     }
 
-    /// Returns the number of all slow operations so far, including forgotten ones.
+    /// Returns the total number of slow operations so far, including discarded ones.
     pub fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
 }
 
-/// The number of lines logged in this second, and of those dropped since the last logged line.
+/// Rate-limits slow log lines. Counts the lines logged in the current second and those dropped since the last
+/// logged line.
 #[derive(Debug, Default)]
-struct SlowLines {
+struct LineLimiter {
     second: u64,
     logged: usize,
     dropped: u64,
 }
 
-impl SlowLines {
-    /// Asks to log a line at `now_ms`. Returns how many were dropped before it, or `None` if this one must be
-    /// dropped too.
-    fn take(&mut self, now_ms: u64) -> Option<u64> {
+impl LineLimiter {
+    /// Tries to acquire a permit to log a line at `now_ms`. Returns how many lines were dropped before it, or
+    /// `None` if this one must be dropped too.
+    fn try_acquire(&mut self, now_ms: u64) -> Option<u64> {
         if now_ms / 1000 != self.second {
             (self.second, self.logged) = (now_ms / 1000, 0);
         }
@@ -246,17 +247,17 @@ impl SlowLines {
 mod tests {
     use super::*;
 
-    fn slow() -> Slow {
-        let times = Times { queued: Duration::from_micros(1500), ..Times::default() };
-        let noted = Noted { keys: 1, key_bytes: 5, group: Some(2), times, ..Noted::default() };
-        Slow::new(Protocol::Http, "write", "a".into(), Duration::from_millis(120), &noted)
+    fn slow() -> SlowLogEntry {
+        let times = RequestTimings { queued: Duration::from_micros(1500), ..RequestTimings::default() };
+        let stats = RequestStats { keys: 1, key_bytes: 5, group: Some(2), timings: times, ..RequestStats::default() };
+        SlowLogEntry::new(Protocol::Http, "write", "a".into(), Duration::from_millis(120), &stats)
     }
 
     #[test]
-    fn the_last_are_kept_newest_first_and_their_numbers_grow() {
+    fn retains_latest_entries_newest_first() {
         let log = SlowLog::new(100);
         assert!(log.is_slow(Duration::from_millis(100)) && !log.is_slow(Duration::from_millis(99)));
-        (0..SLOW_KEPT_DEFAULT + 3).for_each(|_| log.note(slow()));
+        (0..SLOW_KEPT_DEFAULT + 3).for_each(|_| log.record(slow()));
         assert_eq!((log.len(), log.total()), (SLOW_KEPT_DEFAULT, SLOW_KEPT_DEFAULT as u64 + 3));
         let ids: Vec<u64> = log.last(2).iter().map(|slow| slow.id).collect();
         assert_eq!(ids, [SLOW_KEPT_DEFAULT as u64 + 2, SLOW_KEPT_DEFAULT as u64 + 1]);
@@ -265,40 +266,40 @@ mod tests {
     }
 
     #[test]
-    fn with_no_bound_nothing_is_slow_and_with_one_of_nothing_all_is() {
+    fn no_threshold_disables_log_and_zero_logs_everything() {
         let log = SlowLog::new(0);
-        assert!(!log.is_slow(Duration::from_secs(3600)) && log.from().is_none());
-        log.set_from(Some(Duration::ZERO));
+        assert!(!log.is_slow(Duration::from_secs(3600)) && log.threshold().is_none());
+        log.set_threshold(Some(Duration::ZERO));
         assert!(log.is_slow(Duration::ZERO));
     }
 
     #[test]
-    fn fewer_are_kept_at_once_when_told_to() {
+    fn lowering_max_len_truncates_immediately() {
         let log = SlowLog::new(1);
-        (0..5).for_each(|_| log.note(slow()));
-        log.set_kept_max(2);
+        (0..5).for_each(|_| log.record(slow()));
+        log.set_max_len(2);
         assert_eq!(log.len(), 2);
-        log.note(slow());
+        log.record(slow());
         assert_eq!((log.len(), log.last(1)[0].id), (2, 5));
-        log.set_kept_max(usize::MAX);
-        assert_eq!(log.kept_max(), SLOW_KEPT_MAX);
+        log.set_max_len(usize::MAX);
+        assert_eq!(log.max_len(), SLOW_KEPT_MAX);
     }
 
     #[test]
-    fn lines_in_a_second_are_bounded_and_those_left_out_counted() {
-        let mut lines = SlowLines::default();
+    fn log_lines_are_rate_limited_and_drops_counted() {
+        let mut lines = LineLimiter::default();
         for _ in 0..SLOW_LINES_PER_SECOND_MAX {
-            assert_eq!(lines.take(1_000), Some(0));
+            assert_eq!(lines.try_acquire(1_000), Some(0));
         }
-        assert_eq!((lines.take(1_500), lines.take(1_999)), (None, None));
-        assert_eq!((lines.take(2_000), lines.take(2_000)), (Some(2), Some(0)));
+        assert_eq!((lines.try_acquire(1_500), lines.try_acquire(1_999)), (None, None));
+        assert_eq!((lines.try_acquire(2_000), lines.try_acquire(2_000)), (Some(2), Some(0)));
     }
 
     #[test]
-    fn it_says_what_is_known_and_the_key_only_when_told_to() {
+    fn entry_omits_missing_timings_and_truncates_key() {
         let json = serde_json::to_value(slow()).unwrap();
         assert_eq!((&json["took_ms"], &json["queued_ms"]), (&120.0.into(), &1.5.into()));
-        assert!(json.get("key").is_none() && json.get("round_ms").is_none(), "{json}");
+        assert!(json.get("key").is_none() && json.get("read_index_ms").is_none(), "{json}");
         let long = vec![b'\n'; SLOW_KEY_BYTES_MAX + 1];
         let key = slow().with_key(Some(long)).key.unwrap();
         assert_eq!(key, "\\n".repeat(SLOW_KEY_BYTES_MAX));

@@ -1,9 +1,9 @@
-//! Traces single requests through the cluster, as spans and events that carry the request's id. Their target
-//! is [`TARGET`] and their level `debug`. `quorate log level info,quorate::request=debug` shows them. At a
-//! less detailed level none are made.
+//! Request tracing across the cluster, as spans and events that carry the request id. Their target is
+//! [`TARGET`] and their level is `debug`. `quorate log level info,quorate::request=debug` enables them; at a
+//! less verbose level none are created.
 //!
-//! The id is sent to other nodes only with requests that are traced here, and only to nodes that announced
-//! support for it. The client's W3C Trace Context (`traceparent`) is sent along with it.
+//! The id is sent to other nodes only for requests that are traced on this node, and only to nodes that
+//! announced support for it. The client's W3C Trace Context (`traceparent`) is sent with it.
 
 use std::sync::Arc;
 
@@ -11,36 +11,35 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes};
 use tracing::{Level, Span};
 
-use super::request_stats::{Protocol, traced_here};
+use super::request_stats::{Protocol, context_trace};
 use crate::limits::REQUEST_ID_BYTES_MAX;
 
-/// The target of all log events about requests on their way through the cluster.
+/// The log target of all request tracing events.
 pub const TARGET: &str = "quorate::request";
 /// The length of a `traceparent`: version, trace id, parent id and flags, as hexadecimal numbers with dashes
 /// in between.
 const TRACEPARENT_BYTES: usize = 55;
 
-/// Returns whether requests are traced now.
+/// Returns whether request tracing is enabled.
 pub fn enabled() -> bool {
     tracing::enabled!(target: TARGET, Level::DEBUG)
 }
 
-/// Returns the trace of the request that this task carries out. Returns `None` if there is none, or if
-/// requests are not traced now.
-pub fn traced() -> Option<Arc<Traced>> {
-    if enabled() { traced_here() } else { None }
+/// Returns the trace of the current request, or `None` if it has none or request tracing is disabled.
+pub fn current_trace() -> Option<Arc<RequestTrace>> {
+    if enabled() { context_trace() } else { None }
 }
 
-/// A request that is traced.
+/// The trace of one request.
 #[derive(Debug)]
-pub struct Traced {
+pub struct RequestTrace {
     id: String,
     /// The `traceparent` that came with the request.
     parent: Option<String>,
     span: Span,
 }
 
-impl Traced {
+impl RequestTrace {
     /// Starts the trace of a client's request. `parent` is the client's `traceparent`, and is ignored if it
     /// is malformed.
     pub fn begin(protocol: Protocol, operation: &str, id: String, parent: Option<&str>) -> Arc<Self> {
@@ -59,7 +58,7 @@ impl Traced {
         let mut input = Decoder::new(message);
         let (id, parent) = (text(&mut input)?, text(&mut input)?);
         input.finish()?;
-        if !is_sane_id(&id) {
+        if !is_valid_request_id(&id) {
             return Err(DecodeError::Invalid("request id"));
         }
         let span = tracing::debug_span!(target: TARGET, "forwarded", request_id = id, from);
@@ -101,7 +100,7 @@ fn text(input: &mut Decoder) -> Result<String, DecodeError> {
 }
 
 /// Returns whether `id` is a valid request id: 1 to `REQUEST_ID_BYTES_MAX` letters, digits and `-_.:/+=`.
-pub fn is_sane_id(id: &str) -> bool {
+pub fn is_valid_request_id(id: &str) -> bool {
     let fits = (1..=REQUEST_ID_BYTES_MAX).contains(&id.len());
     fits && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/+=".contains(&byte))
 }
@@ -110,14 +109,14 @@ pub fn is_sane_id(id: &str) -> bool {
 /// digits>-<16 hex digits>-<2 hex digits>` in lower case, and neither id may be all zeros. Later versions are
 /// accepted only in the same form.
 fn is_traceparent(text: &str) -> bool {
-    let hex = |part: &str, digits: usize| {
-        part.len() == digits && part.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+    let hex = |field: &str, digits: usize| {
+        field.len() == digits && field.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
     };
-    let some = |part: &str| part.bytes().any(|b| b != b'0');
+    let non_zero = |field: &str| field.bytes().any(|b| b != b'0');
     match text.split('-').collect::<Vec<_>>()[..] {
         [version, trace, parent, flags] => {
-            let whole = hex(version, 2) && hex(trace, 32) && hex(parent, 16) && hex(flags, 2);
-            whole && version != "ff" && some(trace) && some(parent)
+            let well_formed = hex(version, 2) && hex(trace, 32) && hex(parent, 16) && hex(flags, 2);
+            well_formed && version != "ff" && non_zero(trace) && non_zero(parent)
         }
         _ => false,
     }
@@ -130,10 +129,10 @@ mod tests {
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_traceparent_is_taken_as_the_standard_says_and_no_other() {
+    fn traceparent_validation_follows_w3c() {
         assert!(is_traceparent(PARENT) && PARENT.len() == TRACEPARENT_BYTES);
         let zeros = "0".repeat(32);
-        let odd = [
+        let invalid = [
             String::new(),
             PARENT.to_uppercase(),
             format!("{PARENT}-00"),
@@ -142,34 +141,34 @@ mod tests {
             PARENT.replace("4bf92f3577b34da6a3ce929d0e0e4736", &zeros),
             PARENT.replace("00f067aa0ba902b7", &zeros[..16]),
         ];
-        for odd in odd {
-            assert!(!is_traceparent(&odd), "{odd}");
+        for invalid in invalid {
+            assert!(!is_traceparent(&invalid), "{invalid}");
         }
     }
 
     #[test]
-    fn another_node_gets_the_id_and_the_trace() {
+    fn trace_propagates_to_peer() {
         for parent in [Some(PARENT), None] {
-            let sent = Traced::begin(Protocol::Http, "write", "a-1".into(), parent);
-            let received = Traced::received(sent.message(), 2).unwrap();
+            let sent = RequestTrace::begin(Protocol::Http, "write", "a-1".into(), parent);
+            let received = RequestTrace::received(sent.message(), 2).unwrap();
             assert_eq!((received.id.as_str(), received.parent.as_deref()), ("a-1", parent));
         }
     }
 
     #[test]
-    fn nonsense_from_a_peer_is_refused() {
+    fn malformed_trace_from_peer_is_rejected() {
         let message = |id: &str, more: &[u8]| {
             let mut out = Vec::new();
             put_bytes(&mut out, id.as_bytes());
             put_bytes(&mut out, b"no trace");
             out.extend(more);
-            Traced::received(out.into(), 2)
+            RequestTrace::received(out.into(), 2)
         };
         assert_eq!(message("a", b"").unwrap().parent, None);
         for id in ["", "a b", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
             assert!(message(id, b"").is_err(), "{id}");
         }
         assert!(message("a", b"x").is_err());
-        assert!(Traced::received(Bytes::from_static(b"\xff"), 2).is_err());
+        assert!(RequestTrace::received(Bytes::from_static(b"\xff"), 2).is_err());
     }
 }

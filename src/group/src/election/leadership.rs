@@ -1,4 +1,5 @@
-//! Knows whether this node leads the group, and whether its clock is the group's yet.
+//! Leadership state: whether this node is the leader, and whether it has applied all entries from earlier
+//! terms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use raft_store::SharedMap;
 
 use crate::apply_observer::{AppliedState, Progress};
 use super::power_loss::Recovery;
-use crate::quiesce::Rest;
+use crate::quiesce::Quiescer;
 use crate::{GroupMetrics, Raft};
 use quorate_common::limits::LEADERSHIP_POLL;
 
-/// The error that this node does not lead. Contains the node that does, if known.
+/// The error for a node that is not the leader. Contains the leader, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NotLeader(pub(crate) Option<NodeId>);
 
@@ -28,9 +29,9 @@ pub(crate) struct Leadership {
     pub(crate) applied: Arc<AppliedState>,
     pub(crate) progress: Progress,
     pub(crate) map: SharedMap,
-    pub(crate) rest: Arc<Rest>,
+    pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
-    /// openraft's metrics. This receiver is kept, so that not every look at them has to create and drop one.
+    /// openraft's metrics. The receiver is cached to avoid creating one for each access.
     raft_state: WatchReceiverOf<TypeConfig, GroupMetrics>,
 }
 
@@ -39,11 +40,11 @@ impl Leadership {
         raft: Raft,
         (applied, progress): (Arc<AppliedState>, Progress),
         map: SharedMap,
-        rest: Arc<Rest>,
+        quiescence: Arc<Quiescer>,
         recovery: Arc<Recovery>,
     ) -> Self {
         let raft_state = raft.metrics();
-        Self { raft, applied, progress, map, rest, recovery, raft_state }
+        Self { raft, applied, progress, map, quiescence, recovery, raft_state }
     }
 
     /// Returns whether openraft's core task has ended.
@@ -53,9 +54,9 @@ impl Leadership {
         (0..2).any(|_| matches!(metrics.changed().now_or_never(), Some(Err(_))))
     }
 
-    /// Calls `look` with openraft's current metrics, without copying them.
-    pub(crate) fn seen<T>(&self, look: impl FnOnce(&GroupMetrics) -> T) -> T {
-        look(&self.raft_state.borrow_watched())
+    /// Calls `read` with openraft's current metrics, without copying them.
+    pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&GroupMetrics) -> T) -> T {
+        read(&self.raft_state.borrow_watched())
     }
 
     /// Returns this node's leadership as openraft knows it now. A deposed leader may not know that it is
@@ -86,15 +87,15 @@ impl Leadership {
         Some((leader_id, raft_state.last_quorum_acked.filter(|_| leads)?.elapsed()))
     }
 
-    /// Returns whether this node is a voter, and no change of the voters is under way.
-    pub(crate) fn has_steady_voters(&self) -> bool {
-        self.seen(|metrics| {
+    /// Returns whether this node is a voter and no joint configuration is in effect.
+    pub(crate) fn has_stable_voters(&self) -> bool {
+        self.with_metrics(|metrics| {
             let voters = metrics.membership_config.membership().get_joint_config();
             matches!(&voters[..], [voters] if voters.contains(&metrics.id))
         })
     }
 
-    /// Returns the leader that this replica's vote names, however long ago the last message came from it.
+    /// Returns the leader that this replica last voted for or followed, even if it is unreachable.
     pub(crate) fn last_leader(&self) -> Option<NodeId> {
         let raft_state = self.raft_state.borrow_watched();
         led_by(raft_state.id, raft_state.state, raft_state.current_leader)
@@ -118,9 +119,8 @@ impl Leadership {
     }
 }
 
-/// Returns the leader that the vote of `node` names. `state` is the state of that node in openraft. A leader
-/// that was removed steps down and keeps its vote. If nobody takes over, that vote names the node for ever,
-/// although it no longer leads.
+/// Returns the leader that the vote of `node` names, given that node's `state` in openraft. A removed leader
+/// steps down but keeps its vote, which names it until another leader is elected.
 pub(crate) fn led_by(node: NodeId, state: ServerState, voted: Option<NodeId>) -> Option<NodeId> {
     voted.filter(|&leader| leader != node || state == ServerState::Leader)
 }

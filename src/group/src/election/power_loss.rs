@@ -1,18 +1,20 @@
-//! Recovers a replica whose machine lost power while it acknowledged entries before their sync (`semi-sync`).
+//! Power-loss recovery for a replica that acknowledged entries before syncing them (`semi-sync`).
 //!
-//! Raft relies on a voter to refuse candidates that lack what it has acknowledged. This replica cannot tell any more.
-//! So it takes entries as usual, but neither votes nor stands until it has recovered (Liskov and Cowling, "Viewstamped
-//! Replication Revisited", section 4.3). It asks all voters, again and again:
+//! Raft relies on a voter to reject candidates that lack entries it has acknowledged, and this replica no
+//! longer knows which those are. So it accepts entries as usual, but neither votes nor campaigns until it has
+//! recovered (Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3). It polls all voters
+//! repeatedly:
 //!
-//! | What they answer | What follows |
+//! | Responses | Consequence |
 //! |---|---|
-//! | A leader has committed a synced entry since the question | All entries before it are on a majority of disks. The replica has recovered |
-//! | All voters answer, and too few of them may vote | It votes for the longest of their logs. What anybody still has is kept |
-//! | A majority is recovering, and others are silent for [`RECOVERY_WAIT_MAX`] | It votes for the longest log among those that answer |
+//! | A leader has committed a synced entry since the request | All earlier entries are durable on a majority, so the replica has recovered |
+//! | All voters respond, and too few of them may vote | It votes for the longest of their logs, which preserves every surviving entry |
+//! | A majority is recovering, and the rest is silent for [`RECOVERY_WAIT_MAX`] | It votes for the longest log among the respondents |
 //!
-//! Votes are always synced, so terms need no recovery. Only a majority that is recovering can have lost committed
-//! entries. Its votes say so, and the leader that they elect skips versions before anything else. A replica that was away
-//! may have applied such entries. It finds that out from the new leader's log ([`contradicts`]), and begins anew.
+//! Votes are always synced, so terms need no recovery. Committed entries can be lost only if a majority is
+//! recovering. Its votes carry a flag, and the leader that they elect first skips versions, so that none is
+//! reused. A replica that was offline may have applied the lost entries. It detects that from the new
+//! leader's log ([`contradicts`]) and resets its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,43 +35,43 @@ use crate::election::leadership::Leadership;
 use crate::read::is_majority;
 use crate::{Batch, Group, metrics_of};
 use crate::replication::wire;
-use quorate_common::limits::{RECOVERY_ANSWER_TIMEOUT, RECOVERY_ASK_INTERVAL, RECOVERY_WAIT_MAX};
-use quorate_net::transport::{AnswerSender, Lane};
+use quorate_common::limits::{RECOVERY_POLL_TIMEOUT, RECOVERY_POLL_INTERVAL, RECOVERY_WAIT_MAX};
+use quorate_net::transport::{Responder, Lane};
 
-/// The part that a replica takes in elections.
+/// How a replica participates in elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Voting {
-    /// It has forgotten nothing that matters.
-    AsUsual,
-    /// It takes no part.
+    /// It has lost nothing that matters.
+    Normal,
+    /// It neither votes nor campaigns.
     Abstains,
-    /// It votes only for a log that reaches `longest`, and stands only if its own does.
-    ForLongest { longest: Option<LogId>, is_own: bool, majority_forgot: bool },
+    /// It votes only for a log that reaches `longest`, and campaigns only if its own log does.
+    ForLongest { longest: Option<LogId>, is_own: bool, majority_lost_entries: bool },
 }
 
 impl Voting {
-    fn may_stand(&self) -> bool {
-        matches!(self, Self::AsUsual | Self::ForLongest { is_own: true, .. })
+    fn may_campaign(&self) -> bool {
+        matches!(self, Self::Normal | Self::ForLongest { is_own: true, .. })
     }
 }
 
-/// What a replica knows of power losses in its group.
+/// A replica's power-loss recovery state.
 #[derive(Debug)]
 pub struct Recovery {
     voting: watch::Sender<Voting>,
-    /// The last term in which this replica got a vote of a majority that may have lost entries.
+    /// The last term in which a voter reported, with its vote, that a majority may have lost entries.
     loss_term: AtomicU64,
-    /// How often this replica has begun to lead after such a loss.
+    /// How often this replica has become leader after such a loss.
     losses: AtomicU64,
     /// Whether this replica has committed entries that its group has lost.
     has_diverged: AtomicBool,
 }
 
 impl Recovery {
-    pub(crate) fn new(may_have_forgotten: bool) -> Self {
-        let abstains = may_have_forgotten && !mutant!(VoteAfterPowerLoss);
+    pub(crate) fn new(may_have_lost_entries: bool) -> Self {
+        let abstains = may_have_lost_entries && !mutant!(VoteAfterPowerLoss);
         Self {
-            voting: watch::Sender::new(if abstains { Voting::Abstains } else { Voting::AsUsual }),
+            voting: watch::Sender::new(if abstains { Voting::Abstains } else { Voting::Normal }),
             loss_term: AtomicU64::new(0),
             losses: AtomicU64::new(0),
             has_diverged: AtomicBool::new(false),
@@ -77,54 +79,54 @@ impl Recovery {
     }
 
     /// Returns whether the replica is recovering.
-    pub fn is_under_way(&self) -> bool {
-        *self.voting.borrow() != Voting::AsUsual
+    pub fn is_in_progress(&self) -> bool {
+        *self.voting.borrow() != Voting::Normal
     }
 
     /// Returns whether the replica may vote for a log that ends at `last`.
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
         match *self.voting.borrow() {
-            Voting::AsUsual => true,
+            Voting::Normal => true,
             Voting::Abstains => false,
             Voting::ForLongest { longest, .. } => last >= longest,
         }
     }
 
-    pub(crate) fn may_stand(&self) -> bool {
-        self.voting.borrow().may_stand()
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.voting.borrow().may_campaign()
     }
 
-    /// Waits until the replica may stand for election.
-    pub(crate) async fn await_candidacy(&self) {
+    /// Waits until the replica may campaign.
+    pub(crate) async fn await_may_campaign(&self) {
         // The sender is part of `self`, so this cannot fail.
-        let _ = self.voting.subscribe().wait_for(Voting::may_stand).await;
+        let _ = self.voting.subscribe().wait_for(Voting::may_campaign).await;
     }
 
     /// Returns whether a leader that this replica elects may lack committed entries.
-    pub(crate) fn majority_forgot(&self) -> bool {
-        matches!(*self.voting.borrow(), Voting::ForLongest { majority_forgot: true, .. })
+    pub(crate) fn majority_lost_entries(&self) -> bool {
+        matches!(*self.voting.borrow(), Voting::ForLongest { majority_lost_entries: true, .. })
     }
 
-    /// Notes that a voter has said so with its vote in `term`.
-    pub(crate) fn note_loss(&self, term: u64) {
+    /// Records that a vote in `term` reported that a majority may have lost entries.
+    pub(crate) fn record_loss(&self, term: u64) {
         self.loss_term.fetch_max(term, Ordering::AcqRel);
     }
 
     /// Returns whether this replica's leadership in `term` may lack committed entries.
     pub(crate) fn leads_after_loss(&self, term: u64) -> bool {
-        self.loss_term.load(Ordering::Acquire) == term || self.majority_forgot()
+        self.loss_term.load(Ordering::Acquire) == term || self.majority_lost_entries()
     }
 
     pub(crate) fn count_loss(&self) {
         self.losses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns how often this replica has begun to lead after a majority lost power.
+    /// Returns how often this replica has become leader after a majority lost power.
     pub fn losses(&self) -> u64 {
         self.losses.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the replica has to begin anew, since it has committed entries that its group has lost.
+    /// Returns whether the replica must be reset, because it has committed entries that its group has lost.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged.load(Ordering::Acquire)
     }
@@ -140,28 +142,30 @@ impl Recovery {
     }
 }
 
-/// Returns whether a log with `entry` cannot hold `committed`: leaders never get older along a log. The first entry of
-/// each leader is synced, so lost entries are always replaced by those of a later one.
+/// Returns whether a log that contains `entry` cannot contain `committed`, given that leader ids never
+/// decrease along a log. Each leader's first entry is synced, so lost entries are always replaced by those of
+/// a later leader.
 fn contradicts(entry: LogId, committed: LogId) -> bool {
     entry.index <= committed.index && entry.leader_id > committed.leader_id
 }
 
 impl Leadership {
-    /// Returns whether an append must not reach openraft, which takes it for granted that committed entries stay.
+    /// Returns whether an append contradicts this replica's committed entries. Such an append must not reach
+    /// openraft, which assumes that committed entries are never lost.
     pub(crate) async fn diverges_from(&self, append: &AppendEntriesRequest<TypeConfig>) -> bool {
         let (vote, applied) = (append.vote, self.progress.last());
         if applied.is_some_and(|applied| applied.leader_id >= vote.leader_id) {
             return self.recovery.has_diverged();
         }
         if self.current().is_ok() {
-            // A leader steps down first, so that it commits nothing behind the comparison.
+            // A leader steps down first, so that it commits nothing after the comparison.
             let only_vote =
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             let _ = self.raft.append_entries(only_vote).await;
         }
         let state =
             self.raft.with_raft_state(|state| (state.vote_ref().leader_id, state.local_committed().copied()));
-        // openraft refuses a deposed leader by itself, and a replica that is stopping answers nothing.
+        // openraft rejects a deposed leader anyway, and a stopping replica does not respond.
         let Some((_, committed)) = state.await.ok().filter(|(voted, _)| *voted <= vote.leader_id) else {
             return false;
         };
@@ -171,10 +175,10 @@ impl Leadership {
     }
 }
 
-/// What a voter answers to a replica that is recovering.
+/// A voter's response to a recovering replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct VoterReport {
-    /// Whether it leads, and has committed a synced entry since it was asked.
+    /// Whether it is the leader and has committed a synced entry since it received the request.
     has_synced: bool,
     is_recovering: bool,
     last: Option<LogId>,
@@ -196,27 +200,27 @@ impl VoterReport {
 }
 
 impl Group {
-    /// Returns what this replica knows of power losses.
+    /// Returns this replica's power-loss recovery state.
     pub fn recovery(&self) -> &Recovery {
         &self.leadership.recovery
     }
 
-    /// Answers a replica that is recovering.
-    pub(crate) fn help_to_recover(&self, answer: AnswerSender) {
-        self.leadership.rest.disturb(&self.raft);
+    /// Responds to the poll of a recovering replica.
+    pub(crate) fn handle_recovery_poll(&self, responder: Responder) {
+        self.leadership.quiescence.record_activity(&self.raft);
         let (batcher, election, leads) = (self.batcher.clone(), self.inbound.election.clone(), self.leads());
         tokio::spawn(async move {
-            let tick = timeout(RECOVERY_ANSWER_TIMEOUT / 2, batcher.propose(Batch::tick()));
+            let tick = timeout(RECOVERY_POLL_TIMEOUT / 2, batcher.propose(Batch::tick()));
             let has_synced = leads && matches!(tick.await, Ok(Ok(_)));
             let Ok(last) = election.last_log().await else { return };
-            let report = VoterReport { has_synced, is_recovering: election.recovery.is_under_way(), last };
-            answer.send(wire::encode(|out| report.put(out)));
+            let report = VoterReport { has_synced, is_recovering: election.recovery.is_in_progress(), last };
+            responder.send(wire::encode(|out| report.put(out)));
         });
     }
 }
 
 impl Election {
-    /// Asks the voters until this replica has recovered.
+    /// Polls the voters until this replica has recovered.
     pub(crate) async fn recover(self, log: SharedLog) {
         let (group, mut majority_since) = (self.group, None);
         tracing::warn!(
@@ -227,40 +231,42 @@ impl Election {
             let metrics = metrics_of(&self.raft);
             let members = metrics.membership_config.membership();
             let reports =
-                self.ask_for_reports(members.voter_ids().chain(metrics.current_leader).collect()).await;
+                self.poll_voters(members.voter_ids().chain(metrics.current_leader).collect()).await;
+            // The leader's synced entry makes every earlier entry durable on a majority, so elections no
+            // longer depend on what this replica acknowledged before the power loss.
             if reports.values().any(|report| report.has_synced) {
                 break;
             }
             let voters = members.get_joint_config();
             majority_since =
-                has_majority_forgotten(voters, &reports).then(|| majority_since.unwrap_or_else(Instant::now));
+                is_majority_recovering(voters, &reports).then(|| majority_since.unwrap_or_else(Instant::now));
             let has_waited = majority_since.is_some_and(|since| since.elapsed() >= RECOVERY_WAIT_MAX);
             if let Some(voting) =
-                judge(self.node, voters, &reports, has_waited).filter(|_| !self.recovery.may_stand())
+                decide_voting(self.node, voters, &reports, has_waited).filter(|_| !self.recovery.may_campaign())
             {
                 self.recovery.voting.send_replace(voting);
             }
-            sleep(RECOVERY_ASK_INTERVAL).await;
+            sleep(RECOVERY_POLL_INTERVAL).await;
         }
         // A log that fails stops its node.
-        if log.recovered(group).await.is_ok() {
-            self.recovery.voting.send_replace(Voting::AsUsual);
+        if log.mark_recovered(group).await.is_ok() {
+            self.recovery.voting.send_replace(Voting::Normal);
             tracing::info!(group, "this replica has recovered");
         }
     }
 
-    async fn ask_for_reports(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, VoterReport> {
-        let ask = |node| async move {
+    async fn poll_voters(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, VoterReport> {
+        let request = |node| async move {
             let body = wire::body(self.group, |_| ());
-            let answer =
-                self.transport.call(node, Lane::Control, wire::RECOVER, body, RECOVERY_ANSWER_TIMEOUT);
-            Some((node, wire::decode(answer.await.ok()?, VoterReport::read).ok()?))
+            let response =
+                self.transport.call(node, Lane::Control, wire::RECOVER, body, RECOVERY_POLL_TIMEOUT);
+            Some((node, wire::decode(response.await.ok()?, VoterReport::read).ok()?))
         };
-        let (mut asked, mut reports) =
-            (FuturesUnordered::from_iter(nodes.into_iter().map(ask)), BTreeMap::new());
-        while let Some(answer) = asked.next().await {
-            reports.extend(answer);
-            if answer.is_some_and(|(_, report)| report.has_synced) {
+        let (mut pending, mut reports) =
+            (FuturesUnordered::from_iter(nodes.into_iter().map(request)), BTreeMap::new());
+        while let Some(response) = pending.next().await {
+            reports.extend(response);
+            if response.is_some_and(|(_, report)| report.has_synced) {
                 break;
             }
         }
@@ -273,24 +279,26 @@ fn nodes_that(recover: bool, reports: &BTreeMap<NodeId, VoterReport>) -> BTreeSe
     reports.iter().filter(|(_, report)| report.is_recovering == recover).map(|(node, _)| *node).collect()
 }
 
-fn has_majority_forgotten(voters: &[BTreeSet<NodeId>], reports: &BTreeMap<NodeId, VoterReport>) -> bool {
+fn is_majority_recovering(voters: &[BTreeSet<NodeId>], reports: &BTreeMap<NodeId, VoterReport>) -> bool {
     voters.chunks(1).any(|voters| is_majority(&nodes_that(true, reports), voters))
 }
 
-/// Returns how `node` may vote by these reports, or `None` if they give it no reason to.
-fn judge(
+/// Decides from the reports how `node` may vote. Returns `None` if it must keep abstaining.
+fn decide_voting(
     node: NodeId,
     voters: &[BTreeSet<NodeId>],
     reports: &BTreeMap<NodeId, VoterReport>,
     has_waited: bool,
 ) -> Option<Voting> {
-    let all_answered = voters.iter().flatten().all(|voter| reports.contains_key(voter));
-    let majority_forgot = has_majority_forgotten(voters, reports);
-    if is_majority(&nodes_that(false, reports), voters) || !(all_answered || majority_forgot && has_waited) {
+    let all_responded = voters.iter().flatten().all(|voter| reports.contains_key(voter));
+    let majority_lost_entries = is_majority_recovering(voters, reports);
+    // Keep abstaining if the intact voters can elect a leader alone, or if a silent voter may have a longer
+    // log. Only a recovering majority stops waiting for silent voters.
+    if is_majority(&nodes_that(false, reports), voters) || !(all_responded || majority_lost_entries && has_waited) {
         return None;
     }
     let longest = voters.iter().flatten().filter_map(|voter| reports.get(voter)?.last).max();
-    Some(Voting::ForLongest { longest, is_own: reports.get(&node)?.last >= longest, majority_forgot })
+    Some(Voting::ForLongest { longest, is_own: reports.get(&node)?.last >= longest, majority_lost_entries })
 }
 
 #[cfg(test)]
@@ -303,41 +311,42 @@ mod tests {
         LogId { leader_id: LeaderId { term, node_id: 1 }, index }
     }
 
-    /// Judges for node 1 of `count` voters. The first ones have answered: whether they recover, and their last index.
-    fn judged(count: u64, answers: &[(bool, u64)], has_waited: bool) -> Option<Voting> {
+    /// Decides for node 1 of `count` voters. `responses` has, for the first voters, whether each is
+    /// recovering and its last index.
+    fn decide(count: u64, responses: &[(bool, u64)], has_waited: bool) -> Option<Voting> {
         let report = |&(is_recovering, index)| VoterReport {
             has_synced: false,
             is_recovering,
             last: Some(id(1, index)),
         };
-        judge(1, &[(1..=count).collect()], &(1..).zip(answers.iter().map(report)).collect(), has_waited)
+        decide_voting(1, &[(1..=count).collect()], &(1..).zip(responses.iter().map(report)).collect(), has_waited)
     }
 
-    fn longest(index: u64, is_own: bool, majority_forgot: bool) -> Option<Voting> {
-        Some(Voting::ForLongest { longest: Some(id(1, index)), is_own, majority_forgot })
+    fn longest(index: u64, is_own: bool, majority_lost_entries: bool) -> Option<Voting> {
+        Some(Voting::ForLongest { longest: Some(id(1, index)), is_own, majority_lost_entries })
     }
 
     #[test]
-    fn a_minority_waits_however_long_it_takes() {
-        assert_eq!(judged(3, &[(true, 5), (false, 5)], true), None, "the third may have more");
-        assert_eq!(judged(3, &[(true, 5), (false, 5), (false, 9)], true), None, "the others elect");
+    fn recovering_minority_waits_indefinitely() {
+        assert_eq!(decide(3, &[(true, 5), (false, 5)], true), None, "the third may have more");
+        assert_eq!(decide(3, &[(true, 5), (false, 5), (false, 9)], true), None, "the others elect");
         assert_eq!(
-            judged(2, &[(true, 5), (false, 9)], false),
+            decide(2, &[(true, 5), (false, 9)], false),
             longest(9, false, false),
             "the other needs this vote"
         );
     }
 
     #[test]
-    fn a_majority_waits_a_while_for_the_longest_log() {
-        assert_eq!(judged(3, &[(true, 6), (true, 5)], false), None);
-        assert_eq!(judged(3, &[(true, 6), (true, 5)], true), longest(6, true, true));
-        assert_eq!(judged(3, &[(true, 6), (true, 5), (false, 9)], false), longest(9, false, true));
-        assert_eq!(judged(1, &[(true, 6)], false), longest(6, true, true));
+    fn recovering_majority_waits_then_picks_longest_log() {
+        assert_eq!(decide(3, &[(true, 6), (true, 5)], false), None);
+        assert_eq!(decide(3, &[(true, 6), (true, 5)], true), longest(6, true, true));
+        assert_eq!(decide(3, &[(true, 6), (true, 5), (false, 9)], false), longest(9, false, true));
+        assert_eq!(decide(1, &[(true, 6)], false), longest(6, true, true));
     }
 
     #[test]
-    fn only_a_later_leader_in_the_place_of_a_committed_entry_makes_a_replica_begin_anew() {
+    fn diverges_only_if_later_leader_replaced_a_committed_entry() {
         let (recovery, committed) = (Recovery::new(false), Some(id(2, 10)));
         assert!(!recovery.diverges(committed, [id(1, 3), id(2, 10), id(3, 11)]));
         assert!(recovery.diverges(committed, [id(3, 10)]) && recovery.has_diverged());

@@ -1,19 +1,19 @@
-//! Remembers how keys were used, beside the map: reads change nothing in the map, and this table is never
-//! replicated.
+//! The access frequency table. It is separate from the map, so reads do not modify the map, and it is not
+//! part of the replicated state.
 //!
-//! It forgets. A key's place follows from its hash. If all places there are taken, the key that was used least
-//! recently is forgotten. A key that is not in the table counts as one that nobody has read since it was written.
+//! The table is lossy: a key's hash selects a bucket, and a full bucket drops its least recently used key. A
+//! key that is not in the table counts as unread since it was written.
 //!
 //! ```text
-//! cell    tag u16    which key, among those with the same places
-//!         state u2   see [`HeatState`]
-//!         reads u6   how often the key was read; beyond three reads about the logarithm of that
-//!         queued u20 when the key came into its state
+//! cell    tag u16    identifies the key within its bucket
+//!         state u2   new, main or evicted
+//!         reads u6   the read count; roughly logarithmic above three
+//!         queued u20 when the key entered its state
 //!         used u20   when it was last read
 //! ```
 //!
-//! Time is the group's version, in units of about a thousandth of the keys, and wraps around. Keys are only evicted
-//! while others are written, so nothing finer is needed.
+//! Time is the group's version, in units of about a thousandth of the key count, and wraps around. Keys are
+//! evicted only while others are written, so no finer clock is needed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,41 +21,41 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_state::map::Position;
 use serde::{Deserialize, Serialize};
 
-/// The places that one key may take: 64 bytes, which a processor loads at once.
+/// Cells per bucket: 64 bytes, one CPU cache line.
 const BUCKET_CELLS: usize = 8;
 const CHUNK_BUCKETS: usize = 1024;
-/// The cells for each key that is there, so that as many evicted keys are remembered.
+/// Cells per live key. The second one leaves space to remember as many evicted keys.
 const CELLS_PER_KEY: usize = 2;
 const READS_MAX: u8 = 63;
 const TIME_BITS: u32 = 20;
 const TIME_MASK: u32 = (1 << TIME_BITS) - 1;
 
-/// What a cell says of its key.
+/// The S3-FIFO queue that a key is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum HeatState {
-    /// The key is there, and has not proved itself yet.
+pub(super) enum QueueState {
+    /// The small queue: the key is on probation.
     #[default]
     New,
-    /// The key is there, and was read again after it had been looked at once.
-    Kept,
-    /// The key was evicted.
-    Gone,
+    /// The main queue: the key was read again and promoted.
+    Main,
+    /// The ghost queue: the key was evicted.
+    Evicted,
 }
 
-/// What is known of the use of a key.
+/// The access statistics of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    pub(super) state: HeatState,
+    pub(super) state: QueueState,
     pub(super) reads: u8,
-    /// The changes of the group since the key came into its state.
+    /// The number of changes to the group since the key entered its state.
     pub(super) queued_for: u64,
-    /// The changes of the group since the key was last read.
+    /// The number of changes to the group since the key was last read.
     pub(super) unused_for: u64,
 }
 
 /// A chunk of one replica's table, for another replica of the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeatPart {
+pub struct FrequencyChunk {
     /// The number of keys for which the table was made. Its size follows from that.
     pub(super) keys: usize,
     pub(super) chunk: usize,
@@ -65,19 +65,19 @@ pub struct HeatPart {
     cells: Vec<u64>,
 }
 
-type HeatChunk = Box<[[AtomicU64; BUCKET_CELLS]]>;
+type BucketChunk = Box<[[AtomicU64; BUCKET_CELLS]]>;
 
-/// The table of one group.
+/// The access frequency table of one group.
 #[derive(Debug)]
-pub(super) struct Heat {
-    /// Chunks come with their first key, so a large table takes no time to create.
-    chunks: Vec<OnceLock<HeatChunk>>,
+pub(super) struct FrequencyTable {
+    /// Chunks are allocated on first use, so that creating a large table is cheap.
+    chunks: Vec<OnceLock<BucketChunk>>,
     /// The number of keys for which it was made.
     keys: usize,
     unit_bits: u32,
 }
 
-impl Heat {
+impl FrequencyTable {
     /// Creates a table for a group of this many keys.
     pub(super) fn for_keys(keys: usize) -> Self {
         let chunks = (keys * CELLS_PER_KEY).div_ceil(BUCKET_CELLS * CHUNK_BUCKETS).max(1);
@@ -90,79 +90,79 @@ impl Heat {
         self.keys
     }
 
-    /// Returns the bytes of the table once all its chunks are there.
+    /// Returns the size of the table in bytes once all chunks are allocated.
     pub(super) fn bytes(&self) -> u64 {
         (self.chunks.len() * CHUNK_BUCKETS * BUCKET_CELLS * size_of::<AtomicU64>()) as u64
     }
 
-    /// Notes that a key was read.
+    /// Records a read of a key.
     pub(super) fn touch(&self, position: Position, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
-        let Some(cell) = bucket.iter().find(|cell| is_of(cell.load(Ordering::Relaxed), tag)) else {
-            let first = Word { tag, state: HeatState::New, reads: 1, queued: time, used: time };
+        let Some(cell) = bucket.iter().find(|cell| has_tag(cell.load(Ordering::Relaxed), tag)) else {
+            let first = CellFields { tag, state: QueueState::New, reads: 1, queued: time, used: time };
             return self.replace_coldest(bucket, first, time);
         };
         let before = cell.load(Ordering::Relaxed);
-        let mut word = Word::of(before);
-        if word.state == HeatState::Gone {
-            // It was written again, and a reader came.
-            (word.state, word.reads, word.queued) = (HeatState::Kept, 0, time);
+        let mut packed = CellFields::of(before);
+        if packed.state == QueueState::Evicted {
+            // The key was written again after its eviction, and is now read.
+            (packed.state, packed.reads, packed.queued) = (QueueState::Main, 0, time);
         }
-        if word.reads < 3 || word.reads < READS_MAX && is_drawn(before ^ now, word.reads) {
-            word.reads += 1;
+        if packed.reads < 3 || packed.reads < READS_MAX && should_increment(before ^ now, packed.reads) {
+            packed.reads += 1;
         }
-        word.used = time;
-        if word.bits() != before {
-            cell.store(word.bits(), Ordering::Relaxed);
+        packed.used = time;
+        if packed.bits() != before {
+            cell.store(packed.bits(), Ordering::Relaxed);
         }
     }
 
-    /// Returns what is known of a key.
+    /// Returns the access statistics of a key.
     pub(super) fn usage(&self, position: Position, now: u64) -> Option<Usage> {
         let (bucket, tag) = self.bucket(position);
-        let found = bucket.iter().map(|cell| cell.load(Ordering::Relaxed)).find(|bits| is_of(*bits, tag))?;
-        let Word { state, reads, queued, used, .. } = Word::of(found);
+        let found = bucket.iter().map(|cell| cell.load(Ordering::Relaxed)).find(|bits| has_tag(*bits, tag))?;
+        let CellFields { state, reads, queued, used, .. } = CellFields::of(found);
         let changes = |then: u32| u64::from(since(then, self.time(now))) << self.unit_bits;
         Some(Usage { state, reads, queued_for: changes(queued), unused_for: changes(used) })
     }
 
-    /// Notes that a key comes into another state now, with this many reads to its credit.
-    pub(super) fn put(&self, position: Position, state: HeatState, reads: u8, now: u64) {
+    /// Moves a key to `state` and sets its read count.
+    pub(super) fn put(&self, position: Position, state: QueueState, reads: u8, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
-        let found = bucket.iter().find(|cell| is_of(cell.load(Ordering::Relaxed), tag));
-        let used = found.map_or(time, |cell| Word::of(cell.load(Ordering::Relaxed)).used);
-        let word = Word { tag, state, reads, queued: time, used };
+        let found = bucket.iter().find(|cell| has_tag(cell.load(Ordering::Relaxed), tag));
+        let used = found.map_or(time, |cell| CellFields::of(cell.load(Ordering::Relaxed)).used);
+        let packed = CellFields { tag, state, reads, queued: time, used };
         match found {
-            Some(cell) => cell.store(word.bits(), Ordering::Relaxed),
-            None => self.replace_coldest(bucket, word, time),
+            Some(cell) => cell.store(packed.bits(), Ordering::Relaxed),
+            None => self.replace_coldest(bucket, packed, time),
         }
     }
 
-    /// Returns a chunk for another replica: each of them in turn.
-    pub(super) fn part(&self, turn: usize, version: u64) -> HeatPart {
-        let chunk = turn % self.chunks.len();
+    /// Exports a chunk for another replica. Successive values of `round` cycle through the chunks.
+    pub(super) fn export_chunk(&self, round: usize, version: u64) -> FrequencyChunk {
+        let chunk = round % self.chunks.len();
         let cells = self.chunks[chunk].get().into_iter().flatten().flatten();
         let cells = cells.map(|cell| cell.load(Ordering::Relaxed)).collect();
-        HeatPart { keys: self.keys, chunk, version, cells }
+        FrequencyChunk { keys: self.keys, chunk, version, cells }
     }
 
-    /// Adds what another replica knows, whose table has the same size.
-    pub(super) fn join(&self, part: &HeatPart, version: u64) {
-        let time = self.time(version.max(part.version));
-        let Some(chunk) = self.chunks.get(part.chunk).filter(|_| !part.cells.is_empty()) else { return };
-        let buckets = chunk.get_or_init(empty_chunk).iter().zip(part.cells.chunks(BUCKET_CELLS));
+    /// Merges a chunk from another replica, whose table must have the same size.
+    pub(super) fn merge(&self, remote: &FrequencyChunk, version: u64) {
+        let time = self.time(version.max(remote.version));
+        let Some(chunk) = self.chunks.get(remote.chunk).filter(|_| !remote.cells.is_empty()) else { return };
+        let buckets = chunk.get_or_init(empty_chunk).iter().zip(remote.cells.chunks(BUCKET_CELLS));
         for (bucket, theirs) in buckets {
             for bits in theirs.iter().filter(|bits| **bits != EMPTY) {
-                let word = Word::of(*bits);
-                match bucket.iter().find(|cell| is_of(cell.load(Ordering::Relaxed), word.tag)) {
+                let packed = CellFields::of(*bits);
+                match bucket.iter().find(|cell| has_tag(cell.load(Ordering::Relaxed), packed.tag)) {
                     Some(cell) => {
-                        let both = Word::of(cell.load(Ordering::Relaxed)).joined(word, time);
+                        let both = CellFields::of(cell.load(Ordering::Relaxed)).merged(packed, time);
                         cell.store(both.bits(), Ordering::Relaxed);
                     }
-                    None if bucket.iter().any(|cell| coldness(cell, time) > word.coldness(time)) => {
-                        self.replace_coldest(bucket, word, time);
+                    None if bucket.iter().any(|cell| coldness(cell, time) > packed.coldness(time)) => {
+                        self.replace_coldest(bucket, packed, time);
                     }
                     None => {}
                 }
@@ -170,10 +170,10 @@ impl Heat {
         }
     }
 
-    /// Writes a cell in the place of an empty one, of an evicted key, or of the key that was unused for longest.
-    fn replace_coldest(&self, bucket: &[AtomicU64], word: Word, time: u32) {
+    /// Stores a cell, replacing an empty cell, else an evicted key, else the least recently used key.
+    fn replace_coldest(&self, bucket: &[AtomicU64], packed: CellFields, time: u32) {
         if let Some(coldest) = bucket.iter().max_by_key(|cell| coldness(cell, time)) {
-            coldest.store(word.bits(), Ordering::Relaxed);
+            coldest.store(packed.bits(), Ordering::Relaxed);
         }
     }
 
@@ -190,50 +190,50 @@ impl Heat {
     }
 }
 
-fn empty_chunk() -> HeatChunk {
+fn empty_chunk() -> BucketChunk {
     (0..CHUNK_BUCKETS).map(|_| Default::default()).collect()
 }
 
 /// The bits of a cell without a key.
 const EMPTY: u64 = 0;
 
-/// Orders cells by what is lost with them: the last one is the first to be replaced.
+/// The replacement priority of a cell: the greatest is replaced first.
 fn coldness(cell: &AtomicU64, time: u32) -> (bool, bool, u32) {
     match cell.load(Ordering::Relaxed) {
         EMPTY => (true, true, 0),
-        bits => Word::of(bits).coldness(time),
+        bits => CellFields::of(bits).coldness(time),
     }
 }
 
-/// A cell, taken apart.
+/// The decoded fields of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Word {
+struct CellFields {
     tag: u16,
-    state: HeatState,
+    state: QueueState,
     reads: u8,
     queued: u32,
     used: u32,
 }
 
-impl Word {
+impl CellFields {
     fn of(bits: u64) -> Self {
         let state = match bits >> 46 & 3 {
-            2 => HeatState::Kept,
-            3 => HeatState::Gone,
-            _ => HeatState::New,
+            2 => QueueState::Main,
+            3 => QueueState::Evicted,
+            _ => QueueState::New,
         };
-        let part = |at: u32| (bits >> at) as u32 & TIME_MASK;
+        let time_at = |at: u32| (bits >> at) as u32 & TIME_MASK;
         let reads = (bits >> 40) as u8 & READS_MAX;
-        Self { tag: (bits >> 48) as u16, state, reads, queued: part(TIME_BITS), used: part(0) }
+        Self { tag: (bits >> 48) as u16, state, reads, queued: time_at(TIME_BITS), used: time_at(0) }
     }
 
     fn coldness(self, time: u32) -> (bool, bool, u32) {
-        let is_gone = self.state == HeatState::Gone;
+        let is_gone = self.state == QueueState::Evicted;
         (false, is_gone, since(if is_gone { self.queued } else { self.used }, time))
     }
 
-    /// Returns what two replicas know of one key together: the state is the one that it came into last.
-    fn joined(self, other: Self, time: u32) -> Self {
+    /// Merges two replicas' cells for one key. The state that was entered last wins.
+    fn merged(self, other: Self, time: u32) -> Self {
         let (newer, older) =
             if since(self.queued, time) <= since(other.queued, time) { (self, other) } else { (other, self) };
         let reads = if newer.queued == older.queued { newer.reads.max(older.reads) } else { newer.reads };
@@ -244,9 +244,9 @@ impl Word {
     /// Returns the bits, which are never [`EMPTY`].
     fn bits(self) -> u64 {
         let state = match self.state {
-            HeatState::New => 1,
-            HeatState::Kept => 2,
-            HeatState::Gone => 3,
+            QueueState::New => 1,
+            QueueState::Main => 2,
+            QueueState::Evicted => 3,
         };
         let times = u64::from(self.queued) << TIME_BITS | u64::from(self.used);
         u64::from(self.tag) << 48 | state << 46 | u64::from(self.reads) << 40 | times
@@ -257,13 +257,13 @@ fn since(then: u32, time: u32) -> u32 {
     time.wrapping_sub(then) & TIME_MASK
 }
 
-fn is_of(bits: u64, tag: u16) -> bool {
+fn has_tag(bits: u64, tag: u16) -> bool {
     bits != EMPTY && (bits >> 48) as u16 == tag
 }
 
-/// Returns whether this read counts, so that a number of reads grows with their logarithm, as in Redis.
-fn is_drawn(chance: u64, reads: u8) -> bool {
-    mix(chance) >> 32 < (1 << 32) / (u64::from(reads) * 4)
+/// Returns whether this read increments the counter, which grows logarithmically as in Redis's LFU.
+fn should_increment(seed: u64, reads: u8) -> bool {
+    mix(seed) >> 32 < (1 << 32) / (u64::from(reads) * 4)
 }
 
 /// Spreads a number over 64 bits (the last step of SplitMix64; Steele, Lea and Flood, OOPSLA 2014).
@@ -278,64 +278,64 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_keeps_what_it_is_told() {
-        for state in [HeatState::New, HeatState::Kept, HeatState::Gone] {
-            let word = Word { tag: 0, state, reads: READS_MAX, queued: TIME_MASK, used: 5 };
-            assert_eq!(Word::of(word.bits()), word);
-            assert_ne!(word.bits(), EMPTY);
+    fn cell_round_trips() {
+        for state in [QueueState::New, QueueState::Main, QueueState::Evicted] {
+            let packed = CellFields { tag: 0, state, reads: READS_MAX, queued: TIME_MASK, used: 5 };
+            assert_eq!(CellFields::of(packed.bits()), packed);
+            assert_ne!(packed.bits(), EMPTY);
         }
     }
 
     #[test]
-    fn keys_are_remembered_with_their_reads_and_times() {
-        let heat = Heat::for_keys(1000);
+    fn records_read_counts_and_times() {
+        let frequency = FrequencyTable::for_keys(1000);
         let keys: Vec<_> = (0..1000).map(|slot| Position::within(slot, 7)).collect();
-        keys.iter().for_each(|key| heat.touch(*key, 10));
-        (0..2).for_each(|_| heat.touch(keys[3], 15));
-        heat.put(keys[4], HeatState::Kept, 1, 20);
-        let known = keys.iter().filter(|key| heat.usage(**key, 30).is_some()).count();
+        keys.iter().for_each(|key| frequency.touch(*key, 10));
+        (0..2).for_each(|_| frequency.touch(keys[3], 15));
+        frequency.put(keys[4], QueueState::Main, 1, 20);
+        let known = keys.iter().filter(|key| frequency.usage(**key, 30).is_some()).count();
         assert!(known > 950, "{known}");
         let usage =
             |state, reads, queued_for, unused_for| Some(Usage { state, reads, queued_for, unused_for });
-        assert_eq!(heat.usage(keys[3], 30), usage(HeatState::New, 3, 20, 15));
-        assert_eq!(heat.usage(keys[4], 30), usage(HeatState::Kept, 1, 10, 20));
+        assert_eq!(frequency.usage(keys[3], 30), usage(QueueState::New, 3, 20, 15));
+        assert_eq!(frequency.usage(keys[4], 30), usage(QueueState::Main, 1, 10, 20));
     }
 
     #[test]
-    fn two_replicas_know_together_what_each_one_saw() {
-        let (leader, follower) = (Heat::for_keys(1000), Heat::for_keys(1000));
+    fn merging_combines_the_reads_of_two_replicas() {
+        let (leader, follower) = (FrequencyTable::for_keys(1000), FrequencyTable::for_keys(1000));
         let key = |slot| Position::within(slot, 7);
         (0..300).for_each(|slot| leader.touch(key(slot), 10));
         (0..2).for_each(|_| follower.touch(key(1), 20));
         follower.touch(key(500), 20);
-        leader.put(key(2), HeatState::Gone, 0, 30);
-        for turn in 0..3 {
-            leader.join(&follower.part(turn, 25), 30);
-            follower.join(&leader.part(turn, 30), 25);
+        leader.put(key(2), QueueState::Evicted, 0, 30);
+        for round in 0..3 {
+            leader.merge(&follower.export_chunk(round, 25), 30);
+            follower.merge(&leader.export_chunk(round, 30), 25);
         }
         for slot in 0..1000 {
             assert_eq!(follower.usage(key(slot), 30), leader.usage(key(slot), 30), "{slot}");
         }
         let usage =
             |slot| follower.usage(key(slot), 30).map(|usage| (usage.state, usage.reads, usage.unused_for));
-        assert_eq!(usage(1), Some((HeatState::New, 2, 10)));
-        assert_eq!(usage(2).map(|(state, ..)| state), Some(HeatState::Gone));
-        assert_eq!(usage(500), Some((HeatState::New, 1, 10)));
+        assert_eq!(usage(1), Some((QueueState::New, 2, 10)));
+        assert_eq!(usage(2).map(|(state, ..)| state), Some(QueueState::Evicted));
+        assert_eq!(usage(500), Some((QueueState::New, 1, 10)));
     }
 
     #[test]
-    fn evicted_keys_are_forgotten_before_others() {
-        let heat = Heat::for_keys(0);
+    fn evicted_keys_are_replaced_first() {
+        let frequency = FrequencyTable::for_keys(0);
         let same: Vec<_> = {
-            let number = |key: &Position| heat.bucket(*key).0.as_ptr();
+            let number = |key: &Position| frequency.bucket(*key).0.as_ptr();
             let first = Position::within(0, 0);
             let all = (0..1_000_000).map(|hash| Position::within(0, hash));
             all.filter(|key| number(key) == number(&first)).take(BUCKET_CELLS + 1).collect()
         };
-        same[..BUCKET_CELLS].iter().for_each(|key| heat.touch(*key, 1));
-        heat.put(same[5], HeatState::Gone, 0, 2);
-        heat.touch(same[BUCKET_CELLS], 3);
-        let known = |key: &Position| heat.usage(*key, 3).is_some();
+        same[..BUCKET_CELLS].iter().for_each(|key| frequency.touch(*key, 1));
+        frequency.put(same[5], QueueState::Evicted, 0, 2);
+        frequency.touch(same[BUCKET_CELLS], 3);
+        let known = |key: &Position| frequency.usage(*key, 3).is_some();
         assert_eq!(same.iter().filter(|key| known(key)).count(), BUCKET_CELLS);
         assert!(!known(&same[5]));
     }

@@ -1,90 +1,90 @@
-//! Gives the memory of invalidated entries back, and then forgets the invalidations.
+//! Garbage collection of invalidated entries, and then of the invalidations themselves.
 //!
-//! Nobody sees these entries any more, so there is no hurry. The leader looks at one part of the map after the other, and has what it finds
-//! evicted. An invalidation is forgotten once a search through the whole map has found nothing, but not before the longest turn to
-//! fetch a key is over: a value that was fetched before must not be written after it.
+//! Invalidated entries are already invisible, so the leader scans the map incrementally and evicts those it
+//! finds. An invalidation is dropped once a full scan finds nothing, but not before the longest fill lease
+//! has expired: a value fetched before the invalidation must not be written after it.
 
 use parking_lot::Mutex;
-use quorate_state::command::{Command, Evict, ForgetInvalidated};
+use quorate_state::command::{Command, Evict, PurgeInvalidations};
 use quorate_state::map::{Position, TtlMap};
 use tokio::time::Instant;
 
-use quorate_common::limits::{INVALIDATED_AT_ONCE, INVALIDATED_KEPT};
+use quorate_common::limits::{INVALIDATION_SCAN_BATCH, INVALIDATION_RETENTION};
 
-/// The search for invalidated entries in one group.
+/// The garbage collection scan for invalidated entries in one group.
 #[derive(Debug, Default)]
 pub(super) struct Sweep(Mutex<SweepState>);
 
 #[derive(Debug, Default)]
 struct SweepState {
     pass: Option<SweepPass>,
-    /// A search that has found nothing. What was invalidated before it can be forgotten.
-    clean: Option<SweepBegin>,
-    /// The version of the last invalidation before such a search.
+    /// The start of a scan that found nothing. Invalidations from before it can be dropped.
+    clean: Option<SweepStart>,
+    /// The version of the last invalidation that such a scan covered.
     swept: u64,
 }
 
-/// One search through the whole map.
+/// One full scan of the map.
 #[derive(Debug)]
 struct SweepPass {
-    begin: SweepBegin,
-    /// The version of the last invalidation then. One that came from another group is above the map's own version until its slots
-    /// have come too, and they may never come.
+    begin: SweepStart,
+    /// The version of the last invalidation when the scan started. One migrated from another group exceeds
+    /// the map's own version until its slots arrive, which may never happen.
     last_invalidated: u64,
     from: Position,
     has_found: bool,
 }
 
-/// The map when a search began, and the time.
+/// The map's version and epoch, and the time, at the start of a scan.
 #[derive(Debug, Clone, Copy)]
-struct SweepBegin {
+struct SweepStart {
     version: u64,
     epoch: u64,
     at: Instant,
 }
 
-/// What to do next.
+/// The result of one scan step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SweepStep {
-    /// Let the group carry this out, and go on.
+    /// Propose this command, then continue.
     Apply(Command),
-    /// Go on.
+    /// Continue with the next step.
     Next,
-    /// Nothing, for now.
-    Rest,
+    /// There is nothing to do for now.
+    Idle,
 }
 
 impl Sweep {
-    /// Begins anew, as a replica does that does not lead.
+    /// Discards all progress. Called while the replica is not the leader.
     pub(super) fn reset(&self) {
         *self.0.lock() = SweepState::default();
     }
 
-    /// Looks at the next entries.
+    /// Scans the next range of entries.
     pub(super) fn step(&self, map: &TtlMap, now: Instant) -> SweepStep {
         let mut state = self.0.lock();
         if !map.has_invalidated() {
             *state = SweepState::default();
-            return SweepStep::Rest;
+            return SweepStep::Idle;
         }
-        if let Some(SweepBegin { version, epoch, .. }) =
-            state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATED_KEPT)
+        if let Some(SweepStart { version, epoch, .. }) =
+            state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_RETENTION)
         {
             // If the group keeps them, because slots have moved, another search follows.
             state.swept = 0;
-            return SweepStep::Apply(Command::ForgetInvalidated(ForgetInvalidated { version, epoch }));
+            return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }
         if state.pass.is_none() && map.last_invalidated() <= state.swept {
-            return SweepStep::Rest;
+            return SweepStep::Idle;
         }
-        let begin = SweepBegin { version: map.version(), epoch: map.owned().0, at: now };
+        let begin = SweepStart { version: map.version(), epoch: map.owned().0, at: now };
         let pass = state.pass.get_or_insert_with(|| SweepPass {
             begin,
             last_invalidated: map.last_invalidated(),
             from: Position::default(),
             has_found: false,
         });
-        let (victims, next) = map.invalidated_keys(pass.from, INVALIDATED_AT_ONCE);
+        let (victims, next) = map.invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH);
         pass.has_found |= !victims.is_empty();
         match next {
             Some(next) => pass.from = next,
@@ -110,20 +110,20 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use quorate_state::command::{Condition, Content, Expiry, Invalidate, Invalidation, KeepInvalidated, PackedEntry, Packer, Set};
+    use quorate_state::command::{Condition, Content, Expiry, Invalidate, Invalidation, ImportInvalidations, CommandBatch, BatchBuilder, Set};
     use quorate_base::key::Key;
     use quorate_state::map::SlotSet;
 
     use super::*;
 
-    fn packed(commands: &[Command]) -> PackedEntry {
-        let mut packer = Packer::new();
+    fn packed(commands: &[Command]) -> CommandBatch {
+        let mut packer = BatchBuilder::new();
         commands.iter().for_each(|command| packer.push(command));
         packer.finish(1, 1)
     }
 
     #[test]
-    fn memory_comes_back_and_the_invalidation_is_forgotten_last() {
+    fn frees_entries_before_dropping_the_invalidation() {
         let mut map = TtlMap::owning_all();
         let set = |number: usize| {
             let key = Key::new(0, format!("k{number}").as_bytes()).unwrap();
@@ -131,30 +131,30 @@ mod tests {
             Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None })
         };
         let all = vec![Invalidation::Prefix(0, Bytes::from_static(b"k1"))];
-        let invalidate = Command::Invalidate(Invalidate { slots: SlotSet::all(), all });
+        let invalidate = Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: all });
         map.apply(&packed(&(0..3_000).map(set).chain([invalidate]).collect::<Vec<_>>())).unwrap();
-        let (sweep, began) = (Sweep::default(), Instant::now());
+        let (sweep, started) = (Sweep::default(), Instant::now());
         let mut run = |now| {
             loop {
                 match sweep.step(&map, now) {
                     SweepStep::Apply(command) => drop(map.apply(&packed(&[command])).unwrap()),
                     SweepStep::Next => {}
-                    SweepStep::Rest => return (map.items(), map.has_invalidated()),
+                    SweepStep::Idle => return (map.items(), map.has_invalidated()),
                 }
             }
         };
-        assert_eq!(run(began), (3_000 - 1_111, true));
-        assert_eq!(run(began + INVALIDATED_KEPT - Duration::from_millis(1)), (3_000 - 1_111, true));
-        assert_eq!(run(began + INVALIDATED_KEPT), (3_000 - 1_111, false));
+        assert_eq!(run(started), (3_000 - 1_111, true));
+        assert_eq!(run(started + INVALIDATION_RETENTION - Duration::from_millis(1)), (3_000 - 1_111, true));
+        assert_eq!(run(started + INVALIDATION_RETENTION), (3_000 - 1_111, false));
     }
 
     #[test]
-    fn an_invalidation_whose_slots_have_not_come_is_searched_for_once() {
+    fn invalidation_of_unmigrated_slots_is_scanned_once() {
         let mut map = TtlMap::owning_all();
         let all = vec![(Invalidation::Tag(0, Bytes::from_static(b"red")), map.version() + 1_000)];
-        map.apply(&packed(&[Command::KeepInvalidated(KeepInvalidated { slots: SlotSet::all(), all })]))
+        map.apply(&packed(&[Command::ImportInvalidations(ImportInvalidations { slots: SlotSet::all(), invalidations: all })]))
             .unwrap();
         let (sweep, now) = (Sweep::default(), Instant::now());
-        assert_eq!([sweep.step(&map, now), sweep.step(&map, now)], [SweepStep::Next, SweepStep::Rest]);
+        assert_eq!([sweep.step(&map, now), sweep.step(&map, now)], [SweepStep::Next, SweepStep::Idle]);
     }
 }

@@ -1,9 +1,8 @@
-//! Keeps a group within its bounds. The leader chooses keys that have to go, and logs them with the next writes
-//! ([`quorate_state::command::Evict`]). So every replica holds the same keys at the same log index.
+//! Eviction: keeps a group within its quotas. The leader selects victims and logs them along with the next
+//! writes ([`quorate_state::command::Evict`]), so all replicas have the same keys at the same log index.
 //!
-//! A group that is within its bounds pays for one comparison with each applied entry. Only when it comes near them,
-//! reads begin to be remembered ([`frequency`]). Keys that nobody reads can also go after a time ([`idle`]). What was invalidated goes
-//! too ([`invalidation_gc`]).
+//! Within its quotas, a group pays one comparison per applied entry; access frequencies are tracked only once
+//! it gets close to them. This module also evicts idle keys and garbage-collects invalidated ones.
 
 mod policy;
 mod frequency;
@@ -19,87 +18,88 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 use quorate_state::command::{Command, Evict, Victim};
 use quorate_base::key::NamespaceId;
-use quorate_state::map::{Position, Resident, TtlMap};
+use quorate_state::map::{Position, EvictionCandidate, TtlMap};
 use quorate_base::slot::SLOTS;
 use tokio::time::Instant;
 
-use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_FAR_PARTS, EVICTION_RUN, EVICTION_SAMPLE, EVICTION_SAMPLE_PER_KEY, HEAT_KEPT_PARTS, HEAT_KEYS_MIN, LOCKS_SPARED_PARTS};
-use quorate_common::namespace::Eviction;
+use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_BACKPRESSURE_DIVISOR, EVICTION_RUN, EVICTION_SAMPLE, EVICTION_SAMPLE_PER_KEY, FREQUENCY_TRACKING_DIVISOR, FREQUENCY_KEYS_MIN, LOCK_EXEMPTION_DIVISOR};
+use quorate_common::namespace::EvictionPolicy;
 use quorate_util::random;
-use policy::{Candidate, Moment, choose};
-use frequency::Heat;
+use policy::{Candidate, EvictionContext, choose};
+use frequency::FrequencyTable;
 use idle::IdleReads;
 use invalidation_gc::{Sweep, SweepStep};
 
-pub use frequency::HeatPart;
-pub use idle::ReadNews;
+pub use frequency::FrequencyChunk;
+pub use idle::ReadReport;
 
-/// What a group may hold, and how it keeps to that.
+/// A group's quotas and eviction policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bounds {
-    /// Most bytes of all keys.
+pub struct GroupQuotas {
+    /// The maximum total size of all keys, in bytes.
     pub bytes_max: u64,
-    /// How keys are chosen in namespaces that are not listed.
-    pub eviction: Eviction,
+    /// The eviction policy of namespaces that are not listed.
+    pub eviction: EvictionPolicy,
     /// The namespaces with settings of their own.
-    pub namespaces: BTreeMap<NamespaceId, NamespaceBounds>,
+    pub namespaces: BTreeMap<NamespaceId, GroupNamespaceQuota>,
 }
 
-/// What a group may hold of one namespace.
+/// A group's share of one namespace's quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NamespaceBounds {
-    pub eviction: Eviction,
+pub struct GroupNamespaceQuota {
+    pub eviction: EvictionPolicy,
     pub bytes_max: u64,
     pub keys_max: u64,
-    /// The time after which a key goes that nobody uses, ms.
+    /// The time after which an unused key is evicted, in ms.
     pub idle_ms: Option<u64>,
-    /// Whether its changes are synced before anybody sees them.
+    /// Whether the namespace's replication mode is `sync`.
     pub is_sync: bool,
 }
 
-impl Default for Bounds {
+impl Default for GroupQuotas {
     fn default() -> Self {
-        Self { bytes_max: u64::MAX, eviction: Eviction::None, namespaces: BTreeMap::new() }
+        Self { bytes_max: u64::MAX, eviction: EvictionPolicy::None, namespaces: BTreeMap::new() }
     }
 }
 
-impl Bounds {
-    fn eviction_of(&self, namespace: NamespaceId) -> Eviction {
+impl GroupQuotas {
+    fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
         self.namespaces.get(&namespace).map_or(self.eviction, |own| own.eviction)
     }
 
-    /// Returns whether any key may go.
-    fn evict(&self) -> bool {
-        self.eviction != Eviction::None || self.namespaces.values().any(|own| own.eviction != Eviction::None)
+    /// Returns whether any policy allows eviction.
+    fn allow_eviction(&self) -> bool {
+        self.eviction != EvictionPolicy::None || self.namespaces.values().any(|own| own.eviction != EvictionPolicy::None)
     }
 
-    /// Returns whether a map will soon reach one of the bounds.
+    /// Returns whether the map is close to any of its quotas.
     fn are_near(&self, map: &TtlMap) -> bool {
-        let is_near = |used: u64, max: u64| used >= max - max / HEAT_KEPT_PARTS;
-        let is_own_near = |(namespace, own): (&NamespaceId, &NamespaceBounds)| {
-            let count = map.count_of(*namespace);
+        let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
+        let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
+            let count = map.namespace_usage(*namespace);
             is_near(count.keys, own.keys_max) || is_near(count.bytes, own.bytes_max)
         };
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
     }
 
-    /// Returns by how much a map with this much beside it is above its bounds: as a whole, and in its namespaces.
-    fn excesses(&self, map: &TtlMap, beside: u64) -> Vec<(Option<NamespaceId>, Excess)> {
-        if !self.evict() {
+    /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota and each namespace's
+    /// quota.
+    fn excesses(&self, map: &TtlMap, overhead: u64) -> Vec<(Option<NamespaceId>, Excess)> {
+        if !self.allow_eviction() {
             return Vec::new();
         }
-        let whole = Excess { bytes: (map.bytes() + beside).saturating_sub(self.bytes_max), keys: 0 };
-        let bounded = self.namespaces.iter().filter(|(_, own)| own.eviction != Eviction::None);
-        let own = bounded.map(|(&namespace, own)| {
-            let count = map.count_of(namespace);
+        let total = Excess { bytes: (map.bytes() + overhead).saturating_sub(self.bytes_max), keys: 0 };
+        let evictable = self.namespaces.iter().filter(|(_, own)| own.eviction != EvictionPolicy::None);
+        let own = evictable.map(|(&namespace, own)| {
+            let count = map.namespace_usage(namespace);
             let bytes = count.bytes.saturating_sub(own.bytes_max);
             (Some(namespace), Excess { bytes, keys: count.keys.saturating_sub(own.keys_max) })
         });
-        [(None, whole)].into_iter().chain(own).filter(|(_, excess)| !excess.is_gone()).collect()
+        [(None, total)].into_iter().chain(own).filter(|(_, excess)| !excess.is_zero()).collect()
     }
 }
 
-/// What has to go.
+/// The amount by which a quota is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Excess {
     bytes: u64,
@@ -107,87 +107,88 @@ struct Excess {
 }
 
 impl Excess {
-    fn is_gone(self) -> bool {
+    fn is_zero(self) -> bool {
         self.bytes == 0 && self.keys == 0
     }
 
-    /// Subtracts a key that goes. Returns `false` if it need not go.
-    fn take(&mut self, resident: &Resident) -> bool {
-        let is_needed = !self.is_gone();
+    /// Subtracts an evicted key. Returns `false` if the excess was already zero.
+    fn subtract(&mut self, resident: &EvictionCandidate) -> bool {
+        let is_needed = !self.is_zero();
         self.bytes = self.bytes.saturating_sub(resident.bytes);
         self.keys = self.keys.saturating_sub(1);
         is_needed
     }
 
-    /// Returns half of this. Evictions that are on their way are not seen yet, so taking all of it each time would
-    /// take too much.
+    /// Returns half of the excess. Evictions in flight are not yet reflected in it, so evicting the full
+    /// excess each time would overshoot.
     fn half(self) -> Self {
         Self { bytes: self.bytes.div_ceil(2), keys: self.keys.div_ceil(2) }
     }
 
-    /// Returns about how many keys have to go, if they have the usual size.
-    fn about_keys(self, bytes_per_key: u64) -> usize {
+    /// Estimates the number of keys to evict, assuming an average key size.
+    fn estimated_keys(self, bytes_per_key: u64) -> usize {
         let keys = self.keys.max(self.bytes / bytes_per_key.max(1)) + 1;
         keys.min(EVICTED_PER_ENTRY_MAX as u64) as usize
     }
 }
 
-/// Keeps one replica's group within its bounds, as long as the replica leads.
+/// Enforces a group's quotas while this replica is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Evictor {
-    bounds: RwLock<Arc<Bounds>>,
-    /// How keys were used, once the group has come near its bounds.
-    heat: RwLock<Option<Arc<Heat>>>,
-    /// Whether the bounds were ever told.
-    is_bounded: AtomicBool,
-    /// Whether any key may go.
+    quotas: RwLock<Arc<GroupQuotas>>,
+    /// Access frequencies, tracked once the group is close to its quotas.
+    frequency: RwLock<Option<Arc<FrequencyTable>>>,
+    /// Whether the quotas have been set.
+    has_quotas: AtomicBool,
+    /// Whether any policy allows eviction.
     evicts: AtomicBool,
     is_near: AtomicBool,
     is_over: AtomicBool,
     is_far_over: AtomicBool,
-    /// Whether nothing was found that may go when something had to.
+    /// Whether the last eviction attempt found no evictable key.
     is_stuck: AtomicBool,
-    /// What was read in namespaces whose keys go when nobody uses them, and whether there are any.
+    /// The reads in namespaces with an idle timeout, and whether any such namespace exists.
     idle: Arc<IdleReads>,
     has_idle: AtomicBool,
-    /// Finds what was invalidated.
+    /// Garbage-collects invalidated keys.
     sweep: Sweep,
 }
 
 impl Evictor {
-    /// Returns whether the map has keys of a `sync` namespace. No power loss may bring one back that was evicted.
+    /// Returns whether the map has keys in a `sync` namespace. Their eviction must be synced, so that a power
+    /// loss cannot restore them.
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
-        let bounds = self.bounds.read();
-        let others = bounds.namespaces.iter().filter(|(_, own)| !own.is_sync);
-        others.map(|(namespace, _)| map.count_of(*namespace).keys).sum::<u64>() < map.count_all().keys
+        let quotas = self.quotas.read();
+        let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
+        others.map(|(namespace, _)| map.namespace_usage(*namespace).keys).sum::<u64>() < map.total_usage().keys
     }
 
-    /// Changes the bounds.
-    pub(crate) fn keep_to(&self, bounds: Bounds, map: &TtlMap) {
-        if **self.bounds.read() != bounds {
-            *self.bounds.write() = Arc::new(bounds);
-            self.look(map);
+    /// Sets the quotas.
+    pub(crate) fn set_quotas(&self, quotas: GroupQuotas, map: &TtlMap) {
+        if **self.quotas.read() != quotas {
+            *self.quotas.write() = Arc::new(quotas);
+            self.check_quotas(map);
         }
-        self.is_bounded.store(true, Ordering::Release);
+        self.has_quotas.store(true, Ordering::Release);
     }
 
-    /// Compares the map with its bounds. This is called after each applied entry.
-    pub(crate) fn look(&self, map: &TtlMap) {
-        let bounds = self.bounds.read();
-        let is_near = bounds.evict() && bounds.are_near(map);
+    /// Compares the map with its quotas. Called after each applied entry.
+    pub(crate) fn check_quotas(&self, map: &TtlMap) {
+        let quotas = self.quotas.read();
+        let is_near = quotas.allow_eviction() && quotas.are_near(map);
         let keys = map.items() as usize;
         let fits = self
-            .heat
+            .frequency
             .read()
             .as_ref()
-            .map(|heat| (keys / 2..=HEAT_KEYS_MIN.max(keys * 8)).contains(&heat.keys()));
+            .map(|frequency| (keys / 2..=FREQUENCY_KEYS_MIN.max(keys * 8)).contains(&frequency.keys()));
         if fits == Some(false) || fits.is_none() && is_near {
-            *self.heat.write() = is_near.then(|| Arc::new(Heat::for_keys(keys)));
+            *self.frequency.write() = is_near.then(|| Arc::new(FrequencyTable::for_keys(keys)));
         }
-        self.evicts.store(bounds.evict(), Ordering::Relaxed);
+        self.evicts.store(quotas.allow_eviction(), Ordering::Relaxed);
         self.is_near.store(is_near, Ordering::Relaxed);
-        let excesses = bounds.excesses(map, self.bytes());
-        let is_far = |(_, excess): &(_, Excess)| excess.bytes > bounds.bytes_max / EVICTION_FAR_PARTS;
+        let excesses = quotas.excesses(map, self.bytes());
+        let is_far = |(_, excess): &(_, Excess)| excess.bytes > quotas.bytes_max / EVICTION_BACKPRESSURE_DIVISOR;
         self.is_over.store(!excesses.is_empty(), Ordering::Relaxed);
         if excesses.is_empty() {
             self.is_stuck.store(false, Ordering::Relaxed);
@@ -195,51 +196,51 @@ impl Evictor {
         self.is_far_over.store(excesses.iter().any(is_far), Ordering::Relaxed);
     }
 
-    /// Returns whether something has to go.
+    /// Returns whether a quota is exceeded.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Returns whether so much has to go that writes should wait for it.
+    /// Returns whether the excess is so large that writes should wait for eviction.
     pub(crate) fn is_far_over(&self) -> bool {
         self.is_far_over.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the replica knows what its group may hold. After a start this takes a moment.
-    pub(crate) fn is_bounded(&self) -> bool {
-        self.is_bounded.load(Ordering::Acquire)
+    /// Returns whether the quotas have been set, which happens shortly after startup.
+    pub(crate) fn has_quotas(&self) -> bool {
+        self.has_quotas.load(Ordering::Acquire)
     }
 
-    /// Returns whether keys make room for others once that is needed, as far as is known.
-    pub(crate) fn makes_room(&self) -> bool {
+    /// Returns whether eviction is expected to free memory when needed.
+    pub(crate) fn can_evict(&self) -> bool {
         self.evicts.load(Ordering::Relaxed) && !self.is_stuck.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes that this takes beside the map.
+    /// Returns the memory used by the frequency table, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.heat.read().as_ref().map_or(0, |heat| heat.bytes())
+        self.frequency.read().as_ref().map_or(0, |frequency| frequency.bytes())
     }
 
-    /// Returns where reads are noted.
-    pub(crate) fn reads(&self) -> Reads {
-        let heat = self.is_near.load(Ordering::Relaxed).then(|| self.heat.read().clone()).flatten();
-        Reads { heat, idle: self.has_idle.load(Ordering::Relaxed).then(|| self.idle.clone()) }
+    /// Returns a recorder for reads.
+    pub(crate) fn reads(&self) -> ReadRecorder {
+        let frequency = self.is_near.load(Ordering::Relaxed).then(|| self.frequency.read().clone()).flatten();
+        ReadRecorder { frequency, idle: self.has_idle.load(Ordering::Relaxed).then(|| self.idle.clone()) }
     }
 
-    /// Returns the command that removes keys which nobody used for a while, if there are any among the next ones. Only
-    /// the leader looks for them.
+    /// Scans the next range of keys and returns a command that evicts the idle ones, if any. Only the leader
+    /// scans.
     pub(crate) fn evict_idle(&self, map: &TtlMap, now_ms: u64, leads: bool) -> Option<Command> {
-        let bounds = self.bounds.read().clone();
-        let idle_ms = |(id, own): (&NamespaceId, &NamespaceBounds)| Some((*id, own.idle_ms?));
-        let idle_ms = bounds.namespaces.iter().filter_map(idle_ms).collect();
-        let has_idle = self.idle.keep(&idle_ms, map, now_ms, leads);
+        let quotas = self.quotas.read().clone();
+        let idle_ms = |(id, own): (&NamespaceId, &GroupNamespaceQuota)| Some((*id, own.idle_ms?));
+        let idle_ms = quotas.namespaces.iter().filter_map(idle_ms).collect();
+        let has_idle = self.idle.refresh(&idle_ms, map, now_ms, leads);
         self.has_idle.store(has_idle, Ordering::Relaxed);
         let victims = if has_idle && leads { self.idle.idle_keys(map, now_ms) } else { Vec::new() };
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
     }
 
-    /// Looks at the next entries for some that were invalidated, if this replica leads. Returns what the group has to apply, or `None`
-    /// if there is nothing to do for now.
+    /// On the leader, scans the next range for invalidated keys. Returns `None` if there is no work, and
+    /// otherwise the command to propose, if any.
     pub(crate) fn sweep(&self, map: &TtlMap, leads: bool) -> Option<Option<Command>> {
         if !leads {
             self.sweep.reset();
@@ -248,151 +249,152 @@ impl Evictor {
         match self.sweep.step(map, Instant::now()) {
             SweepStep::Apply(command) => Some(Some(command)),
             SweepStep::Next => Some(None),
-            SweepStep::Rest => None,
+            SweepStep::Idle => None,
         }
     }
 
-    /// Takes what was read here since the last call, for the leader.
-    pub(crate) fn take_news(&self) -> ReadNews {
-        self.idle.take_news()
+    /// Takes the report of local reads since the last call, to be sent to the leader.
+    pub(crate) fn take_read_report(&self) -> ReadReport {
+        self.idle.take_report()
     }
 
-    /// Takes note that the leader did not hear these news.
-    pub(crate) fn note_lost(&self, news: &ReadNews) {
-        self.idle.note_lost(news);
+    /// Records that a read report did not reach the leader.
+    pub(crate) fn record_report_lost(&self, report: &ReadReport) {
+        self.idle.record_lost(report);
     }
 
-    /// Notes what was read at another replica.
-    pub(crate) fn hear(&self, news: ReadNews, now_ms: u64) {
-        self.idle.hear(news, now_ms);
+    /// Records the reads reported by another replica.
+    pub(crate) fn record_remote_reads(&self, report: ReadReport, now_ms: u64) {
+        self.idle.record_remote(report, now_ms);
     }
 
-    /// Returns a part of what is known of the use of the keys, the next one with each turn.
-    pub(crate) fn heat_part(&self, map: &TtlMap, turn: usize) -> Option<HeatPart> {
-        Some(self.heat.read().as_ref()?.part(turn, map.version()))
+    /// Returns one chunk of the frequency table. Successive values of `round` cycle through the chunks.
+    pub(crate) fn frequency_chunk(&self, map: &TtlMap, round: usize) -> Option<FrequencyChunk> {
+        Some(self.frequency.read().as_ref()?.export_chunk(round, map.version()))
     }
 
-    /// Adds what another replica knows of the use of the keys, and returns the same part as it is known then. If the two
-    /// tables differ in size, the leader's size counts.
-    pub(crate) fn join_heat(&self, map: &TtlMap, part: &HeatPart, leads: bool) -> Option<HeatPart> {
-        let same_size = |heat: &Arc<Heat>| heat.keys() == part.keys;
-        if !leads && !self.heat.read().as_ref().is_some_and(same_size) {
-            *self.heat.write() = Some(Arc::new(Heat::for_keys(part.keys)));
+    /// Merges a chunk from another replica and returns the merged chunk. If the tables differ in size, the
+    /// leader's size wins.
+    pub(crate) fn merge_frequencies(&self, map: &TtlMap, chunk: &FrequencyChunk, leads: bool) -> Option<FrequencyChunk> {
+        let same_size = |frequency: &Arc<FrequencyTable>| frequency.keys() == chunk.keys;
+        if !leads && !self.frequency.read().as_ref().is_some_and(same_size) {
+            *self.frequency.write() = Some(Arc::new(FrequencyTable::for_keys(chunk.keys)));
         }
-        let heat = self.heat.read().clone()?;
-        if same_size(&heat) {
-            heat.join(part, map.version());
+        let frequency = self.frequency.read().clone()?;
+        if same_size(&frequency) {
+            frequency.merge(chunk, map.version());
         }
-        Some(heat.part(part.chunk, map.version()))
+        Some(frequency.export_chunk(chunk.chunk, map.version()))
     }
 
-    /// Returns which keys were read lately, if that is remembered.
+    /// Returns the recently read keys, if access frequencies are tracked.
     pub(crate) fn hot_keys(&self, map: &TtlMap) -> Option<HotKeys> {
-        Some(HotKeys { heat: self.heat.read().clone()?, version: map.version() })
+        Some(HotKeys { frequency: self.frequency.read().clone()?, version: map.version() })
     }
 
-    /// Returns the command that removes what has to go, or as much as one entry may remove.
-    pub(crate) fn make_room(&self, map: &TtlMap) -> Option<Command> {
-        let (bounds, heat) = (self.bounds.read().clone(), self.heat.read().clone()?);
+    /// Returns a command that evicts the excess, or as much of it as one entry may evict.
+    pub(crate) fn select_victims(&self, map: &TtlMap) -> Option<Command> {
+        let (quotas, frequency) = (self.quotas.read().clone(), self.frequency.read().clone()?);
         let mut victims = Vec::new();
-        for (namespace, excess) in bounds.excesses(map, heat.bytes()) {
-            victims.extend(victims_of(map, &bounds, &heat, namespace, excess.half()));
+        for (namespace, excess) in quotas.excesses(map, frequency.bytes()) {
+            victims.extend(victims_of(map, &quotas, &frequency, namespace, excess.half()));
         }
         self.is_stuck.store(victims.is_empty(), Ordering::Relaxed);
         (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
     }
 }
 
-/// The keys that were read lately, as it is known now.
+/// A view of the recently read keys.
 #[derive(Debug)]
 pub struct HotKeys {
-    heat: Arc<Heat>,
+    frequency: Arc<FrequencyTable>,
     version: u64,
 }
 
 impl HotKeys {
     /// Returns whether a key at this position was read since it was written.
     pub fn has(&self, position: Position) -> bool {
-        self.heat.usage(position, self.version).is_some_and(|usage| usage.reads > 0)
+        self.frequency.usage(position, self.version).is_some_and(|usage| usage.reads > 0)
     }
 }
 
-/// Notes reads, if anybody wants to know of them.
+/// Records reads for eviction, if any policy needs them.
 #[derive(Debug)]
-pub(crate) struct Reads {
-    /// There while the group is near its bounds.
-    heat: Option<Arc<Heat>>,
-    /// There while keys of some namespaces go when nobody uses them.
+pub(crate) struct ReadRecorder {
+    /// Present while the group is close to its quotas.
+    frequency: Option<Arc<FrequencyTable>>,
+    /// Present while any namespace has an idle timeout.
     idle: Option<Arc<IdleReads>>,
 }
 
-impl Reads {
-    pub(crate) fn are_noted(&self) -> bool {
-        self.heat.is_some() || self.idle.is_some()
+impl ReadRecorder {
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.frequency.is_some() || self.idle.is_some()
     }
 
-    /// Notes that a key was read at this version of the group.
-    pub(crate) fn note(&self, namespace: NamespaceId, position: Position, version: u64) {
-        if let Some(heat) = &self.heat {
-            heat.touch(position, version);
+    /// Records that a key was read at this version of the group.
+    pub(crate) fn record(&self, namespace: NamespaceId, position: Position, version: u64) {
+        if let Some(frequency) = &self.frequency {
+            frequency.touch(position, version);
         }
         if let Some(idle) = &self.idle {
-            idle.note(namespace, position);
+            idle.record(namespace, position);
         }
     }
 }
 
 fn victims_of(
     map: &TtlMap,
-    bounds: &Bounds,
-    heat: &Heat,
+    quotas: &GroupQuotas,
+    frequency: &FrequencyTable,
     namespace: Option<NamespaceId>,
     mut excess: Excess,
 ) -> Vec<Victim> {
-    let count = namespace.map_or_else(|| map.count_all(), |namespace| map.count_of(namespace));
-    let spares_locks = count.lock_bytes <= count.bytes / LOCKS_SPARED_PARTS;
-    let now = Moment { heat, version: map.version(), keys: map.items(), spares_locks };
-    let wanted = excess.about_keys(map.bytes() / map.items().max(1));
-    let found = sample(map, namespace, EVICTION_SAMPLE + wanted * EVICTION_SAMPLE_PER_KEY);
-    let eviction = |one: &Resident| {
-        Some(bounds.eviction_of(one.namespace)).filter(|way| way.takes(one.deadline, one.is_queue))
+    let count = namespace.map_or_else(|| map.total_usage(), |namespace| map.namespace_usage(namespace));
+    let exempts_locks = count.lock_bytes <= count.bytes / LOCK_EXEMPTION_DIVISOR;
+    let now = EvictionContext { frequency, version: map.version(), keys: map.items(), exempts_locks };
+    let victim_count = excess.estimated_keys(map.bytes() / map.items().max(1));
+    let found = sample(map, namespace, EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY);
+    let eviction = |one: &EvictionCandidate| {
+        Some(quotas.eviction_of(one.namespace)).filter(|policy| policy.can_evict(one.deadline, one.is_queue))
     };
-    // Keys that are chosen in different ways cannot be compared, so only one way is taken at a time.
-    let Some(way) = found.iter().find_map(eviction) else { return Vec::new() };
-    let same: Vec<_> = found.into_iter().filter(|one| eviction(one) == Some(way)).collect();
+    // Keys under different eviction policies are not comparable, so handle one policy at a time.
+    let Some(policy) = found.iter().find_map(eviction) else { return Vec::new() };
+    let same: Vec<_> = found.into_iter().filter(|one| eviction(one) == Some(policy)).collect();
     let mut candidates: Vec<_> = same.iter().filter_map(|one| Candidate::of(*one, now)).collect();
     if candidates.is_empty() {
-        // All of them should have gone. A leader that was deposed has not got to it, and writes that wait for room will not either.
-        candidates.extend(same.into_iter().map(|one| Candidate::again(one, now)));
+        // All sampled keys were already selected, but a deposed leader never logged their eviction. Select
+        // them again, or writes would wait for free memory indefinitely.
+        candidates.extend(same.into_iter().map(|one| Candidate::after_lost_eviction(one, now)));
     }
-    choose(way, candidates, now, &mut excess)
+    choose(policy, candidates, now, &mut excess)
 }
 
 /// Returns about this many random entries, or all if there are fewer.
-fn sample(map: &TtlMap, namespace: Option<NamespaceId>, wanted: usize) -> Vec<Resident> {
-    let count = namespace.map_or_else(|| map.count_all(), |namespace| map.count_of(namespace));
-    if count.keys as usize <= wanted {
-        return map.residents(Position::default(), namespace).collect();
+fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> Vec<EvictionCandidate> {
+    let count = namespace.map_or_else(|| map.total_usage(), |namespace| map.namespace_usage(namespace));
+    if count.keys as usize <= sample_size {
+        return map.eviction_candidates(Position::default(), namespace).collect();
     }
     let (_, owned) = map.owned();
     if owned.is_empty() {
-        // All that is here is on its way to another group, or comes from one.
+        // All remaining keys are being migrated to or from another group.
         return Vec::new();
     }
-    let mut found = Vec::with_capacity(wanted + EVICTION_RUN);
-    while found.len() < wanted {
+    let mut found = Vec::with_capacity(sample_size + EVICTION_RUN);
+    while found.len() < sample_size {
         let bits = random::bits64();
         let from = Position::within((bits >> 32) as u16 % SLOTS, bits as u32);
         if owned.contains(from.slot()) {
             let before = found.len();
-            found.extend(map.residents(from, namespace).take(EVICTION_RUN));
+            found.extend(map.eviction_candidates(from, namespace).take(EVICTION_RUN));
             if found.len() == before {
-                // Transactions hold every key.
+                // Every key is locked by a transaction.
                 break;
             }
         }
     }
-    let entry = |one: &Resident| (one.victim.version, one.victim.position);
+    let entry = |one: &EvictionCandidate| (one.victim.version, one.victim.position);
     found.sort_unstable_by_key(entry);
     found.dedup_by_key(|one| entry(one));
     found

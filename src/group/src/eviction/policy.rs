@@ -1,54 +1,56 @@
-//! Chooses which of some keys go. The keys are a random sample, so nothing has to be kept in order.
+//! Eviction policies: select victims from a random sample of keys, so that no ordered structure is needed.
 //!
-//! Redis chooses in this way for `allkeys-lru`. For S3-FIFO, the sample stands for the two queues: a key's place in
-//! its queue is the time since it came into it. On recorded traces this evicts as well as real queues do.
+//! Redis approximates `allkeys-lru` in the same way. For S3-FIFO, the sample stands in for the two queues: a
+//! key's position is the time since it entered its queue. On recorded traces this evicts as well as real
+//! queues.
 
 use std::collections::VecDeque;
 
 use quorate_state::command::Victim;
-use quorate_state::map::Resident;
+use quorate_state::map::EvictionCandidate;
 
 use super::Excess;
-use super::frequency::{Heat, HeatState, Usage};
-use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_FORGOTTEN_AFTER, NEW_KEYS_PARTS};
-use quorate_common::namespace::Eviction;
+use super::frequency::{FrequencyTable, QueueState, Usage};
+use quorate_common::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
+use quorate_common::namespace::EvictionPolicy;
 
-/// A key that may go.
+/// A sampled key that may be evicted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
-    resident: Resident,
+    resident: EvictionCandidate,
     usage: Usage,
 }
 
-/// The moment of a choice.
+/// The state of the group when victims are selected.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment<'a> {
-    pub(super) heat: &'a Heat,
+pub(super) struct EvictionContext<'a> {
+    pub(super) frequency: &'a FrequencyTable,
     /// The group's version.
     pub(super) version: u64,
     /// The number of keys in the group.
     pub(super) keys: u64,
-    /// Whether locks stay, because all of them together take little room.
-    pub(super) spares_locks: bool,
+    /// Whether locks are exempt from eviction, because their total size is small.
+    pub(super) exempts_locks: bool,
 }
 
 impl Candidate {
-    /// Returns the key with what is known of its use, or `None` if an entry that evicts it is on its way.
-    pub(super) fn of(resident: Resident, now: Moment<'_>) -> Option<Self> {
+    /// Returns the key with its access statistics, or `None` if its eviction is already in flight.
+    pub(super) fn of(resident: EvictionCandidate, now: EvictionContext<'_>) -> Option<Self> {
         let Victim { position, version } = resident.victim;
         let written_for = now.version.saturating_sub(version);
         let with = |state| Usage { state, reads: 0, queued_for: written_for, unused_for: written_for };
-        let usage = match now.heat.usage(position, now.version) {
-            None => with(HeatState::New),
-            Some(Usage { state: HeatState::Gone, queued_for, .. }) if queued_for <= written_for => {
-                if queued_for <= EVICTION_FORGOTTEN_AFTER {
+        let usage = match now.frequency.usage(position, now.version) {
+            None => with(QueueState::New),
+            Some(Usage { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
+                if queued_for <= EVICTION_LOST_AFTER {
                     return None;
                 }
-                with(HeatState::New)
+                with(QueueState::New)
             }
-            // It came back. If that was soon, it should not have gone.
-            Some(Usage { state: HeatState::Gone, queued_for, .. }) => {
-                with(if queued_for - written_for <= now.keys { HeatState::Kept } else { HeatState::New })
+            // The key was written again after its eviction. If that was soon, promote it (an S3-FIFO ghost
+            // hit).
+            Some(Usage { state: QueueState::Evicted, queued_for, .. }) => {
+                with(if queued_for - written_for <= now.keys { QueueState::Main } else { QueueState::New })
             }
             Some(known) => Usage {
                 queued_for: known.queued_for.min(written_for),
@@ -59,73 +61,74 @@ impl Candidate {
         Some(Self { resident, usage })
     }
 
-    /// Returns a key whose eviction was lost.
-    pub(super) fn again(resident: Resident, now: Moment<'_>) -> Self {
+    /// Returns a candidate for a key whose earlier eviction was never applied.
+    pub(super) fn after_lost_eviction(resident: EvictionCandidate, now: EvictionContext<'_>) -> Self {
         let written_for = now.version.saturating_sub(resident.victim.version);
         let (queued_for, unused_for) = (written_for, written_for);
-        Self { resident, usage: Usage { state: HeatState::New, reads: 0, queued_for, unused_for } }
+        Self { resident, usage: Usage { state: QueueState::New, reads: 0, queued_for, unused_for } }
     }
 }
 
-/// Returns those of the candidates that go, all of which `eviction` may take, until `excess` is made up for.
+/// Selects victims by the policy `eviction` until `excess` is covered. All candidates must be evictable under
+/// that policy.
 pub(super) fn choose(
-    eviction: Eviction,
+    eviction: EvictionPolicy,
     mut candidates: Vec<Candidate>,
-    now: Moment<'_>,
+    now: EvictionContext<'_>,
     excess: &mut Excess,
 ) -> Vec<Victim> {
-    candidates.retain(|one| !(now.spares_locks && one.resident.is_lock));
+    candidates.retain(|one| !(now.exempts_locks && one.resident.is_lock));
     match eviction {
-        Eviction::None => Vec::new(),
-        Eviction::S3Fifo | Eviction::VolatileS3Fifo => s3_fifo(candidates, now, excess),
-        Eviction::Lru | Eviction::VolatileLru => {
+        EvictionPolicy::None => Vec::new(),
+        EvictionPolicy::S3Fifo | EvictionPolicy::VolatileS3Fifo => s3_fifo(candidates, now, excess),
+        EvictionPolicy::Lru | EvictionPolicy::VolatileLru => {
             in_order(candidates, now, excess, |one| (u64::MAX - one.usage.unused_for, 0))
         }
-        Eviction::Lfu | Eviction::VolatileLfu => in_order(candidates, now, excess, |one| {
-            // A key that was not read while the whole cache was replaced loses half of its reads.
+        EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => in_order(candidates, now, excess, |one| {
+            // Decay: the read count halves each time the whole cache is replaced without the key being read.
             let halvings = (one.usage.unused_for / now.keys.max(1)).min(63);
             (u64::from(one.usage.reads) >> halvings, u64::MAX - one.usage.unused_for)
         }),
-        Eviction::VolatileTtl => {
+        EvictionPolicy::VolatileTtl => {
             in_order(candidates, now, excess, |one| (one.resident.deadline.unwrap_or(u64::MAX), 0))
         }
     }
 }
 
-/// Returns the first candidates in this order, as many as have to go and one entry may evict.
+/// Returns the first candidates in `order`, up to the excess and the limit per entry.
 fn in_order(
     mut candidates: Vec<Candidate>,
-    now: Moment<'_>,
+    now: EvictionContext<'_>,
     excess: &mut Excess,
     order: impl Fn(&Candidate) -> (u64, u64),
 ) -> Vec<Victim> {
     candidates.sort_by_key(order);
     let gone =
-        candidates.into_iter().take(EVICTED_PER_ENTRY_MAX).take_while(|one| excess.take(&one.resident));
+        candidates.into_iter().take(EVICTED_PER_ENTRY_MAX).take_while(|one| excess.subtract(&one.resident));
     let victims: Vec<Victim> = gone.map(|one| one.resident.victim).collect();
-    victims.iter().for_each(|victim| now.heat.put(victim.position, HeatState::Gone, 0, now.version));
+    victims.iter().for_each(|victim| now.frequency.put(victim.position, QueueState::Evicted, 0, now.version));
     victims
 }
 
-fn s3_fifo(mut candidates: Vec<Candidate>, now: Moment<'_>, excess: &mut Excess) -> Vec<Victim> {
+fn s3_fifo(mut candidates: Vec<Candidate>, now: EvictionContext<'_>, excess: &mut Excess) -> Vec<Victim> {
     candidates.sort_by_key(|one| u64::MAX - one.usage.queued_for);
-    let new_max = candidates.len() / NEW_KEYS_PARTS;
-    let (mut new, mut kept): (VecDeque<_>, VecDeque<_>) =
-        candidates.into_iter().partition(|one| one.usage.state == HeatState::New);
+    let new_max = candidates.len() / SMALL_QUEUE_DIVISOR;
+    let (mut new, mut main): (VecDeque<_>, VecDeque<_>) =
+        candidates.into_iter().partition(|one| one.usage.state == QueueState::New);
     let mut victims = Vec::new();
-    while !excess.is_gone() && victims.len() < EVICTED_PER_ENTRY_MAX {
-        let from_new = new.len() > new_max || kept.is_empty();
-        let Some(mut one) = (if from_new { new.pop_front() } else { kept.pop_front() }) else { break };
+    while !excess.is_zero() && victims.len() < EVICTED_PER_ENTRY_MAX {
+        let from_new = new.len() > new_max || main.is_empty();
+        let Some(mut one) = (if from_new { new.pop_front() } else { main.pop_front() }) else { break };
         let Victim { position, .. } = one.resident.victim;
         let reads = one.usage.reads.min(3);
         let stays = if from_new { reads > 1 } else { reads > 0 };
         if stays {
             one.usage.reads = if from_new { 0 } else { reads - 1 };
-            now.heat.put(position, HeatState::Kept, one.usage.reads, now.version);
-            kept.push_back(one);
+            now.frequency.put(position, QueueState::Main, one.usage.reads, now.version);
+            main.push_back(one);
         } else {
-            now.heat.put(position, HeatState::Gone, 0, now.version);
-            excess.take(&one.resident);
+            now.frequency.put(position, QueueState::Evicted, 0, now.version);
+            excess.subtract(&one.resident);
             victims.push(one.resident.victim);
         }
     }

@@ -1,21 +1,21 @@
-//! Replays requests to a cache that is too small for all keys, and counts the hits.
+//! Eviction tests, which replay requests against a cache that is too small for all keys.
 
 use bytes::Bytes;
-use quorate_state::command::{Condition, Content, Delete, Expiry, Packer, Prepare, Set, Txn, TxnId};
+use quorate_state::command::{Condition, Content, Delete, Expiry, BatchBuilder, Prepare, Set, Txn, TxnId};
 use quorate_base::key::Key;
 use quorate_state::map::Lookup;
 
 use super::*;
 
 #[test]
-fn a_replica_that_was_told_nothing_does_not_know_its_bounds() {
+fn quotas_are_unknown_until_set() {
     let evictor = Evictor::default();
-    assert!(!evictor.is_bounded() && !evictor.makes_room());
-    evictor.keep_to(Bounds::default(), &TtlMap::new());
-    assert!(evictor.is_bounded(), "also if nothing changed");
+    assert!(!evictor.has_quotas() && !evictor.can_evict());
+    evictor.set_quotas(GroupQuotas::default(), &TtlMap::new());
+    assert!(evictor.has_quotas(), "even if they equal the default");
 }
 
-/// A cache of a bounded number of keys, without a cluster around it.
+/// A cache with a key quota, without a cluster.
 struct Cache {
     map: TtlMap,
     evictor: Evictor,
@@ -23,25 +23,25 @@ struct Cache {
 }
 
 impl Cache {
-    fn new(eviction: Eviction, keys_max: u64) -> Self {
+    fn new(eviction: EvictionPolicy, keys_max: u64) -> Self {
         let (map, evictor) = (TtlMap::owning_all(), Evictor::default());
-        let own = NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
-        let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
-        evictor.keep_to(bounds, &map);
+        let own = GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max, idle_ms: None, is_sync: true };
+        let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
+        evictor.set_quotas(quotas, &map);
         Self { map, evictor, time_ms: 1 }
     }
 
     fn apply(&mut self, commands: &[Command]) {
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         commands.iter().for_each(|command| packer.push(command));
         self.time_ms += 1;
         self.map.apply(&packer.finish(self.time_ms, 0)).unwrap();
-        self.evictor.look(&self.map);
+        self.evictor.check_quotas(&self.map);
     }
 
     fn set(&mut self, name: &str, expiry: Expiry, condition: Condition) {
         let (key, content) = (Key::new(0, name.as_bytes()).unwrap(), Content::Octets);
-        let evict = self.evictor.is_over().then(|| self.evictor.make_room(&self.map)).flatten();
+        let evict = self.evictor.is_over().then(|| self.evictor.select_victims(&self.map)).flatten();
         let set = Set { key, value: Bytes::from_static(b"v"), content, expiry, condition };
         self.apply(&[Command::Set(set)].into_iter().chain(evict).collect::<Vec<_>>());
     }
@@ -50,7 +50,7 @@ impl Cache {
         let key = Key::new(0, name.as_bytes()).unwrap();
         let is_there = matches!(self.map.get(&key), Lookup::Hit(_));
         if is_there {
-            self.evictor.reads().note(key.namespace(), Position::of(&key), self.map.version());
+            self.evictor.reads().record(key.namespace(), Position::of(&key), self.map.version());
         }
         is_there
     }
@@ -70,29 +70,29 @@ impl Cache {
     }
 }
 
-/// Returns requests of which few keys get most, with a scan over keys that nobody asks for again in between.
+/// Returns a skewed workload, interleaved with a scan of keys that are never requested again.
 fn requests() -> Vec<u64> {
-    let mut chance = 1_u64;
-    let mut draw = || {
-        chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (chance >> 33) as f64 / f64::from(1_u32 << 31)
+    let mut seed = 1_u64;
+    let mut sample = || {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as f64 / f64::from(1_u32 << 31)
     };
-    let popular = |drawn: f64| 7_000_f64.powf(drawn) as u64;
-    (0..8_000).map(|at| if at % 4 == 0 { 1_000_000 + at } else { popular(draw()) }).collect()
+    let popular = |sampled: f64| 7_000_f64.powf(sampled) as u64;
+    (0..8_000).map(|at| if at % 4 == 0 { 1_000_000 + at } else { popular(sample()) }).collect()
 }
 
 #[test]
-fn s3_fifo_keeps_what_is_read_again_and_lru_comes_next() {
+fn s3_fifo_and_lfu_beat_lru_under_scans() {
     let requests = requests();
     let share = |eviction| Cache::new(eviction, 500).hits(&requests);
-    let (s3_fifo, lru, lfu) = (share(Eviction::S3Fifo), share(Eviction::Lru), share(Eviction::Lfu));
+    let (s3_fifo, lru, lfu) = (share(EvictionPolicy::S3Fifo), share(EvictionPolicy::Lru), share(EvictionPolicy::Lfu));
     // Every fourth request can never be a hit.
     assert!(s3_fifo > lru + 1.0 && lfu > lru, "{s3_fifo} {lru} {lfu}");
 }
 
 #[test]
-fn a_bound_is_kept_and_what_was_just_written_stays() {
-    let mut cache = Cache::new(Eviction::S3Fifo, 100);
+fn quota_is_enforced_and_new_keys_survive() {
+    let mut cache = Cache::new(EvictionPolicy::S3Fifo, 100);
     for key in 0..2_000 {
         let name = format!("{key}");
         cache.set(&name, Expiry::Never, Condition::None);
@@ -102,8 +102,8 @@ fn a_bound_is_kept_and_what_was_just_written_stays() {
 }
 
 #[test]
-fn keys_without_a_deadline_and_locks_stay() {
-    let mut cache = Cache::new(Eviction::VolatileLru, 200);
+fn volatile_policy_spares_persistent_keys_and_locks() {
+    let mut cache = Cache::new(EvictionPolicy::VolatileLru, 200);
     for key in 0..9 {
         cache.set(&format!("forever {key}"), Expiry::Never, Condition::None);
         cache.set(&format!("lock {key}"), Expiry::AfterMs(1_000_000), Condition::Absent);
@@ -116,8 +116,8 @@ fn keys_without_a_deadline_and_locks_stay() {
 }
 
 #[test]
-fn with_volatile_ttl_the_first_to_expire_goes_first() {
-    let mut cache = Cache::new(Eviction::VolatileTtl, 50);
+fn volatile_ttl_evicts_earliest_deadline_first() {
+    let mut cache = Cache::new(EvictionPolicy::VolatileTtl, 50);
     for key in 0..60 {
         cache.set(&format!("{key}"), Expiry::AfterMs(10_000_000 - 1_000 * key), Condition::None);
     }
@@ -125,66 +125,66 @@ fn with_volatile_ttl_the_first_to_expire_goes_first() {
 }
 
 #[test]
-fn without_eviction_nothing_goes() {
-    let mut cache = Cache::new(Eviction::None, 10);
+fn no_eviction_policy_evicts_nothing() {
+    let mut cache = Cache::new(EvictionPolicy::None, 10);
     (0..100).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     assert_eq!((cache.map.items(), cache.evictor.is_over()), (100, false));
 }
 
 #[test]
-fn keys_that_a_transaction_holds_stay_and_nobody_looks_for_others_for_ever() {
-    let mut cache = Cache::new(Eviction::Lru, 300);
+fn locked_keys_are_not_evicted_and_sampling_terminates() {
+    let mut cache = Cache::new(EvictionPolicy::Lru, 300);
     let keys: Vec<Key> = (0..300).map(|key| Key::new(0, format!("{key}").as_bytes()).unwrap()).collect();
     (0..300).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn { watched: Vec::new(), commands: keys.iter().map(delete).collect() };
-    cache.apply(&[Command::Prepare(Prepare { id: TxnId(1), decider: 2, in_order: false, txn })]);
-    let own = NamespaceBounds {
-        eviction: Eviction::Lru,
+    cache.apply(&[Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, txn })]);
+    let own = GroupNamespaceQuota {
+        eviction: EvictionPolicy::Lru,
         bytes_max: u64::MAX,
         keys_max: 10,
         idle_ms: None,
         is_sync: true,
     };
-    let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
-    cache.evictor.keep_to(bounds, &cache.map);
-    assert!(cache.evictor.is_over() && cache.evictor.make_room(&cache.map).is_none());
-    assert!(!cache.evictor.makes_room(), "writes are refused, and do not wait for room that does not come");
+    let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
+    cache.evictor.set_quotas(quotas, &cache.map);
+    assert!(cache.evictor.is_over() && cache.evictor.select_victims(&cache.map).is_none());
+    assert!(!cache.evictor.can_evict(), "writes must be rejected instead of waiting for eviction");
 }
 
-/// As when a leader is deposed before what it chose is in the log, and nobody writes because there is no room.
+/// A leader is deposed before its evictions are logged, and no writes arrive because memory is full.
 #[test]
-fn keys_whose_eviction_was_lost_are_chosen_again() {
-    for eviction in [Eviction::S3Fifo, Eviction::Lru, Eviction::Lfu] {
+fn lost_evictions_are_selected_again() {
+    for eviction in [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Lfu] {
         let mut cache = Cache::new(eviction, 30);
         (0..30).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
         let own =
-            NamespaceBounds { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None, is_sync: true };
-        let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
-        cache.evictor.keep_to(bounds, &cache.map);
+            GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None, is_sync: true };
+        let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
+        cache.evictor.set_quotas(quotas, &cache.map);
         for lost in 0..20 {
-            assert!(cache.evictor.make_room(&cache.map).is_some(), "{eviction}: after {lost} lost ones");
-            assert!(cache.evictor.makes_room());
+            assert!(cache.evictor.select_victims(&cache.map).is_some(), "{eviction}: after {lost} lost ones");
+            assert!(cache.evictor.can_evict());
         }
     }
 }
 
 #[test]
-fn a_bound_that_is_lowered_much_keeps_what_is_read() {
-    let mut cache = Cache::new(Eviction::S3Fifo, 6_000);
+fn lowering_the_quota_keeps_hot_keys() {
+    let mut cache = Cache::new(EvictionPolicy::S3Fifo, 6_000);
     (0..6_000).for_each(|key| cache.set(&format!("{key}"), Expiry::Never, Condition::None));
     let is_read = |key: &u64| key.is_multiple_of(20);
     (0..3).for_each(|_| (0..6_000).filter(is_read).for_each(|key| assert!(cache.has(&format!("{key}")))));
-    let own = NamespaceBounds {
-        eviction: Eviction::S3Fifo,
+    let own = GroupNamespaceQuota {
+        eviction: EvictionPolicy::S3Fifo,
         bytes_max: u64::MAX,
         keys_max: 600,
         idle_ms: None,
         is_sync: true,
     };
-    let bounds = Bounds { namespaces: BTreeMap::from([(0, own)]), ..Bounds::default() };
-    cache.evictor.keep_to(bounds, &cache.map);
-    while let Some(evict) = cache.evictor.make_room(&cache.map) {
+    let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
+    cache.evictor.set_quotas(quotas, &cache.map);
+    while let Some(evict) = cache.evictor.select_victims(&cache.map) {
         cache.apply(&[evict]);
     }
     let left = (0..6_000).filter(is_read).filter(|key| cache.has(&format!("{key}"))).count();

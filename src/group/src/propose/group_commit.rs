@@ -1,10 +1,11 @@
-//! Lets the groups of a busy node propose their entries together, in waves.
+//! Group commit across Raft groups: a busy node proposes the entries of all its groups in shared rounds.
 //!
-//! An entry costs far more than a command in it: a sync on each replica, and a message to and from each follower. Entries
-//! that leave in one turn of the scheduler share all of these. So while many writes are under way, new ones wait until
-//! those are applied, and a moment more for the clients that were just answered. With few writes nothing waits.
+//! An entry costs far more than a command in it: a sync on each replica, and a round trip to each follower.
+//! Entries proposed in the same scheduler iteration share these costs. So while many writes are in flight,
+//! new ones wait until those are applied, and then briefly for the clients that just got their replies. Under
+//! light load nothing waits.
 //!
-//! Only speed depends on this. A group without a quorum holds the others up for [`WAVE_WAIT_MAX`] once.
+//! This affects only performance. A group without a quorum delays the others once, by [`GROUP_COMMIT_WAIT_MAX`].
 
 use std::sync::Arc;
 
@@ -13,55 +14,55 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use quorate_common::limits::{GATHERING_TURNS_MAX, WAVE_LINGER_MAX, WAVE_PROPOSALS_MIN, WAVE_RETURNING_PERCENT, WAVE_WAIT_MAX};
+use quorate_common::limits::{GROUP_COMMIT_YIELDS_MAX, GROUP_COMMIT_LINGER_MAX, GROUP_COMMIT_PROPOSALS_MIN, GROUP_COMMIT_RETURNING_PERCENT, GROUP_COMMIT_WAIT_MAX};
 
-/// The waves of one node.
+/// The group commit state of one node.
 #[derive(Debug, Default)]
-pub struct Waves {
-    last: Mutex<Wave>,
+pub struct GroupCommit {
+    last: Mutex<CommitRound>,
     applied: Notify,
     returned: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Wave {
+struct CommitRound {
     number: u64,
     /// Its proposals that are not applied yet, and the most that there have been.
-    under_way: usize,
+    in_flight: usize,
     size: usize,
-    /// How many more proposals are expected from the clients that it has answered.
+    /// The number of proposals still expected from clients that got their replies in this round.
     expected: usize,
-    /// The time after which nobody waits for either.
+    /// The deadline for both waits.
     until: Option<Instant>,
-    /// The number of proposals that have ever come.
+    /// The total number of proposals so far.
     arrivals: u64,
 }
 
-/// An entry's part of a wave. It ends when this is dropped.
-pub(crate) struct WavePart {
-    waves: Arc<Waves>,
+/// An entry's membership in a round, which ends when this is dropped.
+pub(crate) struct RoundTicket {
+    group_commit: Arc<GroupCommit>,
     number: u64,
     proposals: usize,
 }
 
-impl Waves {
-    /// Notes a new proposal to any group.
+impl GroupCommit {
+    /// Records a new proposal to any group.
     pub(crate) fn arrive(&self) {
-        let mut wave = self.last.lock();
-        wave.arrivals += 1;
-        if wave.expected == 1 {
+        let mut round = self.last.lock();
+        round.arrivals += 1;
+        if round.expected == 1 {
             self.returned.notify_waiters();
         }
-        wave.expected = wave.expected.saturating_sub(1);
+        round.expected = round.expected.saturating_sub(1);
     }
 
-    /// Waits until the next wave leaves.
+    /// Waits until the next round starts.
     pub(crate) async fn next(&self) {
-        self.wait_while(&self.applied, |wave| wave.under_way > 0).await;
-        self.wait_while(&self.returned, |wave| wave.expected > 0).await;
-        // One poll of the sockets wakes many tasks. While each turn brings more proposals, a larger entry saves more than
-        // the turn costs.
-        for _ in 0..GATHERING_TURNS_MAX {
+        self.wait_while(&self.applied, |round| round.in_flight > 0).await;
+        self.wait_while(&self.returned, |round| round.expected > 0).await;
+        // One poll of the sockets wakes many tasks. Keep yielding while that brings more proposals: a larger
+        // entry saves more than the yield costs.
+        for _ in 0..GROUP_COMMIT_YIELDS_MAX {
             let before = self.last.lock().arrivals;
             yield_now().await;
             if self.last.lock().arrivals == before {
@@ -70,42 +71,42 @@ impl Waves {
         }
     }
 
-    async fn wait_while(&self, end: &Notify, holds: impl Fn(&Wave) -> bool) {
+    async fn wait_while(&self, end: &Notify, condition: impl Fn(&CommitRound) -> bool) {
         let end = end.notified();
         let until = {
-            let wave = self.last.lock();
-            wave.until
-                .filter(|until| wave.size >= WAVE_PROPOSALS_MIN && holds(&wave) && Instant::now() < *until)
+            let round = self.last.lock();
+            round.until
+                .filter(|until| round.size >= GROUP_COMMIT_PROPOSALS_MIN && condition(&round) && Instant::now() < *until)
         };
         if let Some(until) = until {
             let _ = timeout_at(until, end).await;
         }
     }
 
-    /// Adds an entry with so many proposals to the wave that is under way, or begins one.
-    pub(crate) fn join(self: &Arc<Self>, proposals: usize) -> WavePart {
-        let (mut wave, now) = (self.last.lock(), Instant::now());
-        if wave.under_way == 0 || wave.until <= Some(now) {
-            let (number, until) = (wave.number + 1, Some(now + WAVE_WAIT_MAX));
-            *wave = Wave { number, until, arrivals: wave.arrivals, ..Wave::default() };
+    /// Adds an entry with `proposals` proposals to the current round, or starts a new round.
+    pub(crate) fn join(self: &Arc<Self>, proposals: usize) -> RoundTicket {
+        let (mut round, now) = (self.last.lock(), Instant::now());
+        if round.in_flight == 0 || round.until <= Some(now) {
+            let (number, until) = (round.number + 1, Some(now + GROUP_COMMIT_WAIT_MAX));
+            *round = CommitRound { number, until, arrivals: round.arrivals, ..CommitRound::default() };
         }
-        wave.under_way += proposals;
-        wave.size = wave.size.max(wave.under_way);
-        WavePart { waves: self.clone(), number: wave.number, proposals }
+        round.in_flight += proposals;
+        round.size = round.size.max(round.in_flight);
+        RoundTicket { group_commit: self.clone(), number: round.number, proposals }
     }
 }
 
-impl Drop for WavePart {
+impl Drop for RoundTicket {
     fn drop(&mut self) {
-        let mut wave = self.waves.last.lock();
-        if wave.number != self.number {
+        let mut round = self.group_commit.last.lock();
+        if round.number != self.number {
             return;
         }
-        wave.under_way -= self.proposals;
-        if wave.under_way == 0 {
-            wave.expected = wave.size * WAVE_RETURNING_PERCENT / 100;
-            wave.until = Some(Instant::now() + WAVE_LINGER_MAX);
-            self.waves.applied.notify_waiters();
+        round.in_flight -= self.proposals;
+        if round.in_flight == 0 {
+            round.expected = round.size * GROUP_COMMIT_RETURNING_PERCENT / 100;
+            round.until = Some(Instant::now() + GROUP_COMMIT_LINGER_MAX);
+            self.group_commit.applied.notify_waiters();
         }
     }
 }
@@ -116,41 +117,41 @@ mod tests {
 
     use super::*;
 
-    async fn waited(waves: &Waves) -> Duration {
+    async fn waited(group_commit: &GroupCommit) -> Duration {
         let began = Instant::now();
-        waves.next().await;
+        group_commit.next().await;
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_writes_wait_for_nothing() {
-        let waves = Arc::<Waves>::default();
-        let part = waves.join(WAVE_PROPOSALS_MIN - 1);
-        assert_eq!(waited(&waves).await, Duration::ZERO);
-        drop(part);
-        assert_eq!(waited(&waves).await, Duration::ZERO);
+    async fn light_load_does_not_wait() {
+        let group_commit = Arc::<GroupCommit>::default();
+        let ticket = group_commit.join(GROUP_COMMIT_PROPOSALS_MIN - 1);
+        assert_eq!(waited(&group_commit).await, Duration::ZERO);
+        drop(ticket);
+        assert_eq!(waited(&group_commit).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_group_that_is_stuck_holds_the_others_up_once() {
-        let waves = Arc::<Waves>::default();
-        let _stuck = waves.join(WAVE_PROPOSALS_MIN);
-        assert_eq!(waited(&waves).await, WAVE_WAIT_MAX);
-        let _next = waves.join(1);
-        assert_eq!(waited(&waves).await, Duration::ZERO);
+    async fn stuck_group_delays_others_only_once() {
+        let group_commit = Arc::<GroupCommit>::default();
+        let _stuck = group_commit.join(GROUP_COMMIT_PROPOSALS_MIN);
+        assert_eq!(waited(&group_commit).await, GROUP_COMMIT_WAIT_MAX);
+        let _next = group_commit.join(1);
+        assert_eq!(waited(&group_commit).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wave_leaves_as_soon_as_most_clients_of_the_last_one_are_back() {
-        let waves = Arc::<Waves>::default();
-        for (back, waits) in [(WAVE_RETURNING_PERCENT, false), (WAVE_RETURNING_PERCENT - 1, true)] {
-            let parts = [waves.join(50), waves.join(50)];
+    async fn round_starts_when_most_clients_have_returned() {
+        let group_commit = Arc::<GroupCommit>::default();
+        for (back, waits) in [(GROUP_COMMIT_RETURNING_PERCENT, false), (GROUP_COMMIT_RETURNING_PERCENT - 1, true)] {
+            let tickets = [group_commit.join(50), group_commit.join(50)];
             let clients = async {
-                drop(parts);
+                drop(tickets);
                 yield_now().await;
-                (0..back).for_each(|_| waves.arrive());
+                (0..back).for_each(|_| group_commit.arrive());
             };
-            assert_eq!(tokio::join!(waited(&waves), clients).0 > Duration::ZERO, waits);
+            assert_eq!(tokio::join!(waited(&group_commit), clients).0 > Duration::ZERO, waits);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Packs the commands that wait into one Raft entry at a time.
+//! The proposal batcher: packs queued commands into Raft entries.
 //!
-//! While an entry is on its way, the next commands gather. The entries of a busy node leave together
-//! ([`Waves`]). A bounded number of entries is in flight.
+//! Commands accumulate while an entry is being replicated, and a busy node proposes the entries of all its
+//! groups at once (group commit). The number of entries in flight is limited.
 //!
-//! After [`ProposeError::Unknown`] a proposal may have been appended. After every other error it certainly
-//! was not. Nothing here proposes a batch twice.
+//! After [`ProposeError::Unknown`] a proposal may have been appended; after any other error it was not. A
+//! batch is never proposed twice.
 
 mod async_ack;
 pub(crate) mod group_commit;
@@ -21,33 +21,33 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_base::codec::DecodeError;
-use quorate_state::command::{Command, PackedEntry, Packer, Replies, SkipVersions, encode_commands};
+use quorate_state::command::{Command, CommandBatch, BatchBuilder, Replies, SkipVersions, encode_commands};
 use raft_store::types::{LeaderId, TypeConfig};
 use quorate_wal::Numbers;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Span;
 
-use async_ack::{BacklogTicket, EarlyWrites};
+use async_ack::{BacklogTicket, AsyncWrites};
 use crate::election::leadership::{Leadership, NotLeader};
-use group_commit::Waves;
+use group_commit::GroupCommit;
 use quorate_util::clock::wall_ms;
 use quorate_common::limits::*;
-use quorate_common::namespace::Replication;
+use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
-use quorate_common::trace::{Noted, TARGET};
+use quorate_common::trace::{RequestStats, TARGET};
 
-/// The reason why a proposal has no replies.
+/// The reason why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead, so nothing was appended. It is safe to propose the batch to another node. The
-    /// leader is given if it is known.
+    /// This node is not the leader, so nothing was appended and the batch can be retried elsewhere. Contains
+    /// the leader, if known.
     #[error("this node does not lead the group")]
     NotLeader(Option<NodeId>),
     /// Too many commands are waiting already, so nothing was appended.
     #[error("too many writes are waiting")]
     QueueFull,
-    /// No message between nodes could carry the batch, so nothing was appended.
+    /// The batch exceeds the size limit of messages between nodes, so nothing was appended.
     #[error("the write is too large")]
     TooLarge,
     /// A peer sent commands that do not decode, so nothing was appended.
@@ -58,19 +58,19 @@ pub enum ProposeError {
     Unknown(String),
 }
 
-/// Commands of one group, encoded as they will stand in the log.
+/// Commands of one group, encoded as they will be stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     pub commands: Bytes,
     pub count: u32,
-    /// Whether this program encoded the commands. Commands from other nodes are checked before they are
+    /// Whether this process encoded the commands. Commands from other nodes are validated before they are
     /// proposed.
     encoded_here: bool,
-    /// Whether this is a step of a transaction over several groups. If such a step waited together with other
-    /// writes for a key, it might be the one that frees the key.
-    pub goes_alone: bool,
+    /// Whether this is a step of a cross-group transaction. It must not be batched with writes that wait for
+    /// a locked key, because it may be the step that unlocks that key.
+    pub is_txn_step: bool,
     /// When the commands may be acknowledged.
-    pub replication: Replication,
+    pub replication: ReplicationMode,
 }
 
 impl Batch {
@@ -95,36 +95,36 @@ impl Batch {
             commands: Bytes::from(commands.concat()),
             count: batches.clone().map(|batch| batch.count).sum(),
             encoded_here: batches.clone().all(|batch| batch.encoded_here),
-            goes_alone: batches.clone().any(|batch| batch.goes_alone),
+            is_txn_step: batches.clone().any(|batch| batch.is_txn_step),
             replication: batches.map(|batch| batch.replication).min().unwrap_or_default(),
         }
     }
 
     pub fn new<C: Borrow<Command>>(commands: &[C]) -> Self {
-        let goes_alone = commands.iter().any(|command| command.borrow().is_txn_step());
+        let is_txn_step = commands.iter().any(|command| command.borrow().is_txn_step());
         Self {
-            goes_alone,
+            is_txn_step,
             ..Self::encoded(encode_commands(commands.iter().map(Borrow::borrow)), commands.len())
         }
     }
 
-    /// Returns a batch of `count` commands that this program encoded.
+    /// Returns a batch of `count` commands that this process encoded.
     pub fn encoded(commands: Bytes, count: usize) -> Self {
         Self {
             commands,
             count: count as u32,
             encoded_here: true,
-            goes_alone: false,
-            replication: Replication::Sync,
+            is_txn_step: false,
+            replication: ReplicationMode::Sync,
         }
     }
 
-    /// Returns the batch with another kind of replication than `sync`.
-    pub fn replicated(self, replication: Replication) -> Self {
+    /// Sets the replication mode, which defaults to `sync`.
+    pub fn with_replication(self, replication: ReplicationMode) -> Self {
         Self { replication, ..self }
     }
 
-    fn put(&self, packer: &mut Packer) -> Result<(), DecodeError> {
+    fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
         if !self.encoded_here {
             return packer.push_received(&self.commands, self.count);
         }
@@ -142,17 +142,17 @@ struct Proposal {
     /// The span of the request that the proposal belongs to, if the request is traced.
     span: Span,
     ticket: BacklogTicket,
-    reply: oneshot::Sender<Answered>,
+    reply: oneshot::Sender<TimedResult>,
 }
 
 /// The result of a proposal, and how long the proposal waited to be packed into an entry.
-type Answered = (ProposeResult, Duration);
+type TimedResult = (ProposeResult, Duration);
 
 /// A handle to the batcher of one group.
 #[derive(Clone)]
 pub(crate) struct Batcher {
-    pub(crate) early: Arc<EarlyWrites>,
-    waves: Arc<Waves>,
+    pub(crate) async_writes: Arc<AsyncWrites>,
+    group_commit: Arc<GroupCommit>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
 }
@@ -167,13 +167,13 @@ struct Queued {
 }
 
 impl Batcher {
-    pub(crate) fn spawn(leadership: Leadership, waves: Arc<Waves>) -> Self {
+    pub(crate) fn spawn(leadership: Leadership, group_commit: Arc<GroupCommit>) -> Self {
         let (queue, proposals) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let queued = Arc::new(Queued::default());
-        let early = Arc::new(EarlyWrites::new(leadership.clone()));
+        let async_writes = Arc::new(AsyncWrites::new(leadership.clone()));
         let worker = BatchWorker {
-            begun: None,
-            waves: waves.clone(),
+            ready_leader: None,
+            group_commit: group_commit.clone(),
             leadership,
             proposals,
             queued: queued.clone(),
@@ -182,7 +182,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         tokio::spawn(worker.run());
-        Self { early, waves, queue, queued }
+        Self { async_writes, group_commit, queue, queued }
     }
 
     /// Returns whether the batcher's task has ended.
@@ -200,22 +200,22 @@ impl Batcher {
         if !self.queued.add(count, bytes) {
             return Err(ProposeError::QueueFull);
         }
-        let (reply, answered) = oneshot::channel();
+        let (reply, result_rx) = oneshot::channel();
         let since = Instant::now();
         let span = if trace::enabled() { Span::current() } else { Span::none() };
-        let Ok(room) = self.queue.try_reserve() else {
+        let Ok(slot) = self.queue.try_reserve() else {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
-        self.waves.arrive();
-        let enqueue = |batch, ticket| room.send(Proposal { batch, since, span, ticket, reply });
-        if let Some(replies) = self.early.take(batch, since, enqueue) {
+        self.group_commit.arrive();
+        let enqueue = |batch, ticket| slot.send(Proposal { batch, since, span, ticket, reply });
+        if let Some(replies) = self.async_writes.admit(batch, since, enqueue) {
             return Ok(replies);
         }
-        let (outcome, queued) = answered
+        let (outcome, queued) = result_rx
             .await
             .unwrap_or_else(|_| (Err(ProposeError::Unknown("the node is stopping".into())), Duration::ZERO));
-        trace::note(|Noted { times, .. }| {
+        trace::record(|RequestStats { timings: times, .. }| {
             times.queued = times.queued.max(queued);
             times.applied = times.applied.max(since.elapsed().saturating_sub(queued));
         });
@@ -253,12 +253,12 @@ impl Queued {
 
 struct BatchWorker {
     /// The last leadership that was ready for proposals.
-    begun: Option<LeaderId>,
+    ready_leader: Option<LeaderId>,
     leadership: Leadership,
     proposals: mpsc::Receiver<Proposal>,
     queued: Arc<Queued>,
     in_flight: Arc<Semaphore>,
-    waves: Arc<Waves>,
+    group_commit: Arc<GroupCommit>,
     #[cfg(feature = "mutants")]
     ahead: crate::mutants::Ahead,
 }
@@ -269,7 +269,7 @@ pub(crate) struct Waiter {
     queued: Duration,
     span: Span,
     ticket: BacklogTicket,
-    reply: oneshot::Sender<Answered>,
+    reply: oneshot::Sender<TimedResult>,
 }
 
 pub(crate) type Waiters = Vec<Waiter>;
@@ -278,25 +278,25 @@ impl BatchWorker {
     async fn run(mut self) {
         while let Some(first) = self.proposals.recv().await {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
-            if self.queued.bytes.load(Ordering::Relaxed) < WAVE_BYTES_MAX {
-                self.waves.next().await;
+            if self.queued.bytes.load(Ordering::Relaxed) < GROUP_COMMIT_BYTES_MAX {
+                self.group_commit.next().await;
             }
-            self.leadership.rest.confirm(&self.leadership.raft).await;
-            match self.begin().await {
+            self.leadership.quiescence.confirm(&self.leadership.raft).await;
+            match self.ready_leadership().await {
                 Ok(leader) => {
-                    self.make_way(leader).await;
+                    self.evict_before_write(leader).await;
                     self.propose(leader, first, permit).await;
                 }
-                Err(NotLeader(hint)) => self.refuse(first, &ProposeError::NotLeader(hint)),
+                Err(NotLeader(hint)) => self.reject_queued(first, &ProposeError::NotLeader(hint)),
             }
         }
     }
 
-    /// Returns this node's leadership once it is ready for proposals. One that may lack committed entries skips their
-    /// versions first.
-    async fn begin(&mut self) -> Result<LeaderId, NotLeader> {
+    /// Returns this node's leadership once it is ready for proposals. A leader that may lack committed
+    /// entries after a power loss first skips their versions, so that none is reused.
+    async fn ready_leadership(&mut self) -> Result<LeaderId, NotLeader> {
         let leader = self.leadership.established().await?;
-        if self.begun != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
+        if self.ready_leader != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
             let last_write_ms = self.leadership.map.read().wall_ms();
             self.commit_alone(leader, &Command::SkipVersions(SkipVersions))
                 .await
@@ -309,32 +309,32 @@ impl BatchWorker {
                 "a majority lost power: the last semi-sync and async writes may be lost"
             );
         }
-        self.begun = Some(leader);
+        self.ready_leader = Some(leader);
         Ok(leader)
     }
 
     /// Proposes one command in an entry of its own, and waits until it is applied.
     async fn commit_alone(&self, leader: LeaderId, command: &Command) -> ProposeResult {
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         packer.push(command);
         let entry = packer.finish(self.leadership.applied.clock.now_ms(), wall_ms());
         self.submit(leader, entry).await.await
     }
 
-    fn refuse(&mut self, first: Proposal, error: &ProposeError) {
+    fn reject_queued(&mut self, first: Proposal, error: &ProposeError) {
         let mut next = Some(first);
         while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
-            self.note_taken(&proposal);
+            self.on_dequeued(&proposal);
             let _ = proposal.reply.send((Err(error.clone()), proposal.since.elapsed()));
         }
     }
 
-    fn note_taken(&self, proposal: &Proposal) {
+    fn on_dequeued(&self, proposal: &Proposal) {
         self.queued.remove(proposal.batch.count as usize, proposal.batch.commands.len());
     }
 
-    /// Counts the commands of an entry, and notes the number in the traces of its requests.
-    fn account(&self, waiters: &Waiters) {
+    /// Records the number of commands in an entry, in the metrics and in the traces of its requests.
+    fn record_entry_size(&self, waiters: &Waiters) {
         let commands: usize = waiters.iter().map(|waiter| waiter.count).sum();
         if commands > 0 {
             self.queued.sizes.lock().record(commands as u64);
@@ -348,21 +348,21 @@ impl BatchWorker {
     async fn propose(&mut self, leader: LeaderId, first: Proposal, permit: OwnedSemaphorePermit) {
         let (entry, waiters) = self.pack(first);
         #[cfg(feature = "mutants")]
-        let waiters = self.ahead.answer(leader, &self.leadership.map, &entry, waiters);
-        let part = self.waves.join(waiters.len());
+        let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
+        let commit_slot = self.group_commit.join(waiters.len());
         let outcome = self.submit(leader, entry).await;
         tokio::spawn(async move {
             let outcome = outcome.await;
-            drop((permit, part));
-            hand_out(outcome, waiters);
+            drop((permit, commit_slot));
+            send_results(outcome, waiters);
         });
     }
 
-    /// Passes an entry to Raft. Returns what waits until it is applied.
+    /// Submits an entry to Raft. The returned future resolves when the entry is applied.
     async fn submit(
         &self,
         leader: LeaderId,
-        entry: PackedEntry,
+        entry: CommandBatch,
     ) -> impl Future<Output = ProposeResult> + Send + use<> {
         let (responder, outcome) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
         let sent = self.leadership.raft.write(entry).with_leader(leader).responder(responder).await;
@@ -374,8 +374,9 @@ impl BatchWorker {
         }
     }
 
-    /// Evicts keys first, while the group holds far more than it may. So writes are not faster than evictions.
-    async fn make_way(&self, leader: LeaderId) {
+    /// Backpressure: evicts keys while the group is far over its quota, so that writes cannot outpace
+    /// eviction.
+    async fn evict_before_write(&self, leader: LeaderId) {
         while self.leadership.applied.evictor.is_far_over()
             && let Some(evict) = self.evict()
         {
@@ -385,10 +386,10 @@ impl BatchWorker {
         }
     }
 
-    /// Returns the command that removes keys, if some have to go.
+    /// Returns an eviction command if the group is over its quota.
     fn evict(&self) -> Option<Command> {
         let evictor = &self.leadership.applied.evictor;
-        evictor.is_over().then(|| evictor.make_room(&self.leadership.map.read())).flatten()
+        evictor.is_over().then(|| evictor.select_victims(&self.leadership.map.read())).flatten()
     }
 
     /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are applied.
@@ -396,11 +397,11 @@ impl BatchWorker {
         let (mut commands, mut bytes) = (0, 0);
         let (mut taken, mut next) = (Vec::new(), Some(first));
         while let Some(proposal) = next.take().or_else(|| self.proposals.try_recv().ok()) {
-            self.note_taken(&proposal);
+            self.on_dequeued(&proposal);
             commands += proposal.batch.count as usize;
             bytes += proposal.batch.commands.len();
             taken.push(proposal);
-            if Packer::is_full_at(commands, bytes) {
+            if BatchBuilder::is_full_at(commands, bytes) {
                 break;
             }
         }
@@ -410,29 +411,30 @@ impl BatchWorker {
         taken
     }
 
-    /// Packs `first` and the other waiting proposals into an entry, as far as they fit. If keys have to go, the entry
-    /// removes them too, and nobody waits for that reply.
-    fn pack(&mut self, first: Proposal) -> (PackedEntry, Waiters) {
-        let mut packer = Packer::new();
+    /// Packs `first` and as many queued proposals as fit into one entry. If the group is over its quota, an
+    /// eviction command is appended; its reply has no waiter.
+    fn pack(&mut self, first: Proposal) -> (CommandBatch, Waiters) {
+        let mut packer = BatchBuilder::new();
         let mut waiters = Waiters::new();
         let (now, mut needs_sync) = (Instant::now(), false);
         for proposal in self.take_for_entry(first) {
             let Proposal { batch, since, span, ticket, reply } = proposal;
-            needs_sync |= batch.replication == Replication::Sync;
+            needs_sync |= batch.replication == ReplicationMode::Sync;
             let queued = now.saturating_duration_since(since);
             match batch.put(&mut packer) {
                 Ok(()) => waiters.push(Waiter { count: batch.count as usize, queued, span, ticket, reply }),
                 Err(error) => drop(reply.send((Err(ProposeError::Malformed(error)), queued))),
             }
         }
-        self.account(&waiters);
+        self.record_entry_size(&waiters);
         if let Some(evict) = self.evict() {
             packer.push(&evict);
             needs_sync =
                 needs_sync || self.leadership.applied.evictor.has_sync_keys(&self.leadership.map.read());
         }
-        // Replicas that lose power ask the voters for what they forgot, so those have to be known.
-        if !needs_sync && self.leadership.has_steady_voters() {
+        // After a power loss, a replica recovers its unsynced entries from the voters, so the set of voters
+        // must be stable.
+        if !needs_sync && self.leadership.has_stable_voters() {
             packer.defer_sync();
         }
         (packer.finish(self.leadership.applied.clock.now_ms(), wall_ms()), waiters)
@@ -450,7 +452,7 @@ fn outcome_of(result: Option<ClientWriteResult<TypeConfig>>) -> ProposeResult {
     }
 }
 
-pub(crate) fn hand_out(outcome: ProposeResult, waiters: Waiters) {
+pub(crate) fn send_results(outcome: ProposeResult, waiters: Waiters) {
     match outcome {
         Ok(Replies { time_ms, replies }) => {
             let mut replies = replies.into_iter();

@@ -1,9 +1,9 @@
-//! Keepalives: one message to each other node for all groups at rest that this node leads.
+//! Keepalives: one message per peer that covers all quiesced groups that this node leads.
 //!
-//! A follower at rest receives nothing else from its leader. So missing keepalives show it that the leader's
-//! node has restarted or no longer leads. A node answers a keepalive with the groups for which its replicas
-//! do not rely on it. Those need heartbeats, so the leader wakes them. A node that falls silent is noticed in
-//! the usual way (`transport::Health`).
+//! A quiesced follower receives nothing else from its leader, so missing keepalives show that the leader's
+//! node has restarted or lost the leadership. The response lists the groups whose replicas do not rely on the
+//! keepalive; they need heartbeats, so the leader wakes them. A silent node is noticed by the failure
+//! detector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,30 +17,31 @@ use crate::replication::wire;
 use quorate_common::limits::keepalive_interval;
 use quorate_net::transport::{Lane, PeerState, Transport};
 
-/// The groups that a node leads at rest, each with its term.
+/// The quiesced groups that a node leads, each with its term.
 type LedGroups = Vec<(GroupId, u64)>;
 
-/// Decides which groups may rest, and sends keepalives for those that do, for ever. `groups` returns those open here.
+/// Decides which groups may quiesce and sends keepalives for them. Never returns. `groups` returns the groups
+/// that are open on this node.
 pub async fn send_keepalives(
     transport: Transport,
     lease_ms: u64,
     groups: impl Fn() -> Vec<Arc<Group>>,
 ) {
     let mut health = transport.watch_health();
-    let mut living = BTreeSet::new();
+    let mut alive = BTreeSet::new();
     loop {
-        let before = std::mem::replace(&mut living, living_nodes(&transport));
+        let before = std::mem::replace(&mut alive, alive_nodes(&transport));
         let groups = groups();
-        for (node, led) in resting(&groups, &living, living == before) {
+        for (node, led) in quiesced_by_peer(&groups, &alive, alive == before) {
             tokio::spawn(send(transport.clone(), node, led, groups.clone(), lease_ms));
         }
-        // A node that comes or goes changes which groups may rest. After an error the transport has stopped, and so will this
-        // task.
+        // A change in a node's health changes which groups may quiesce. An error means that the transport has
+        // stopped, and this task is about to stop too.
         let _ = tokio::time::timeout(keepalive_interval(lease_ms), health.changed()).await;
     }
 }
 
-/// Answers a keepalive of `node` with the groups for which no replica here relies on it.
+/// Handles a keepalive from `node`. The response lists the groups for which no local replica relies on it.
 pub fn receive_keepalive(
     node: NodeId,
     body: Bytes,
@@ -52,17 +53,17 @@ pub fn receive_keepalive(
     Ok(wire::encode(|out| refused.for_each(|(group, _)| put_u32(out, group))))
 }
 
-fn living_nodes(transport: &Transport) -> BTreeSet<NodeId> {
+fn alive_nodes(transport: &Transport) -> BTreeSet<NodeId> {
     let healths = transport.healths().into_iter();
     healths.filter(|(_, health)| health.state == PeerState::Alive).map(|(node, _)| node).collect()
 }
 
-/// Returns the groups this node leads at rest, by the nodes that need a keepalive.
-fn resting(groups: &[Arc<Group>], living: &BTreeSet<NodeId>, as_before: bool) -> BTreeMap<NodeId, LedGroups> {
+/// Returns the quiesced groups that this node leads, by the peer that needs the keepalive.
+fn quiesced_by_peer(groups: &[Arc<Group>], alive: &BTreeSet<NodeId>, is_unchanged: bool) -> BTreeMap<NodeId, LedGroups> {
     let mut all: BTreeMap<NodeId, LedGroups> = BTreeMap::new();
     for group in groups {
-        let Some(resting) = group.look(living, as_before) else { continue };
-        resting.with.iter().for_each(|&node| all.entry(node).or_default().push((group.id(), resting.term)));
+        let Some(quiesced) = group.check_quiescence(alive, is_unchanged) else { continue };
+        quiesced.with.iter().for_each(|&node| all.entry(node).or_default().push((group.id(), quiesced.term)));
     }
     all
 }
@@ -75,14 +76,14 @@ async fn send(transport: Transport, node: NodeId, led: LedGroups, groups: Vec<Ar
         }
     });
     let call = transport.call(node, Lane::Control, wire::KEEPALIVE, body, keepalive_interval(lease_ms));
-    // Without an answer nobody has objected. A node that did not get the keepalive will miss it.
-    let Ok(answer) = call.await else { return };
-    match wire::decode(answer, |input| all(input, Decoder::u32)) {
+    // Errors need no handling: a node that did not receive the keepalive notices that it is missing.
+    let Ok(response) = call.await else { return };
+    match wire::decode(response, |input| all(input, Decoder::u32)) {
         Ok(refused) => {
             let refused = |group: &&Arc<Group>| refused.contains(&group.id());
-            groups.iter().filter(refused).for_each(|group| group.disturb());
+            groups.iter().filter(refused).for_each(|group| group.wake());
         }
-        Err(error) => tracing::warn!(peer = node, %error, "malformed answer to a keepalive"),
+        Err(error) => tracing::warn!(peer = node, %error, "malformed keepalive response"),
     }
 }
 

@@ -1,13 +1,13 @@
-//! Idle groups rest: they send no heartbeats and run no timers. Instead, their leader's node sends one
-//! keepalive to each other node for all of them ([`keepalive`]). So idle groups cost next to nothing.
+//! Quiescence: idle groups send no heartbeats and run no timers. Instead, the leader's node sends each peer
+//! one keepalive for all of them, so idle groups cost almost nothing.
 //!
-//! [`Quiescence`] decides when a group rests. This module connects it with openraft, whose timers it stops,
-//! and with the requests to the group.
+//! [`QuiesceMachine`] decides when a group quiesces. This module connects it to openraft's timers and to the
+//! group's requests.
 //!
-//! No safety depends on this. To Raft, a group at rest is one whose heartbeats are late. Elections are safe
-//! at any time, and reads ask a quorum. A lease is trusted by its acknowledgements alone, which grow old at
-//! rest. A follower at rest owes its leader two things: it does not help to depose the leader while
-//! keepalives arrive, and it notices when they stop.
+//! Safety does not depend on it. To Raft, a quiesced group is one whose heartbeats are late: elections are
+//! always safe, and reads check a quorum. A lease is trusted only on the basis of its acknowledgements, which
+//! keep ageing. A quiesced follower has two duties: not to help depose the leader while keepalives arrive,
+//! and to notice when they stop.
 
 pub(crate) mod keepalive;
 mod policy;
@@ -22,220 +22,218 @@ use quorate_base::NodeId;
 use raft_store::types::{LeaderId, LogId};
 use tokio::time::Instant;
 
-use crate::quiesce::policy::{Observation, Quiescence, RestPhase};
-use crate::read::ask_quorum;
+use crate::quiesce::policy::{Observation, QuiesceMachine, QuiescePhase};
+use crate::read::quorum_read_index;
 use crate::{Group, GroupMetrics, Raft};
 
-/// The state of one replica that may rest.
+/// The quiescence state of one replica.
 #[derive(Debug)]
-pub(crate) struct Rest {
-    /// Whether groups of this node rest at all.
-    wanted: bool,
+pub(crate) struct Quiescer {
+    /// Whether quiescence is enabled on this node.
+    enabled: bool,
     /// Whether there was a request to the group since the last check.
     used: AtomicBool,
-    /// Whether the phase is not [`RestPhase::Awake`]. With this, a request to an awake group needs no lock.
+    /// Whether the phase is not [`QuiescePhase::Awake`]. With this, a request to an awake group needs no lock.
     settled: AtomicBool,
-    /// Whether this replica has led at rest since a quorum last confirmed it.
+    /// Whether this replica has been a quiesced leader since a quorum last confirmed it.
     unconfirmed: AtomicBool,
-    state: Mutex<Quiescence>,
+    state: Mutex<QuiesceMachine>,
 }
 
-/// A group at rest that this node leads.
+/// A quiesced group that this node leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Resting {
+pub(crate) struct QuiescedGroup {
     pub(crate) term: u64,
-    /// The other nodes whose replicas rest too.
+    /// The other nodes whose replicas are quiesced too.
     pub(crate) with: Arc<BTreeSet<NodeId>>,
 }
 
-impl Rest {
-    /// Creates the state of an awake replica. Its group rests after the time `after` without requests, or
-    /// never if `after` is zero.
+impl Quiescer {
+    /// Creates the state of an awake replica. Its group quiesces after being idle for `after`, or never if
+    /// that is zero.
     pub(crate) fn new(after: Duration) -> Self {
         Self {
-            wanted: !after.is_zero(),
+            enabled: !after.is_zero(),
             used: AtomicBool::new(false),
             settled: AtomicBool::new(false),
             unconfirmed: AtomicBool::new(false),
-            state: Mutex::new(Quiescence::new(after)),
+            state: Mutex::new(QuiesceMachine::new(after)),
         }
     }
 
-    /// Notes a request to the group. The group wakes, unless this replica follows at rest.
-    pub(crate) fn disturb(&self, raft: &Raft) {
+    /// Records a request to the group, which wakes it unless this replica is a quiesced follower.
+    pub(crate) fn record_activity(&self, raft: &Raft) {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::SeqCst);
         }
-        // `settled` is read after `used` is set, and `look` sets `settled` before it reads `used`. So at
-        // least one of the two notices the other.
+        // `settled` is read after `used` is set, and `check` sets `settled` before it reads `used`, so at
+        // least one side sees the other.
         if self.settled.load(Ordering::SeqCst) {
             self.change(raft, |state, now| {
-                if !matches!(state.phase(), RestPhase::Followed { .. }) {
+                if !matches!(state.phase(), QuiescePhase::Following { .. }) {
                     state.wake(now);
                 }
             });
         }
     }
 
-    /// Lets a quorum confirm a leader that has rested, because openraft takes no write from a leader that
-    /// nobody has acknowledged for a lease.
+    /// Confirms a previously quiesced leader with a quorum, because openraft rejects writes at a leader that
+    /// has had no acknowledgement for one lease.
     pub(crate) async fn confirm(&self, raft: &Raft) {
         // If there is no quorum, openraft itself refuses the write that follows.
-        if self.unconfirmed.load(Ordering::Acquire) && ask_quorum(raft).await.is_ok() {
+        if self.unconfirmed.load(Ordering::Acquire) && quorum_read_index(raft).await.is_ok() {
             self.unconfirmed.store(false, Ordering::Release);
         }
     }
 
-    /// Wakes a replica that is about to stand for election or has voted, since it needs its timers.
+    /// Wakes a replica that is about to campaign or has voted, since it needs its timers.
     pub(crate) fn wake(&self, raft: &Raft) {
         if self.settled.load(Ordering::SeqCst) {
-            self.change(raft, Quiescence::wake);
+            self.change(raft, QuiesceMachine::wake);
         }
     }
 
-    /// Moves on to the next phase if a check shows that it is time. Returns the nodes that need keepalives,
-    /// if this replica leads at rest.
-    pub(crate) fn look(&self, raft: &Raft, sight: Observation) -> Option<Resting> {
+    /// Runs a periodic check and advances the phase if it is due. Returns the nodes that need keepalives, if
+    /// this replica is a quiesced leader.
+    pub(crate) fn check(&self, raft: &Raft, observation: Observation) -> Option<QuiescedGroup> {
         let used = self.used.swap(false, Ordering::SeqCst);
-        self.change(raft, |state, _| state.look(sight, used));
+        self.change(raft, |state, _| state.check(observation, used));
         if self.used.load(Ordering::SeqCst) {
-            self.disturb(raft);
+            self.record_activity(raft);
         }
-        self.led()
+        self.quiesced_leadership()
     }
 
-    /// Returns the nodes that need keepalives, if this replica leads at rest and there was no request.
-    fn led(&self) -> Option<Resting> {
+    /// Returns the nodes that need keepalives, if this replica is a quiesced leader and there was no request.
+    fn quiesced_leadership(&self) -> Option<QuiescedGroup> {
         match self.state.lock().phase() {
-            RestPhase::Led { leader, with } if !self.used.load(Ordering::SeqCst) => {
-                Some(Resting { term: leader.term, with: with.clone() })
+            QuiescePhase::Leading { leader, with } if !self.used.load(Ordering::SeqCst) => {
+                Some(QuiescedGroup { term: leader.term, with: with.clone() })
             }
             _ => None,
         }
     }
 
-    /// Returns whether the phase is not [`RestPhase::Awake`]. An awake replica that does not lead needs no
+    /// Returns whether the phase is not [`QuiescePhase::Awake`]. An awake replica that does not lead needs no
     /// check.
     pub(crate) fn is_settled(&self) -> bool {
         self.settled.load(Ordering::SeqCst)
     }
 
-    /// Returns whether groups of this node rest at all.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted
+    /// Returns whether quiescence is enabled on this node.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled
     }
 
     /// Returns whether an append of this leadership must announce keepalives in place of heartbeats.
-    pub(crate) fn promises(&self, leadership: LeaderId) -> bool {
+    pub(crate) fn announces_keepalives(&self, leadership: LeaderId) -> bool {
         self.is_settled()
             && match self.state.lock().phase() {
-                RestPhase::Closing { leader, .. } | RestPhase::Led { leader, .. } => *leader == leadership,
-                RestPhase::Awake | RestPhase::Followed { .. } => false,
+                QuiescePhase::Announcing { leader, .. } | QuiescePhase::Leading { leader, .. } => *leader == leadership,
+                QuiescePhase::Awake | QuiescePhase::Following { .. } => false,
             }
     }
 
-    /// Notes that the replica on `node` acknowledged such an append.
-    pub(crate) fn note_informed(&self, leadership: LeaderId, node: NodeId) {
-        self.state.lock().note_informed(leadership, node);
+    /// Records that the replica on `node` acknowledged an append that announced keepalives.
+    pub(crate) fn record_informed(&self, leadership: LeaderId, node: NodeId) {
+        self.state.lock().record_informed(leadership, node);
     }
 
-    /// Notes that an append of `leader` was accepted. `keepalive` says whether it announced keepalives.
+    /// Records an accepted append from `leader`. `keepalive` is whether it announced keepalives.
     pub(crate) fn appended(&self, raft: &Raft, leader: LeaderId, keepalive: bool) {
         if keepalive || self.is_settled() {
             self.change(raft, |state, now| state.appended(leader, keepalive, now));
         }
     }
 
-    /// Notes a keepalive: `node` still leads in `term`. Returns whether this replica relies on it.
+    /// Records a keepalive: `node` is still the leader in `term`. Returns whether this replica relies on it.
     pub(crate) fn keepalive(&self, node: NodeId, term: u64) -> bool {
         self.state.lock().keepalive(node, term)
     }
 
-    /// Returns whether openraft's timers stand still here.
-    pub(crate) fn is_still(&self) -> bool {
-        self.is_settled() && self.state.lock().is_still()
+    /// Returns whether this replica is quiesced, so that openraft's timers are stopped.
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.is_settled() && self.state.lock().is_quiesced()
     }
 
-    /// Returns whether the group is at rest and this replica should therefore refuse its vote to `candidate`,
-    /// as it otherwise would because of a lease. It does not refuse the leader that it follows.
-    pub(crate) fn stands_against(&self, candidate: NodeId) -> bool {
-        self.is_still() && self.state.lock().followed().is_none_or(|leader| leader.node_id != candidate)
+    /// Returns whether this replica is quiesced and should therefore reject `candidate`, as a lease would
+    /// otherwise make it do. Its own leader is not rejected.
+    pub(crate) fn rejects_candidate(&self, candidate: NodeId) -> bool {
+        self.is_quiesced() && self.state.lock().followed().is_none_or(|leader| leader.node_id != candidate)
     }
 
-    /// Returns the age of an acknowledgement that came `ago`, without the time for which this replica led at
-    /// rest and asked for none.
+    /// Returns the age of an acknowledgement received `ago`, excluding the time as a quiesced leader.
     pub(crate) fn age(&self, ago: Duration) -> Duration {
         let now = Instant::now();
         now.checked_sub(ago).map_or(ago, |then| self.state.lock().awake_since(then, now))
     }
 
     /// Changes the phase, and stops or starts openraft's timers accordingly.
-    fn change(&self, raft: &Raft, change: impl FnOnce(&mut Quiescence, Instant)) {
-        let mut state: MutexGuard<'_, Quiescence> = self.state.lock();
-        let was_still = state.is_still();
+    fn change(&self, raft: &Raft, change: impl FnOnce(&mut QuiesceMachine, Instant)) {
+        let mut state: MutexGuard<'_, QuiesceMachine> = self.state.lock();
+        let was_quiesced = state.is_quiesced();
         change(&mut state, Instant::now());
-        self.settled.store(*state.phase() != RestPhase::Awake, Ordering::SeqCst);
-        if matches!(state.phase(), RestPhase::Led { .. }) {
+        self.settled.store(*state.phase() != QuiescePhase::Awake, Ordering::SeqCst);
+        if matches!(state.phase(), QuiescePhase::Leading { .. }) {
             self.unconfirmed.store(true, Ordering::Release);
         }
-        if state.is_still() != was_still {
-            raft.runtime_config().tick(!state.is_still());
+        if state.is_quiesced() != was_quiesced {
+            raft.runtime_config().tick(!state.is_quiesced());
         }
     }
 }
 
 impl Group {
-    /// Checks the group: lets it rest, or wakes it. `living` are the nodes that show signs of life.
-    /// `as_before` says whether they were the same at the last check. If this replica leads the group at
-    /// rest, returns the nodes that need keepalives for it until the next check.
-    pub(crate) fn look(&self, living: &BTreeSet<NodeId>, as_before: bool) -> Option<Resting> {
+    /// Quiesces or wakes the group as needed. `alive` is the set of live nodes, and `is_unchanged` is whether
+    /// it equals that of the last check. If this replica is a quiesced leader, returns the nodes that need
+    /// keepalives until the next check.
+    pub(crate) fn check_quiescence(&self, alive: &BTreeSet<NodeId>, is_unchanged: bool) -> Option<QuiescedGroup> {
         let leadership = self.leadership.current().ok();
-        let at_rest =
-            || leadership.and_then(|leader| self.leadership.rest.led().filter(|led| led.term == leader.term));
-        if as_before && let Some(resting) = at_rest() {
-            return Some(resting);
+        let still_quiesced =
+            || leadership.and_then(|leader| self.leadership.quiescence.quiesced_leadership().filter(|led| led.term == leader.term));
+        if is_unchanged && let Some(quiesced) = still_quiesced() {
+            return Some(quiesced);
         }
         let leads = leadership.is_some();
-        if !self.leadership.rest.is_wanted() || (!leads && !self.leadership.rest.is_settled()) {
+        if !self.leadership.quiescence.is_enabled() || (!leads && !self.leadership.quiescence.is_settled()) {
             return None;
         }
-        let sight = self.leadership.seen(|metrics| Observation {
+        let observation = self.leadership.with_metrics(|metrics| Observation {
             now: Instant::now(),
             leader: metrics.vote.committed.then_some(metrics.vote.leader_id),
-            quiet_with: if leads { self.quiet_with(metrics, living) } else { None },
+            quiet_with: if leads { self.quiet_with(metrics, alive) } else { None },
         });
-        self.leadership.rest.look(&self.raft, sight)
+        self.leadership.quiescence.check(&self.raft, observation)
     }
 
-    /// Returns the nodes of the other living replicas if the group may rest. For that, they and this leader
-    /// must be a majority of the voters, they must have the whole log, and nothing may be under way.
-    fn quiet_with(&self, metrics: &GroupMetrics, living: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    /// Returns the nodes of the other live replicas if the group may quiesce: with this leader they must be a
+    /// majority of the voters, they must have the whole log, and nothing may be in flight.
+    fn quiet_with(&self, metrics: &GroupMetrics, alive: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let last = metrics.last_log_index;
-        let level = |matched: &Option<LogId>| matched.map(|id| id.index) == last;
+        let is_caught_up = |matched: &Option<LogId>| matched.map(|id| id.index) == last;
         let replicas = metrics.replication.as_ref()?;
-        let others = replicas.iter().filter(|(node, _)| **node != self.node && living.contains(node));
+        let others = replicas.iter().filter(|(node, _)| **node != self.node && alive.contains(node));
         let members = metrics.membership_config.membership();
-        let is_still = members.get_joint_config().len() == 1
-            && level(&metrics.last_applied)
-            && others.clone().all(|(_, matched)| level(matched));
+        let is_idle = members.get_joint_config().len() == 1
+            && is_caught_up(&metrics.last_applied)
+            && others.clone().all(|(_, matched)| is_caught_up(matched));
         let with: BTreeSet<NodeId> = others.map(|(&node, _)| node).collect();
         let here = members.voter_ids().filter(|voter| *voter == self.node || with.contains(voter)).count();
-        (is_still && here > members.voter_ids().count() / 2).then_some(with)
+        (is_idle && here > members.voter_ids().count() / 2).then_some(with)
     }
 
-    /// Handles a keepalive: `node` leads the group in `term`, at rest. Returns whether this replica relies on
-    /// it.
+    /// Handles a keepalive from the quiesced leader on `node`. Returns whether this replica relies on it.
     pub(crate) fn keepalive(&self, node: NodeId, term: u64) -> bool {
         self.inbound.keepalive(node, term)
     }
 
-    /// Returns whether the group rests, as far as this replica knows.
-    pub fn rests(&self) -> bool {
-        self.leadership.rest.is_still()
+    /// Returns whether this replica is quiesced.
+    pub fn is_quiesced(&self) -> bool {
+        self.leadership.quiescence.is_quiesced()
     }
 
-    /// Wakes the group because another replica does not rest with this one and needs heartbeats.
-    pub(crate) fn disturb(&self) {
-        self.leadership.rest.disturb(&self.raft);
+    /// Wakes the group, because another replica is not quiesced and needs heartbeats.
+    pub(crate) fn wake(&self) {
+        self.leadership.quiescence.record_activity(&self.raft);
     }
 }

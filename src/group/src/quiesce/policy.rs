@@ -1,14 +1,14 @@
-//! Decides when an idle group may rest, and when it wakes. Pure: observations and times come in as arguments.
+//! The quiescence state machine: decides when an idle group quiesces and when it wakes. Pure: observations
+//! and times are arguments.
 //!
 //! ```text
-//! leader     Awake ──no request for a while──▶ Closing ──all reachable replicas know──▶ Led
-//! followers  Awake ──────an append announces keepalives in place of heartbeats──────▶ Followed
+//! leader     Awake ──idle for a while──▶ Announcing ──all reachable replicas know──▶ Leading
+//! followers  Awake ──an append announces keepalives instead of heartbeats──────────▶ Following
 //! ```
-//! A leader returns to `Awake` with the first request, and whenever the conditions change under which it
-//! rests. A follower returns to `Awake` with the next append that announces no keepalives, with another vote,
-//! or when no keepalive has come for long. That time is counted in checks and not by the clock: a pause of
-//! this process counts as one check, however long it was. In `Led` and `Followed` openraft's timers stand
-//! still.
+//! A leader returns to `Awake` on the first request, and whenever the conditions for quiescence change. A
+//! follower returns to `Awake` on an append that does not announce keepalives, on a vote change, or when
+//! keepalives stop. Missed keepalives are counted in checks, not by the clock, so a process pause of any
+//! length counts as one. In `Leading` and `Following`, openraft's timers are stopped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,108 +20,108 @@ use tokio::time::Instant;
 
 use quorate_common::limits::KEEPALIVES_MISSED_MAX;
 
-/// The phase of a replica on its way to rest.
+/// A replica's quiescence phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RestPhase {
+pub(crate) enum QuiescePhase {
     /// openraft's timers run.
     Awake,
     /// The replica leads, and its appends announce that keepalives will replace its heartbeats. `informed` are
     /// the nodes that acknowledged such an append.
-    Closing { leader: LeaderId, informed: BTreeSet<NodeId> },
-    /// The replica leads, and its timers stand still. So do those of the replicas on the nodes `with`, which
-    /// are all that could be reached. If one of these nodes falls silent, the others rest on. If it comes
-    /// back and its replica does not rest, its answer to a keepalive says so.
-    Led { leader: LeaderId, with: Arc<BTreeSet<NodeId>> },
-    /// The replica follows this leader at rest. `silent` is the number of checks since the last keepalive
-    /// from the leader's node.
-    Followed { leader: LeaderId, silent: u32 },
+    Announcing { leader: LeaderId, informed: BTreeSet<NodeId> },
+    /// The replica is a quiesced leader. Its timers are stopped, as are those of the replicas on the nodes
+    /// `with`, which are all that were reachable. If one of them goes silent, the others stay quiesced. If it
+    /// returns with an awake replica, its keepalive response says so.
+    Leading { leader: LeaderId, with: Arc<BTreeSet<NodeId>> },
+    /// The replica is a quiesced follower. `silent` is the number of checks since the last keepalive from the
+    /// leader's node.
+    Following { leader: LeaderId, silent: u32 },
 }
 
-/// What a check finds out about a replica.
+/// The state of a replica at a quiescence check.
 #[derive(Debug, Clone)]
 pub(crate) struct Observation {
     pub(crate) now: Instant,
     /// The leadership that the replica's vote is committed to.
     pub(crate) leader: Option<LeaderId>,
-    /// The nodes of the other replicas that can be reached, if this replica leads and nothing is under way.
+    /// The nodes of the other reachable replicas, if this replica is the leader and nothing is in flight.
     pub(crate) quiet_with: Option<BTreeSet<NodeId>>,
 }
 
-/// The phase of a replica, and what decides on the next one.
+/// A replica's quiescence phase, and the inputs for its next transition.
 #[derive(Debug)]
-pub(crate) struct Quiescence {
-    /// The time without requests after which a group rests.
+pub(crate) struct QuiesceMachine {
+    /// The idle time after which a group quiesces.
     after: Duration,
-    phase: RestPhase,
+    phase: QuiescePhase,
     /// The time at which the replica last woke. Each check that finds a new request counts as that too.
     used: Instant,
-    /// When the replica last led at rest: the start, and the end if it is over.
-    rested: Option<(Instant, Option<Instant>)>,
+    /// The last period as a quiesced leader: its start, and its end if it is over.
+    quiesced: Option<(Instant, Option<Instant>)>,
 }
 
-impl Quiescence {
+impl QuiesceMachine {
     pub(crate) fn new(after: Duration) -> Self {
-        Self { after, phase: RestPhase::Awake, used: Instant::now(), rested: None }
+        Self { after, phase: QuiescePhase::Awake, used: Instant::now(), quiesced: None }
     }
 
-    pub(crate) fn phase(&self) -> &RestPhase {
+    pub(crate) fn phase(&self) -> &QuiescePhase {
         &self.phase
     }
 
-    /// Returns the leadership that the replica follows at rest.
+    /// Returns the leadership that the replica follows while quiesced.
     pub(crate) fn followed(&self) -> Option<LeaderId> {
         match &self.phase {
-            RestPhase::Followed { leader, .. } => Some(*leader),
+            QuiescePhase::Following { leader, .. } => Some(*leader),
             _ => None,
         }
     }
 
-    /// Returns whether openraft's timers must stand still.
-    pub(crate) fn is_still(&self) -> bool {
-        matches!(self.phase, RestPhase::Led { .. } | RestPhase::Followed { .. })
+    /// Returns whether the replica is quiesced, so that openraft's timers must be stopped.
+    pub(crate) fn is_quiesced(&self) -> bool {
+        matches!(self.phase, QuiescePhase::Leading { .. } | QuiescePhase::Following { .. })
     }
 
     /// Wakes the replica.
     pub(crate) fn wake(&mut self, now: Instant) {
-        self.enter(RestPhase::Awake, now);
+        self.enter(QuiescePhase::Awake, now);
         self.used = now;
     }
 
-    fn enter(&mut self, phase: RestPhase, now: Instant) {
+    fn enter(&mut self, phase: QuiescePhase, now: Instant) {
         match (&self.phase, &phase) {
-            (RestPhase::Led { .. }, RestPhase::Led { .. }) => {}
-            (RestPhase::Led { .. }, _) => self.rested = self.rested.map(|(from, _)| (from, Some(now))),
-            (_, RestPhase::Led { .. }) => self.rested = Some((now, None)),
+            (QuiescePhase::Leading { .. }, QuiescePhase::Leading { .. }) => {}
+            (QuiescePhase::Leading { .. }, _) => self.quiesced = self.quiesced.map(|(from, _)| (from, Some(now))),
+            (_, QuiescePhase::Leading { .. }) => self.quiesced = Some((now, None)),
             _ => {}
         }
         self.phase = phase;
     }
 
-    /// Moves on to the next phase if a check shows that it is time. `used` says whether there was a request
-    /// to the group since the last check.
-    pub(crate) fn look(&mut self, sight: Observation, used: bool) {
-        let Observation { now, leader, quiet_with } = sight;
-        // Requests to a follower go on to the leader, and it is the leader that wakes the group.
-        if used && !matches!(self.phase, RestPhase::Followed { .. }) {
+    /// Runs a periodic check and advances the phase if it is due. `used` is whether the group had a request
+    /// since the last check.
+    pub(crate) fn check(&mut self, observation: Observation, used: bool) {
+        let Observation { now, leader, quiet_with } = observation;
+        // Requests to a follower are forwarded to the leader, which wakes the group.
+        if used && !matches!(self.phase, QuiescePhase::Following { .. }) {
             return self.wake(now);
         }
         let next = match (&self.phase, quiet_with) {
-            (RestPhase::Awake, Some(_)) if now - self.used >= self.after => {
-                leader.map(|leader| RestPhase::Closing { leader, informed: BTreeSet::new() })
+            (QuiescePhase::Awake, Some(_)) if now - self.used >= self.after => {
+                leader.map(|leader| QuiescePhase::Announcing { leader, informed: BTreeSet::new() })
             }
-            (RestPhase::Awake, _) => None,
-            (RestPhase::Closing { leader: as_of, informed }, Some(with)) if Some(*as_of) == leader => {
-                with.is_subset(informed).then(|| RestPhase::Led { leader: *as_of, with: with.into() })
+            (QuiescePhase::Awake, _) => None,
+            (QuiescePhase::Announcing { leader: as_of, informed }, Some(with)) if Some(*as_of) == leader => {
+                with.is_subset(informed).then(|| QuiescePhase::Leading { leader: *as_of, with: with.into() })
             }
-            (RestPhase::Led { leader: as_of, with }, Some(now_with))
+            (QuiescePhase::Leading { leader: as_of, with }, Some(now_with))
                 if Some(*as_of) == leader && now_with.is_subset(with) =>
             {
                 None
             }
-            (RestPhase::Followed { leader: as_of, silent }, _)
+            (QuiescePhase::Following { leader: as_of, silent }, _)
                 if Some(*as_of) == leader && *silent < KEEPALIVES_MISSED_MAX =>
             {
-                Some(RestPhase::Followed { leader: *as_of, silent: silent + 1 })
+                Some(QuiescePhase::Following { leader: *as_of, silent: silent + 1 })
             }
             _ => return self.wake(now),
         };
@@ -130,41 +130,42 @@ impl Quiescence {
         }
     }
 
-    /// Notes that the replica on `node` acknowledged an append of this leadership that announced keepalives.
-    pub(crate) fn note_informed(&mut self, leadership: LeaderId, node: NodeId) {
-        if let RestPhase::Closing { leader, informed } = &mut self.phase
+    /// Records that the replica on `node` acknowledged an append of this leadership that announced
+    /// keepalives.
+    pub(crate) fn record_informed(&mut self, leadership: LeaderId, node: NodeId) {
+        if let QuiescePhase::Announcing { leader, informed } = &mut self.phase
             && *leader == leadership
         {
             informed.insert(node);
         }
     }
 
-    /// Notes that an append of `leader` was accepted. `keepalive` says whether it announced keepalives.
+    /// Records an accepted append from `leader`. `keepalive` is whether it announced keepalives.
     pub(crate) fn appended(&mut self, leader: LeaderId, keepalive: bool, now: Instant) {
         match keepalive {
-            true => self.enter(RestPhase::Followed { leader, silent: 0 }, now),
+            true => self.enter(QuiescePhase::Following { leader, silent: 0 }, now),
             false => self.wake(now),
         }
     }
 
-    /// Notes a keepalive: `node` still leads in `term`. Returns whether this replica relies on it, because it
-    /// follows that leadership at rest.
+    /// Records a keepalive: `node` is still the leader in `term`. Returns whether this replica relies on it,
+    /// as a quiesced follower of that leadership.
     pub(crate) fn keepalive(&mut self, node: NodeId, term: u64) -> bool {
-        let RestPhase::Followed { leader, silent } = &mut self.phase else { return false };
-        let holds = *leader == LeaderId { term, node_id: node };
-        if holds {
+        let QuiescePhase::Following { leader, silent } = &mut self.phase else { return false };
+        let is_current = *leader == LeaderId { term, node_id: node };
+        if is_current {
             *silent = 0;
         }
-        holds
+        is_current
     }
 
-    /// Returns the time since `then`, without the time for which this replica led at rest. At rest it asks
-    /// nobody for acknowledgements.
+    /// Returns the time since `then`, excluding the time as a quiesced leader, when no acknowledgements are
+    /// requested.
     pub(crate) fn awake_since(&self, then: Instant, now: Instant) -> Duration {
-        let rested = self.rested.map_or(Duration::ZERO, |(from, until)| {
+        let quiesced = self.quiesced.map_or(Duration::ZERO, |(from, until)| {
             until.unwrap_or(now).saturating_duration_since(from.max(then))
         });
-        now.saturating_duration_since(then).saturating_sub(rested)
+        now.saturating_duration_since(then).saturating_sub(quiesced)
     }
 }
 
@@ -179,8 +180,8 @@ mod tests {
         LeaderId { term, node_id: 1 }
     }
 
-    fn new() -> (Quiescence, Instant) {
-        let quiescence = Quiescence::new(AFTER);
+    fn new() -> (QuiesceMachine, Instant) {
+        let quiescence = QuiesceMachine::new(AFTER);
         let began = quiescence.used;
         (quiescence, began)
     }
@@ -190,86 +191,86 @@ mod tests {
         Observation { now, leader: Some(term(3)), quiet_with: Some(with.iter().copied().collect()) }
     }
 
-    /// Returns a replica that leads at rest with nodes 2 and 3, and the time since which it does.
-    fn led() -> (Quiescence, Instant) {
+    /// Returns a leader that is quiesced with nodes 2 and 3, and the time at which it quiesced.
+    fn quiesced_leader() -> (QuiesceMachine, Instant) {
         let (mut quiescence, began) = new();
         let at = began + AFTER;
-        quiescence.look(quiet(at, &[2, 3]), false);
-        quiescence.note_informed(term(3), 2);
-        quiescence.note_informed(term(3), 3);
-        quiescence.look(quiet(at, &[2, 3]), false);
-        assert_eq!(*quiescence.phase(), RestPhase::Led { leader: term(3), with: Arc::new([2, 3].into()) });
+        quiescence.check(quiet(at, &[2, 3]), false);
+        quiescence.record_informed(term(3), 2);
+        quiescence.record_informed(term(3), 3);
+        quiescence.check(quiet(at, &[2, 3]), false);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Leading { leader: term(3), with: Arc::new([2, 3].into()) });
         (quiescence, at)
     }
 
     #[test]
-    fn a_leader_rests_once_nothing_was_asked_for_long_and_all_others_know() {
+    fn leader_quiesces_when_idle_and_followers_are_informed() {
         let (mut quiescence, began) = new();
-        quiescence.look(quiet(began + AFTER - MS, &[2, 3]), false);
-        assert_eq!(*quiescence.phase(), RestPhase::Awake);
-        quiescence.look(quiet(began + AFTER, &[2, 3]), false);
-        quiescence.note_informed(term(3), 2);
-        quiescence.note_informed(term(2), 3);
-        quiescence.look(quiet(began + AFTER, &[2, 3]), false);
-        assert!(!quiescence.is_still(), "node 3 acknowledged an earlier leadership only");
-        quiescence.note_informed(term(3), 3);
-        quiescence.look(quiet(began + AFTER, &[2, 3]), false);
-        assert!(quiescence.is_still());
+        quiescence.check(quiet(began + AFTER - MS, &[2, 3]), false);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake);
+        quiescence.check(quiet(began + AFTER, &[2, 3]), false);
+        quiescence.record_informed(term(3), 2);
+        quiescence.record_informed(term(2), 3);
+        quiescence.check(quiet(began + AFTER, &[2, 3]), false);
+        assert!(!quiescence.is_quiesced(), "node 3 acknowledged an earlier leadership only");
+        quiescence.record_informed(term(3), 3);
+        quiescence.check(quiet(began + AFTER, &[2, 3]), false);
+        assert!(quiescence.is_quiesced());
     }
 
     #[test]
-    fn it_wakes_when_what_it_rested_on_has_changed() {
+    fn leader_wakes_when_conditions_change() {
         let changes: [fn(&mut Observation); 3] = [
-            |sight| sight.quiet_with = None,
-            |sight| sight.quiet_with = Some([2, 3, 4].into()),
-            |sight| sight.leader = Some(term(4)),
+            |observation| observation.quiet_with = None,
+            |observation| observation.quiet_with = Some([2, 3, 4].into()),
+            |observation| observation.leader = Some(term(4)),
         ];
         for change in changes {
-            let (mut quiescence, at) = led();
-            let mut sight = quiet(at + MS, &[2, 3]);
-            quiescence.look(quiet(at + MS, &[2]), false);
-            assert!(quiescence.is_still(), "it rests on when a node falls silent");
-            change(&mut sight);
-            quiescence.look(sight, false);
-            assert_eq!(*quiescence.phase(), RestPhase::Awake);
+            let (mut quiescence, at) = quiesced_leader();
+            let mut observation = quiet(at + MS, &[2, 3]);
+            quiescence.check(quiet(at + MS, &[2]), false);
+            assert!(quiescence.is_quiesced(), "it stays quiesced when a node goes silent");
+            change(&mut observation);
+            quiescence.check(observation, false);
+            assert_eq!(*quiescence.phase(), QuiescePhase::Awake);
         }
-        let (mut quiescence, at) = led();
-        quiescence.look(quiet(at + MS, &[2, 3]), true);
-        assert_eq!(*quiescence.phase(), RestPhase::Awake, "something was asked of it");
-        quiescence.look(quiet(at + AFTER, &[2, 3]), false);
-        assert_eq!(*quiescence.phase(), RestPhase::Awake, "and its time begins anew");
+        let (mut quiescence, at) = quiesced_leader();
+        quiescence.check(quiet(at + MS, &[2, 3]), true);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake, "there was a request");
+        quiescence.check(quiet(at + AFTER, &[2, 3]), false);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake, "the idle time restarts");
     }
 
     #[test]
-    fn a_follower_rests_while_its_leaders_node_vouches_for_it() {
+    fn follower_stays_quiesced_while_keepalives_arrive() {
         let (mut quiescence, began) = new();
         let seen = Observation { now: began, leader: Some(term(3)), quiet_with: None };
-        assert!(!quiescence.keepalive(1, 3), "it took nobody's word before");
+        assert!(!quiescence.keepalive(1, 3), "an awake follower does not rely on keepalives");
         quiescence.appended(term(3), true, began);
         for _ in 0..3 {
-            (0..KEEPALIVES_MISSED_MAX).for_each(|_| quiescence.look(seen.clone(), true));
-            assert!(quiescence.is_still(), "requests are sent on, and wake the leader");
+            (0..KEEPALIVES_MISSED_MAX).for_each(|_| quiescence.check(seen.clone(), true));
+            assert!(quiescence.is_quiesced(), "requests are forwarded and wake the leader");
             assert!(!quiescence.keepalive(2, 3) && !quiescence.keepalive(1, 2), "of another leadership");
             assert!(quiescence.keepalive(1, 3));
         }
-        (0..=KEEPALIVES_MISSED_MAX).for_each(|_| quiescence.look(seen.clone(), false));
-        assert_eq!(*quiescence.phase(), RestPhase::Awake, "nobody keepalive for long enough");
+        (0..=KEEPALIVES_MISSED_MAX).for_each(|_| quiescence.check(seen.clone(), false));
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake, "too many keepalives were missed");
     }
 
     #[test]
-    fn a_follower_wakes_with_an_ordinary_append_and_with_another_vote() {
+    fn follower_wakes_on_ordinary_append_or_vote_change() {
         let (mut quiescence, began) = new();
         quiescence.appended(term(3), true, began);
         quiescence.appended(term(3), false, began);
-        assert_eq!(*quiescence.phase(), RestPhase::Awake);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake);
         quiescence.appended(term(3), true, began);
-        quiescence.look(Observation { now: began, leader: None, quiet_with: None }, false);
-        assert_eq!(*quiescence.phase(), RestPhase::Awake);
+        quiescence.check(Observation { now: began, leader: None, quiet_with: None }, false);
+        assert_eq!(*quiescence.phase(), QuiescePhase::Awake);
     }
 
     #[test]
-    fn time_at_rest_does_not_age_acknowledgements() {
-        let (mut quiescence, at) = led();
+    fn quiesced_time_does_not_age_acknowledgements() {
+        let (mut quiescence, at) = quiesced_leader();
         let acked = at - 30 * MS;
         assert_eq!(quiescence.awake_since(acked, at + 5 * AFTER), 30 * MS);
         quiescence.wake(at + 5 * AFTER);

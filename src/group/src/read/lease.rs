@@ -1,38 +1,39 @@
-//! Leases: how long voters promise to follow nobody else, and when a leader may rely on that promise to
-//! answer reads alone.
+//! Leader leases: voters promise not to elect another leader for a while, and the leader may then serve reads
+//! without a quorum round.
 //!
-//! openraft has every voter promise every leader a lease with every append. Five things are missing there
+//! In openraft, every voter promises a lease with every append. Five things are missing
 //! (`docs/decisions/leases.md`):
 //!
-//! - A voter that restarted has forgotten its promises. For one lease after the last moment it can have made
-//!   one, it grants no ordinary vote and starts no election ([`Embargo`]).
-//! - Clocks drift. So a leader answers reads only during four fifths of its lease ([`read_age`]).
-//! - openraft measures leases on a clock that stands still while the machine is suspended. So after a suspend
-//!   a quorum has to confirm the leader before it trusts a lease again ([`Awake`]).
-//! - Most leaders never use their lease, but after their death the group waits for its end all the same. So
-//!   each append says whether its leader asks for a lease ([`Demand`]), and a voter remembers until when it
-//!   has really promised one ([`Promises`]). After that it may let a vote pass that openraft would refuse
-//!   (`election`).
-//! - To ask openraft whether the lease holds wakes its task, which costs more than a read. [`HeldLease`]
-//!   knows it from what openraft last published of its acknowledgements.
+//! - A restarted voter has forgotten its promises. For one lease after the last moment at which it could have
+//!   made one, it grants no ordinary vote and starts no election ([`VoteHoldOff`]).
+//! - Clocks drift, so a leader serves reads only during four fifths of its lease ([`read_age`]).
+//! - openraft's clock stops while the machine is suspended, so after a suspend a quorum must confirm the
+//!   leader before it trusts a lease again ([`SuspendDetector`]).
+//! - Most leaders never use their lease, yet failover waits for it to expire. So each append states whether
+//!   the leader requests a lease ([`LeaseDemand`]), and a voter tracks until when it has really promised one
+//!   ([`LeasePromises`]). After that time it may grant a vote that openraft would reject.
+//! - Querying openraft for the lease wakes its task, which costs more than a read. [`LeaderLease`] uses the
+//!   acknowledgement time in openraft's metrics instead.
 //!
-//! # Why a read by `HeldLease` is linearizable
-//! - A majority promised to follow nobody else for one lease from when an append reached it. That append was
-//!   sent less than four fifths of a lease ago. So nobody else leads at the moment when the time is read.
-//! - Only a hand-over of the leadership overrides promises. The leader notes it before the first voter learns
-//!   of it, and checks the note after it has read the time.
-//! - openraft's metrics may be a moment old. Then the acknowledgement is older too, and the lease seems to
-//!   end earlier. Members that joined meanwhile count for elections only once a majority of them has
-//!   acknowledged that, and so has promised as well.
-//! - A write acknowledged before the read was acknowledged by this leadership, which applies it first, or by
-//!   an earlier one, whose entries are all applied before this leader's clock counts. So the map has it.
+//! # Why a lease read is linearizable
+//! - A majority promised not to follow another leader for one lease from the moment it received an append.
+//!   That append was sent less than four fifths of a lease ago, so there is no other leader when the clock is
+//!   read.
+//! - Only a leadership transfer overrides promises. The leader records it before any voter learns of it, and
+//!   checks that record after reading the clock.
+//! - openraft's metrics may be slightly stale, which only makes the lease appear to end earlier. New members
+//!   count in elections only once a majority of them has acknowledged the change, and so has promised too.
+//! - A write acknowledged before the read was acknowledged either by this leadership, which applies it first,
+//!   or by an earlier one, whose entries are all applied before this leader serves reads. So the map contains
+//!   it.
 //!
 //! # Why a promise is never broken
-//! A leader's acknowledgement proves a promise if its append asked for one. It did if it was sent since the
-//! demand began and the demand has not ended since; both are checked, the second after the acknowledgement. A
-//! voter makes the promise before the append reaches openraft, so before it is acknowledged. It never takes a
-//! promise back. Between the check of the promises and openraft's answer to a vote, another append that asks
-//! could be acknowledged. So none reaches openraft then.
+//! An acknowledgement proves a promise if its append requested one. That is so if the append was sent after
+//! the demand began and the demand has not ended since; both are checked, the second after the
+//! acknowledgement. A voter makes the promise before the append reaches openraft, and so before it is
+//! acknowledged, and never revokes it. Between checking the promises and openraft's decision on a vote,
+//! another append that requests a lease could be acknowledged, so such appends are rejected during that
+//! window.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,48 +47,49 @@ use tokio::time::Instant;
 use quorate_util::clock::suspended_ms;
 use crate::Raft;
 use crate::apply_observer::Progress;
-use crate::election::log_floor::Floor;
+use crate::election::log_floor::LogFloor;
 use crate::election::power_loss::Recovery;
 use crate::election::leadership::Leadership;
-use quorate_common::limits::{LEASE_WANTED_FOR, SUSPEND_TOLERANCE_MS};
+use quorate_common::limits::{LEASE_DEMAND_DURATION, SUSPEND_TOLERANCE_MS};
 
-/// The time after a restart in which a voter grants no ordinary vote and starts no election.
+/// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
+/// election.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Embargo {
+pub(crate) struct VoteHoldOff {
     until: Option<Instant>,
 }
 
-impl Embargo {
-    /// Returns the embargo of a replica that has a vote on disk, so it may have promised a lease before. It
-    /// has promised nothing from `since` on.
+impl VoteHoldOff {
+    /// Returns the hold-off of a replica that has a vote on disk, and so may have promised a lease before
+    /// `since`.
     pub(crate) fn after_restart(since: Instant, lease: Duration) -> Self {
         Self { until: Some(since + lease) }
     }
 
-    /// Returns no embargo, for a replica that has never taken part in the group.
+    /// Returns an empty hold-off, for a replica that has never been part of the group.
     pub(crate) fn none() -> Self {
         Self { until: None }
     }
 
-    /// Returns when the embargo ends, or `None` if there is none.
+    /// Returns when the hold-off ends, or `None` if there is none.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.until
     }
 
-    pub(crate) fn holds(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Keeps `raft` from standing for election while the embargo holds, and until the replica has reached its
-    /// `floor` and `recovery` lets it. Must be called before `raft.run()`.
+    /// Prevents `raft` from campaigning until the hold-off has ended, the replica has reached its `floor`,
+    /// and `recovery` allows it. Must be called before `raft.run()`.
     pub(crate) fn enforce(
         self,
         raft: &Raft,
-        floor: Option<Floor>,
+        floor: Option<LogFloor>,
         progress: &Progress,
         recovery: &Arc<Recovery>,
     ) {
-        if self.until.is_none() && floor.is_none() && recovery.may_stand() {
+        if self.until.is_none() && floor.is_none() && recovery.may_campaign() {
             return;
         }
         raft.runtime_config().elect(false);
@@ -98,7 +100,7 @@ impl Embargo {
             }
             tokio::select! {
                 biased;
-                () = recovery.await_candidacy() => {}
+                () = recovery.await_may_campaign() => {}
                 () = progress.stopped() => return,
             }
             let reached = match floor {
@@ -112,26 +114,25 @@ impl Embargo {
     }
 }
 
-/// The total time for which the machine had been suspended at some moment. It shows whether there was a
-/// suspend since.
+/// Detects a machine suspend, by recording the total suspended time at a reference point.
 #[derive(Debug)]
-pub(crate) struct Awake {
+pub(crate) struct SuspendDetector {
     suspended_ms: AtomicU64,
 }
 
-impl Awake {
+impl SuspendDetector {
     pub(crate) fn since_now() -> Self {
         Self { suspended_ms: AtomicU64::new(suspended_ms()) }
     }
 
-    /// Moves the moment to that of `later`.
+    /// Moves the reference point to that of `later`.
     pub(crate) fn renew(&self, later: &Self) {
         self.suspended_ms.store(later.suspended_ms.load(Ordering::Acquire), Ordering::Release);
     }
 
-    /// Returns whether the machine was not suspended since that moment. Two clocks are read for this, and the
-    /// task may be interrupted in between. That may look like a suspend, but it only costs a round.
-    pub(crate) fn still(&self) -> bool {
+    /// Returns whether the machine has not been suspended since the reference point. Preemption between the
+    /// two clock reads may look like a suspend, which only costs a quorum round.
+    pub(crate) fn no_suspend_since(&self) -> bool {
         suspended_ms() <= self.suspended_ms.load(Ordering::Acquire) + SUSPEND_TOLERANCE_MS
     }
 }
@@ -141,64 +142,64 @@ pub(crate) fn read_age(lease: Duration) -> Duration {
     lease * 4 / 5
 }
 
-/// What a leader needs in order to know whether its lease holds.
+/// The leader's side of a lease.
 #[derive(Debug)]
-pub(crate) struct HeldLease {
+pub(crate) struct LeaderLease {
     pub(crate) lease: Duration,
-    pub(crate) demand: Arc<Demand>,
+    pub(crate) demand: Arc<LeaseDemand>,
     /// Counts from the start of the last round in which a quorum confirmed this leader.
-    pub(crate) awake: Awake,
+    pub(crate) suspend_detector: SuspendDetector,
 }
 
-impl HeldLease {
-    pub(crate) fn new(lease: Duration, demand: Arc<Demand>) -> Self {
-        Self { lease, demand, awake: Awake::since_now() }
+impl LeaderLease {
+    pub(crate) fn new(lease: Duration, demand: Arc<LeaseDemand>) -> Self {
+        Self { lease, demand, suspend_detector: SuspendDetector::since_now() }
     }
 
-    /// Returns whether the lease holds. If it does, the map contains every write acknowledged before this
-    /// call. If not, a round may still find that it holds, since openraft may know of newer acknowledgements.
-    pub(crate) fn holds(&self, leadership: &Leadership) -> bool {
-        let since = self.demand.want();
-        // Appends sent before `since` may not have asked for the lease.
+    /// Returns whether the lease is valid. If so, the map contains every write acknowledged before this call.
+    /// If not, a read round may still find it valid, since openraft may know of newer acknowledgements.
+    pub(crate) fn is_valid(&self, leadership: &Leadership) -> bool {
+        let since = self.demand.record_read();
+        // Appends sent before `since` may not have requested a lease.
         let age_max = read_age(self.lease).min(since.elapsed());
         let Some((leader, age)) = leadership.acknowledged() else { return false };
         // The other conditions are checked after the time was read, so that they cover everything that
         // happened before.
         age < age_max
             && leadership.applied.clock.leads(&leader)
-            && self.awake.still()
+            && self.suspend_detector.no_suspend_since()
             && self.demand.is_unbroken(since)
-            && !self.demand.is_handed_over(leader)
+            && !self.demand.is_transferred(leader)
     }
 }
 
 /// The leases that a voter has promised to any leader of its group.
 #[derive(Debug)]
-pub(crate) struct Promises {
+pub(crate) struct LeasePromises {
     lease: Duration,
-    state: Mutex<Promised>,
+    state: Mutex<PromiseState>,
 }
 
 #[derive(Debug)]
-struct Promised {
+struct PromiseState {
     until: Option<Instant>,
-    /// The number of votes that were let pass and have no answer yet.
-    passing: usize,
+    /// The number of permitted votes that openraft has not yet decided on.
+    pending_votes: usize,
 }
 
-impl Promises {
+impl LeasePromises {
     /// Creates promises that last for `lease` each. A voter that restarted may have made some before, which
     /// end at `until` at the latest.
     pub(crate) fn new(lease: Duration, until: Option<Instant>) -> Self {
-        Self { lease, state: Mutex::new(Promised { until, passing: 0 }) }
+        Self { lease, state: Mutex::new(PromiseState { until, pending_votes: 0 }) }
     }
 
-    /// Promises a lease from now on, for an append that asks for one and is about to reach openraft. Returns
-    /// `false` while a vote passes. Then the append must not reach openraft.
+    /// Promises a lease from now on, for an append that requests one and is about to reach openraft. Returns
+    /// `false` while a vote is pending; the append must then be rejected.
     #[must_use]
     pub(crate) fn promise(&self) -> bool {
         let mut state = self.state.lock();
-        if state.passing > 0 {
+        if state.pending_votes > 0 {
             return false;
         }
         state.until = state.until.max(Some(Instant::now() + self.lease));
@@ -207,92 +208,91 @@ impl Promises {
 
     /// Returns when the last promise ends, or `None` if nothing is promised.
     pub(crate) fn until(&self) -> Option<Instant> {
-        self.state.lock().running()
+        self.state.lock().expires_at()
     }
 
-    /// Lets a vote pass, for this replica or for another, even if openraft thinks that a lease is promised.
+    /// Permits a vote, for this replica or another, even if openraft believes that a lease is promised.
     /// Returns `None` if one really is.
-    pub(crate) fn pass(self: &Arc<Self>) -> Option<Passing> {
+    pub(crate) fn permit_vote(self: &Arc<Self>) -> Option<VotePermit> {
         let mut state = self.state.lock();
-        if state.running().is_some() {
+        if state.expires_at().is_some() {
             return None;
         }
-        state.passing += 1;
-        Some(Passing(self.clone()))
+        state.pending_votes += 1;
+        Some(VotePermit(self.clone()))
     }
 }
 
-impl Promised {
+impl PromiseState {
     /// Returns when the last promise ends, unless it has run out. With the seeded bug `BreakPromise` a voter
     /// knows of no promise.
-    fn running(&self) -> Option<Instant> {
+    fn expires_at(&self) -> Option<Instant> {
         self.until.filter(|until| Instant::now() < *until && !mutant!(BreakPromise))
     }
 }
 
-/// A vote that is let pass. It must be held until openraft has decided on the vote.
+/// Permission to vote despite openraft's lease. Must be kept until openraft has decided on the vote.
 #[derive(Debug)]
-pub(crate) struct Passing(Arc<Promises>);
+pub(crate) struct VotePermit(Arc<LeasePromises>);
 
-impl Drop for Passing {
+impl Drop for VotePermit {
     fn drop(&mut self) {
-        self.0.state.lock().passing -= 1;
+        self.0.state.lock().pending_votes -= 1;
     }
 }
 
-/// Whether a leader asks its voters for leases.
+/// Tracks whether a leader requests leases from its voters.
 #[derive(Debug)]
-pub(crate) struct Demand(Mutex<Wanted>);
+pub(crate) struct LeaseDemand(Mutex<DemandState>);
 
 #[derive(Debug)]
-struct Wanted {
-    /// The time since which every append that was sent has asked for a lease.
+struct DemandState {
+    /// The time since which every append has requested a lease.
     since: Option<Instant>,
     last: Instant,
-    /// The last leadership that was handed over. None of its leases may be trusted any more.
-    handed_over: Option<LeaderId>,
+    /// The last leadership that was transferred. Its leases must no longer be trusted.
+    transferred: Option<LeaderId>,
 }
 
-impl Demand {
-    /// Creates a demand that asks for no leases yet.
+impl LeaseDemand {
+    /// Creates a demand that does not request leases yet.
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Wanted { since: None, last: Instant::now(), handed_over: None }))
+        Self(Mutex::new(DemandState { since: None, last: Instant::now(), transferred: None }))
     }
 
-    /// Notes that somebody wants to read by lease. Returns the time since which every append that was sent
-    /// has asked for one.
-    pub(crate) fn want(&self) -> Instant {
-        let mut wanted = self.0.lock();
-        wanted.last = Instant::now();
-        let last = wanted.last;
-        *wanted.since.get_or_insert(last)
+    /// Records a lease read. Returns the time since which every append has requested a lease.
+    pub(crate) fn record_read(&self) -> Instant {
+        let mut state = self.0.lock();
+        state.last = Instant::now();
+        let last = state.last;
+        *state.since.get_or_insert(last)
     }
 
-    /// Returns whether an append that is sent now asks for a lease.
-    pub(crate) fn asks(&self) -> bool {
-        let mut wanted = self.0.lock();
-        if wanted.last.elapsed() >= LEASE_WANTED_FOR {
-            wanted.since = None;
+    /// Returns whether an append sent now requests a lease.
+    pub(crate) fn requests_lease(&self) -> bool {
+        let mut state = self.0.lock();
+        if state.last.elapsed() >= LEASE_DEMAND_DURATION {
+            state.since = None;
         }
-        wanted.since.is_some()
+        state.since.is_some()
     }
 
-    /// Returns whether every append sent from `since` on has asked for a lease. `since` comes from
-    /// [`Self::want`].
+    /// Returns whether every append sent from `since` on has requested a lease. `since` comes from
+    /// [`Self::record_read`].
     pub(crate) fn is_unbroken(&self, since: Instant) -> bool {
         self.0.lock().since == Some(since)
     }
 
-    /// Notes that this node is about to hand over a leadership of its own. Must be called before any voter
-    /// learns of it.
-    pub(crate) fn hand_over(&self, leader: LeaderId) {
-        let mut wanted = self.0.lock();
-        wanted.handed_over = wanted.handed_over.max(Some(leader));
+    /// Records that this node is about to transfer its leadership. Must be called before any voter learns of
+    /// it.
+    pub(crate) fn record_transfer(&self, leader: LeaderId) {
+        let mut state = self.0.lock();
+        state.transferred = state.transferred.max(Some(leader));
     }
 
-    /// Returns whether this leadership of this node was handed over, or a later one.
-    pub(crate) fn is_handed_over(&self, leader: LeaderId) -> bool {
-        self.0.lock().handed_over >= Some(leader) && !mutant!(LeaseAfterHandOver)
+    /// Returns whether this leadership, or a later one of this node, was transferred.
+    pub(crate) fn is_transferred(&self, leader: LeaderId) -> bool {
+        self.0.lock().transferred >= Some(leader) && !mutant!(LeaseDuringTransfer)
     }
 }
 
@@ -307,74 +307,74 @@ mod tests {
     }
 
     #[test]
-    fn an_embargo_holds_for_the_lease_and_only_after_a_restart() {
+    fn vote_hold_off_lasts_one_lease_after_restart() {
         let (now, hour) = (Instant::now(), Duration::from_secs(3600));
-        assert!(Embargo::after_restart(now, hour).holds());
-        assert!(!Embargo::after_restart(now, Duration::ZERO).holds());
-        assert_eq!(Embargo::after_restart(now, hour).until(), Some(now + hour), "opening may take long");
-        assert!(!Embargo::none().holds());
+        assert!(VoteHoldOff::after_restart(now, hour).is_active());
+        assert!(!VoteHoldOff::after_restart(now, Duration::ZERO).is_active());
+        assert_eq!(VoteHoldOff::after_restart(now, hour).until(), Some(now + hour), "opening may take long");
+        assert!(!VoteHoldOff::none().is_active());
     }
 
     const LEASE: Duration = Duration::from_millis(500);
 
-    async fn pass(time: Duration) {
+    async fn advance(time: Duration) {
         tokio::time::advance(time).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_vote_passes_until_every_promise_has_run_out() {
-        let promises = Arc::new(Promises::new(LEASE, None));
-        assert!(promises.pass().is_some(), "nothing was promised");
+    async fn no_vote_is_permitted_until_all_promises_expire() {
+        let promises = Arc::new(LeasePromises::new(LEASE, None));
+        assert!(promises.permit_vote().is_some(), "nothing was promised");
         assert!(promises.promise());
-        pass(LEASE / 2).await;
+        advance(LEASE / 2).await;
         assert!(promises.promise());
-        pass(LEASE - Duration::from_millis(1)).await;
-        assert!(promises.pass().is_none() && promises.until().is_some());
-        pass(Duration::from_millis(1)).await;
-        assert!(promises.pass().is_some() && promises.until().is_none());
+        advance(LEASE - Duration::from_millis(1)).await;
+        assert!(promises.permit_vote().is_none() && promises.until().is_some());
+        advance(Duration::from_millis(1)).await;
+        assert!(promises.permit_vote().is_some() && promises.until().is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_restarted_voter_may_have_promised_counts() {
-        let promises = Arc::new(Promises::new(LEASE, Some(Instant::now() + LEASE)));
-        assert!(promises.pass().is_none());
-        pass(LEASE).await;
-        assert!(promises.pass().is_some());
+    async fn promises_from_before_a_restart_are_honoured() {
+        let promises = Arc::new(LeasePromises::new(LEASE, Some(Instant::now() + LEASE)));
+        assert!(promises.permit_vote().is_none());
+        advance(LEASE).await;
+        assert!(promises.permit_vote().is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_is_promised_while_a_vote_passes() {
-        let promises = Arc::new(Promises::new(LEASE, None));
-        let (first, second) = (promises.pass(), promises.pass());
+    async fn no_lease_is_promised_while_a_vote_is_pending() {
+        let promises = Arc::new(LeasePromises::new(LEASE, None));
+        let (first, second) = (promises.permit_vote(), promises.permit_vote());
         assert!(first.is_some() && !promises.promise());
         drop(first);
-        assert!(!promises.promise(), "another one still passes");
+        assert!(!promises.promise(), "another vote is still pending");
         drop(second);
-        assert!(promises.promise() && promises.pass().is_none());
+        assert!(promises.promise() && promises.permit_vote().is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_demand_lasts_a_while_and_begins_anew_after_an_append_that_did_not_ask() {
-        let demand = Demand::new();
-        assert!(!demand.asks(), "nobody wants a lease");
-        let since = demand.want();
-        pass(LEASE_WANTED_FOR / 2).await;
-        assert!(demand.asks() && demand.want() == since && demand.is_unbroken(since));
-        pass(LEASE_WANTED_FOR).await;
-        assert_eq!(demand.want(), since, "late, but no append was sent meanwhile");
-        pass(LEASE_WANTED_FOR).await;
-        assert!(!demand.asks() && !demand.is_unbroken(since));
-        assert!(demand.want() > since && !demand.is_unbroken(since));
+    async fn lease_demand_expires_and_restarts() {
+        let demand = LeaseDemand::new();
+        assert!(!demand.requests_lease(), "there has been no lease read");
+        let since = demand.record_read();
+        advance(LEASE_DEMAND_DURATION / 2).await;
+        assert!(demand.requests_lease() && demand.record_read() == since && demand.is_unbroken(since));
+        advance(LEASE_DEMAND_DURATION).await;
+        assert_eq!(demand.record_read(), since, "late, but no append was sent meanwhile");
+        advance(LEASE_DEMAND_DURATION).await;
+        assert!(!demand.requests_lease() && !demand.is_unbroken(since));
+        assert!(demand.record_read() > since && !demand.is_unbroken(since));
     }
 
     #[tokio::test]
-    async fn a_leadership_that_was_handed_over_is_not_trusted_again_and_the_next_one_is() {
-        let demand = Demand::new();
+    async fn transfer_invalidates_only_that_leaderships_lease() {
+        let demand = LeaseDemand::new();
         let [first, second] = [3, 5].map(|term| LeaderId { term, node_id: 1 });
-        assert!(!demand.is_handed_over(first));
-        demand.hand_over(first);
-        assert!(demand.is_handed_over(first) && !demand.is_handed_over(second));
-        demand.hand_over(second);
-        assert!(demand.is_handed_over(first) && demand.is_handed_over(second));
+        assert!(!demand.is_transferred(first));
+        demand.record_transfer(first);
+        assert!(demand.is_transferred(first) && !demand.is_transferred(second));
+        demand.record_transfer(second);
+        assert!(demand.is_transferred(first) && demand.is_transferred(second));
     }
 }

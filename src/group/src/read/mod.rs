@@ -1,17 +1,17 @@
-//! How a leader proves that it leads, before it answers a linearizable read.
+//! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Shared rounds** (Raft dissertation, section 6.4): one round asks a quorum, and its answer counts for
-//! every read that was waiting when the round began. A read never joins a round that is under way, since its
-//! write may be newer than the round's index. The queue makes sure of that: a round takes what waits when it
-//! starts, and nothing later.
+//! **Shared rounds** (Raft dissertation, section 6.4). One quorum round serves every read that was waiting
+//! when it started. A read never joins a round in flight, because a write that precedes the read may be newer
+//! than that round's index. The queue enforces this: a round takes only the reads that are queued when it
+//! starts.
 //!
-//! **A follower's confirmation.** A round proves that a majority has not voted for a later leader by the time
-//! of the read. With three voters, the leader and one other are a majority. So a node that forwards a read
-//! says in which term its own replica follows the leader it asks. That counts as much as the answer to a
-//! heartbeat, if both replicas report their state from a moment after the client asked. So both ask their
-//! Raft core: openraft's metrics may be a moment old, and meanwhile one of the two may have helped to elect
-//! another leader. What the leader knows to be committed then covers every write acknowledged before, once
-//! the entries of earlier leaderships are applied. That is when its clock counts.
+//! **Follower confirmation.** A round proves that a majority had not voted for a later leader at the time of
+//! the read. With three voters, the leader and one follower are a majority. So a node that forwards a read
+//! includes the term in which its replica follows that leader. This is as good as a heartbeat response,
+//! provided that both replicas report their state from after the client's request. Both therefore query their
+//! Raft core: openraft's metrics may be stale, and either replica may meanwhile have voted for another
+//! leader. Once the entries of earlier terms are applied, the leader's commit index then covers every write
+//! acknowledged before the read.
 
 pub(crate) mod lease;
 pub(crate) mod query;
@@ -28,13 +28,13 @@ use quorate_base::{NodeId, mutant};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use lease::{Awake, HeldLease, read_age};
+use lease::{SuspendDetector, LeaderLease, read_age};
 use crate::election::leadership::NotLeader;
 use crate::{Group, Raft};
 use quorate_util::clock::boot_ms;
 use quorate_common::limits::READS_QUEUED_MAX;
 use quorate_common::trace;
-use quorate_common::trace::{Noted, TARGET};
+use quorate_common::trace::{RequestStats, TARGET};
 
 /// The reason why a round gave no read index. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,13 +50,13 @@ pub enum ReadIndexError {
     QueueFull,
 }
 
-/// How a leader may prove that it leads. If its lease or the follower does not prove it, the leader asks a
-/// quorum.
+/// How a leader may confirm its leadership. If the lease or the follower is not sufficient, it falls back to
+/// a quorum round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Proof {
-    /// The leader asks a quorum.
+pub enum LeadershipProof {
+    /// A quorum round.
     Quorum,
-    /// The leader relies on its lease while that surely holds.
+    /// The leader's lease, while it is certainly valid.
     Lease,
     /// The voter that sent the request follows the leader.
     Follower(Follower),
@@ -67,26 +67,26 @@ pub(crate) type ReadIndexResult = Result<u64, ReadIndexError>;
 impl Group {
     /// Waits until this leader's map contains every write acknowledged before the call, and until its clock
     /// is the group's.
-    pub async fn confirm(&self, proof: Proof) -> Result<(), ReadIndexError> {
-        let (lease, asked) = (proof == Proof::Lease, Instant::now());
-        if proof != Proof::Quorum {
+    pub async fn confirm(&self, proof: LeadershipProof) -> Result<(), ReadIndexError> {
+        let (lease, requested_at) = (proof == LeadershipProof::Lease, Instant::now());
+        if proof != LeadershipProof::Quorum {
             // A round does this itself.
-            self.batcher.early.await_end().await;
+            self.batcher.async_writes.await_settled().await;
         }
         let proven = match proof {
-            Proof::Lease if self.leads_by_lease() => return Ok(()),
-            Proof::Follower(follower) => {
-                // A group at rest sends nothing to its followers, and the one that asks may be waiting for a
-                // message from the leader.
-                self.leadership.rest.disturb(&self.raft);
-                self.leads_with(follower).await
+            LeadershipProof::Lease if self.leads_by_lease() => return Ok(()),
+            LeadershipProof::Follower(follower) => {
+                // A quiesced group sends nothing to its followers, and the requesting follower may be waiting
+                // for a message from the leader.
+                self.leadership.quiescence.record_activity(&self.raft);
+                self.confirm_with_follower(follower).await
             }
-            Proof::Quorum | Proof::Lease => None,
+            LeadershipProof::Quorum | LeadershipProof::Lease => None,
         };
         let index = match proven {
             Some(index) => {
-                // The follower's message may have been on its way for long, so it does not show how fresh
-                // this replica is.
+                // The follower's message may have been delayed, so it says nothing about this replica's
+                // staleness.
                 self.applied(index).await?;
                 index
             }
@@ -97,9 +97,9 @@ impl Group {
                 index
             }
         };
-        trace::note(|Noted { times, .. }| times.round = times.round.max(asked.elapsed()));
+        trace::record(|RequestStats { timings: times, .. }| times.read_index = times.read_index.max(requested_at.elapsed()));
         tracing::debug!(target: TARGET, index, lease, "round");
-        if !mutant!(AnswerBeforeApplied) {
+        if !mutant!(ReadBeforeApplied) {
             let established = self.leadership.established().await;
             established.map_err(|NotLeader(hint)| ReadIndexError::NotLeader(hint))?;
         }
@@ -110,25 +110,26 @@ impl Group {
 /// Whether a round may rely on the lease.
 #[derive(Debug, Clone)]
 pub(crate) enum Confirm {
-    /// Always ask a quorum.
+    /// Always run a quorum round.
     ReadIndex,
-    /// Rely on the lease while it surely holds, and otherwise ask a quorum.
-    Lease(Arc<HeldLease>),
+    /// Use the lease while it is certainly valid, and otherwise run a quorum round.
+    Lease(Arc<LeaderLease>),
 }
 
-/// A handle to rounds. Each round answers the same question for all callers that wait.
+/// A handle to shared rounds. Each round produces one result for all callers that were waiting when it
+/// started.
 #[derive(Debug, Clone)]
 pub(crate) struct Rounds<T> {
     queue: mpsc::Sender<oneshot::Sender<T>>,
 }
 
 impl<T: Clone + Send + 'static> Rounds<T> {
-    /// Starts rounds that each call `ask`.
+    /// Spawns the task that calls `run_round` once per round.
     pub(crate) fn spawn<F: Future<Output = T> + Send + 'static>(
-        ask: impl Fn() -> F + Send + 'static,
+        run_round: impl Fn() -> F + Send + 'static,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(READS_QUEUED_MAX);
-        tokio::spawn(run(waiting, ask));
+        tokio::spawn(run(waiting, run_round));
         Self { queue }
     }
 
@@ -165,11 +166,11 @@ impl ReadRounds {
 /// Runs one round after the other, each for all callers that wait when it starts.
 async fn run<T: Clone, F: Future<Output = T>>(
     mut waiting: mpsc::Receiver<oneshot::Sender<T>>,
-    ask: impl Fn() -> F,
+    run_round: impl Fn() -> F,
 ) {
     let mut round = Vec::new();
     while waiting.recv_many(&mut round, READS_QUEUED_MAX).await > 0 {
-        let outcome = ask().await;
+        let outcome = run_round().await;
         mutant!(JoinRunningRound => while let Ok(late) = waiting.try_recv() { round.push(late) });
         round.drain(..).for_each(|reply| drop(reply.send(outcome.clone())));
     }
@@ -180,31 +181,31 @@ async fn confirmed(raft: &Raft, confirm: &Confirm) -> ReadIndexResult {
     if let Some(index) = crate::mutants::unconfirmed(raft, confirm) {
         return Ok(index);
     }
-    if let Confirm::Lease(held) = confirm {
-        let HeldLease { lease, demand, awake } = &**held;
-        let since = demand.want();
-        // Appends sent before `since` may not have asked for the lease.
+    if let Confirm::Lease(leader_lease) = confirm {
+        let LeaderLease { lease, demand, suspend_detector: awake } = &**leader_lease;
+        let since = demand.record_read();
+        // Appends sent before `since` may not have requested a lease.
         let age = read_age(*lease).min(since.elapsed());
-        let held = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
+        let within_lease = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
         // Both are checked after the lease, so that they cover everything that happened before and during
         // that check.
-        if let Ok(index) = read_index(raft, held).await
-            && awake.still()
+        if let Ok(index) = read_index(raft, within_lease).await
+            && awake.no_suspend_since()
             && demand.is_unbroken(since)
         {
             return Ok(index);
         }
     }
-    let began = Awake::since_now();
-    let index = ask_quorum(raft).await?;
-    if let Confirm::Lease(held) = confirm {
-        held.awake.renew(&began);
+    let began = SuspendDetector::since_now();
+    let index = quorum_read_index(raft).await?;
+    if let Confirm::Lease(leader_lease) = confirm {
+        leader_lease.suspend_detector.renew(&began);
     }
     Ok(index)
 }
 
-/// Asks a quorum to confirm this leader. Returns a read index.
-pub(crate) async fn ask_quorum(raft: &Raft) -> ReadIndexResult {
+/// Confirms this leader with a quorum round. Returns a read index.
+pub(crate) async fn quorum_read_index(raft: &Raft) -> ReadIndexResult {
     read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true)).await
 }
 
@@ -224,16 +225,16 @@ fn refused(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> R
     }
 }
 
-/// A voter, and the term in which it follows the leader it speaks to.
+/// A voter, and the term in which it follows the leader that receives its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Follower {
     pub node: NodeId,
     pub term: u64,
 }
 
-/// What a replica's Raft core says about its leader and voters.
+/// A replica's view of its leader and voters, read from its Raft core.
 #[derive(Debug, Clone)]
-pub(crate) struct Allegiance {
+pub(crate) struct LeaderView {
     /// The leader this replica follows, or the candidate it voted for last.
     leader: LeaderId,
     leads: bool,
@@ -244,15 +245,15 @@ pub(crate) struct Allegiance {
     committed: Option<u64>,
 }
 
-/// Starts rounds that ask the Raft core, each for all callers that wait.
-pub(crate) fn allegiances(raft: Raft) -> Rounds<Option<Allegiance>> {
+/// Starts shared rounds that read the Raft core's state.
+pub(crate) fn leader_views(raft: Raft) -> Rounds<Option<LeaderView>> {
     Rounds::spawn(move || {
         let raft = raft.clone();
-        async move { raft.with_raft_state(Allegiance::of).await.ok() }
+        async move { raft.with_raft_state(LeaderView::of).await.ok() }
     })
 }
 
-impl Allegiance {
+impl LeaderView {
     fn of(state: &RaftState<TypeConfig>) -> Self {
         let voters = state.membership_state.effective().membership().get_joint_config().clone();
         let leads = state.server_state == ServerState::Leader;
@@ -265,14 +266,15 @@ impl Group {
     /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
     /// does not follow that node.
     pub async fn follows(&self, leader: NodeId) -> Option<Follower> {
-        let own = self.allegiances.next().await.ok()??;
+        let own = self.leader_views.next().await.ok()??;
         (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
     }
 
-    /// Returns a read index if this replica and `follower` together prove that this replica leads.
-    pub(crate) async fn leads_with(&self, follower: Follower) -> Option<u64> {
+    /// Returns a read index if this replica and `follower` form a majority that confirms this replica's
+    /// leadership.
+    pub(crate) async fn confirm_with_follower(&self, follower: Follower) -> Option<u64> {
         let leader = LeaderId { term: follower.term, node_id: self.node };
-        let own = self.allegiances.next().await.ok()??;
+        let own = self.leader_views.next().await.ok()??;
         let leads = own.leads
             && own.leader == leader
             && is_majority(&BTreeSet::from([self.node, follower.node]), &own.voters)
@@ -294,12 +296,12 @@ mod tests {
     use std::sync::Arc;
     use tokio::task::yield_now;
 
-    /// The rounds that have begun. The test ends each of them by hand.
-    type Begun = mpsc::UnboundedReceiver<oneshot::Sender<ReadIndexResult>>;
+    /// The rounds that have started. The test completes each one manually.
+    type StartedRounds = mpsc::UnboundedReceiver<oneshot::Sender<ReadIndexResult>>;
 
-    fn by_hand(queued_max: usize) -> (ReadRounds, Begun) {
+    fn manual_rounds(queued_max: usize) -> (ReadRounds, StartedRounds) {
         let (queue, waiting) = mpsc::channel(queued_max);
-        let (begin, begun) = mpsc::unbounded_channel();
+        let (begin, started) = mpsc::unbounded_channel();
         let begin = Arc::new(Mutex::new(begin));
         let round = move || {
             let (end, ended) = oneshot::channel();
@@ -307,67 +309,67 @@ mod tests {
             async { ended.await.unwrap() }
         };
         tokio::spawn(run(waiting, round));
-        (ReadRounds { queue }, begun)
+        (ReadRounds { queue }, started)
     }
 
-    async fn next(begun: &mut Begun) -> oneshot::Sender<ReadIndexResult> {
-        let next = tokio::time::timeout(Duration::from_secs(8), begun.recv()).await;
+    async fn next(started: &mut StartedRounds) -> oneshot::Sender<ReadIndexResult> {
+        let next = tokio::time::timeout(Duration::from_secs(8), started.recv()).await;
         next.expect("no round begins, and reads wait").unwrap()
     }
 
     #[tokio::test]
-    async fn a_read_never_joins_a_round_under_way() {
-        let (rounds, mut begun) = by_hand(8);
+    async fn read_never_joins_a_round_in_flight() {
+        let (rounds, mut started) = manual_rounds(8);
         let mut early = Box::pin(rounds.read_index());
         assert!(poll!(&mut early).is_pending());
-        let first = next(&mut begun).await;
+        let first = next(&mut started).await;
         let mut late = Box::pin(rounds.read_index());
         assert!(poll!(&mut late).is_pending());
         first.send(Ok(1)).unwrap();
         assert_eq!(early.await, Ok(1));
-        assert!(poll!(&mut late).is_pending(), "the first round answered a read that came after it began");
-        let second = next(&mut begun).await;
+        assert!(poll!(&mut late).is_pending(), "the first round served a read that arrived after it started");
+        let second = next(&mut started).await;
         second.send(Ok(2)).unwrap();
         assert_eq!(late.await, Ok(2));
     }
 
     #[tokio::test]
-    async fn one_round_serves_all_that_wait() {
-        let (rounds, mut begun) = by_hand(8);
+    async fn one_round_serves_all_waiting_reads() {
+        let (rounds, mut started) = manual_rounds(8);
         let mut opener = Box::pin(rounds.read_index());
         assert!(poll!(&mut opener).is_pending());
-        let first = next(&mut begun).await;
+        let first = next(&mut started).await;
         let mut waiting: Vec<_> = (0..5).map(|_| Box::pin(rounds.read_index())).collect();
         for read in &mut waiting {
             assert!(poll!(read).is_pending());
         }
         first.send(Ok(1)).unwrap();
-        next(&mut begun).await.send(Ok(7)).unwrap();
+        next(&mut started).await.send(Ok(7)).unwrap();
         assert_eq!(futures_util::future::join_all(waiting).await, vec![Ok(7); 5]);
         yield_now().await;
-        assert!(begun.try_recv().is_err(), "nobody waits, and a round began");
+        assert!(started.try_recv().is_err(), "a round started although no read was waiting");
     }
 
     #[tokio::test]
-    async fn a_failed_round_fails_its_reads_and_no_others() {
-        let (rounds, mut begun) = by_hand(8);
+    async fn failed_round_fails_only_its_reads() {
+        let (rounds, mut started) = manual_rounds(8);
         let mut early = Box::pin(rounds.read_index());
         assert!(poll!(&mut early).is_pending());
-        let first = next(&mut begun).await;
+        let first = next(&mut started).await;
         let mut late = Box::pin(rounds.read_index());
         assert!(poll!(&mut late).is_pending());
         first.send(Err(ReadIndexError::NotLeader(Some(2)))).unwrap();
         assert_eq!(early.await, Err(ReadIndexError::NotLeader(Some(2))));
-        next(&mut begun).await.send(Ok(3)).unwrap();
+        next(&mut started).await.send(Ok(3)).unwrap();
         assert_eq!(late.await, Ok(3));
     }
 
     #[tokio::test]
-    async fn past_its_bound_the_queue_refuses() {
-        let (rounds, mut begun) = by_hand(1);
-        let mut under_way = Box::pin(rounds.read_index());
-        assert!(poll!(&mut under_way).is_pending());
-        let _first = next(&mut begun).await;
+    async fn full_queue_rejects_reads() {
+        let (rounds, mut started) = manual_rounds(1);
+        let mut in_flight = Box::pin(rounds.read_index());
+        assert!(poll!(&mut in_flight).is_pending());
+        let _first = next(&mut started).await;
         let mut waits = Box::pin(rounds.read_index());
         assert!(poll!(&mut waits).is_pending());
         assert_eq!(rounds.read_index().await, Err(ReadIndexError::QueueFull));

@@ -1,6 +1,6 @@
-//! Queries to a replica, and their answers: parts of entries, a page of a walk, or a count.
+//! Queries to a replica and their results: key lookups, scan pages, counts, conditions and changes.
 //!
-//! Everything in one answer is from the same moment. Two answers are not.
+//! Each result is a consistent view of the map; two results are not consistent with each other.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -8,22 +8,22 @@ use std::sync::atomic::Ordering;
 
 use quorate_state::command::Condition;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Count, FoundInPlace, KeyRef, Lookup, Page, Position, SlotSpan, TtlMap, ValuePart, Walk};
+use quorate_state::map::{Usage, FoundInPlace, KeyRef, Lookup, KeyPage, Position, SlotSpan, TtlMap, ValuePart, ScanRequest};
 
 use crate::Group;
 use crate::watch::{ChangesAfter, ChangesPage};
-use super::{Proof, ReadIndexError};
+use super::{LeadershipProof, ReadIndexError};
 use quorate_common::client_memory::wait_for_evictions;
-use quorate_common::limits::READ_ANSWER_BYTES_MAX;
+use quorate_common::limits::READ_RESPONSE_BYTES_MAX;
 
-/// A question about a group's entries.
+/// A read-only query to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupQuery<K = Key> {
-    /// The entries of these keys, each with a part of its value. If they do not all fit into one answer, it
-    /// contains only the first ones.
+    /// The entries of these keys, each with the requested part of its value. If they exceed the size limit of
+    /// one result, only the first ones are returned.
     Keys(Vec<(K, ValuePart)>),
-    /// The next page of a walk.
-    Page(Walk),
+    /// The next page of a scan.
+    Page(ScanRequest),
     /// The number of keys that each namespace has in these slots.
     Count(Vec<SlotSpan>),
     /// Whether all these keys meet their conditions.
@@ -32,38 +32,37 @@ pub enum GroupQuery<K = Key> {
     Changes(ChangesAfter),
 }
 
-/// The answer to a query, and the state it comes from: the group time in ms, the version of the last change,
-/// and the version at which a transaction over several groups last took effect. None of them is smaller in a
-/// later state.
+/// The result of a query, and the state it was read from: the group time in ms, the version of the last
+/// change, and the version of the last cross-group commit. All three are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reading {
+pub struct QueryResult {
     pub time_ms: u64,
     pub version: u64,
-    pub parted: u64,
-    pub findings: Findings,
+    pub last_txn_version: u64,
+    pub output: QueryOutput,
 }
 
 /// The result of a query, by its kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Findings {
+pub enum QueryOutput {
     /// The entries, in the order of their keys.
     Keys(Vec<Lookup>),
-    /// The page of a walk.
-    Page(Page),
+    /// A page of a scan.
+    Page(KeyPage),
     /// The number of keys of each namespace that has any.
-    Count(BTreeMap<NamespaceId, Count>),
+    Count(BTreeMap<NamespaceId, Usage>),
     /// Whether all conditions hold.
     Compared(bool),
-    /// Changes, or `None` if the replica does not remember all of them.
+    /// Changes, or `None` if some of them have been compacted.
     Changes(Option<ChangesPage>),
     /// The group does not own all of the slots of a page or a count.
     NotOwner,
 }
 
-impl Findings {
-    /// Returns whether the replica that was asked does not own all of the slots in question. It may not have
-    /// heard yet that it does.
-    pub fn lack_slots(&self) -> bool {
+impl QueryOutput {
+    /// Returns whether the queried replica does not own all the requested slots. It may not have applied
+    /// their migration yet.
+    pub fn is_not_owner(&self) -> bool {
         match self {
             Self::Keys(found) => found.contains(&Lookup::NotOwner),
             other => *other == Self::NotOwner,
@@ -71,119 +70,119 @@ impl Findings {
     }
 }
 
-/// How a leader's map answers a query.
-enum Look {
-    Answer(Reading),
+/// The outcome of one attempt to execute a query on the leader.
+enum ReadAttempt {
+    Ready(QueryResult),
     /// Only a tick shows whether one of the keys has expired.
-    Due,
-    /// A transaction over several groups decides what one of the keys holds.
+    NeedsTick,
+    /// One of the keys has a write intent of an unresolved cross-group transaction.
     Undecided,
 }
 
-impl Reading {
+impl QueryResult {
     /// Returns the results of a query for keys.
     pub fn into_lookups(self) -> impl Iterator<Item = Lookup> {
-        let found = if let Findings::Keys(found) = self.findings { found } else { Vec::new() };
+        let found = if let QueryOutput::Keys(found) = self.output { found } else { Vec::new() };
         found.into_iter()
     }
 }
 
 impl Group {
-    /// Answers a linearizable read by the leader. The deadline of a key may have passed on the leader's
-    /// clock, but not yet in group time. Then the query is repeated after a tick, so that no later read can
-    /// find the key alive. The clock is read only once: among thousands of keys there may always be one that
-    /// has just become due.
+    /// Executes a linearizable read on the leader. If a key's deadline has passed by the leader's clock but
+    /// not yet in group time, the query is repeated after a tick, so that no later read can find the key
+    /// alive. The clock is read only once, since among thousands of keys there may always be one that has
+    /// just expired.
     pub async fn read(
         &self,
         query: &GroupQuery<impl Borrow<Key>>,
-        proof: Proof,
-    ) -> Result<Reading, ReadIndexError> {
+        proof: LeadershipProof,
+    ) -> Result<QueryResult, ReadIndexError> {
         self.confirm(proof).await?;
         // All reads of a round resume at the same time.
         wait_for_evictions().await;
         let now_ms = self.now_ms();
         loop {
             let next = self.leadership.progress.index().map_or(0, |index| index + 1);
-            match self.look_for(query, now_ms) {
-                Look::Answer(answer) => return Ok(answer),
-                Look::Due => self.tick().await?,
-                Look::Undecided => self.applied(next).await?,
+            match self.try_read(query, now_ms) {
+                ReadAttempt::Ready(result) => return Ok(result),
+                ReadAttempt::NeedsTick => self.tick().await?,
+                ReadAttempt::Undecided => self.applied(next).await?,
             }
         }
     }
 
-    /// Looks for the answer to a read that began at `now_ms` by the leader's clock. A transaction that was
-    /// prepared later need not be waited for: it takes effect after this look.
-    fn look_for(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Look {
+    /// Tries to execute a read that started at `now_ms` by the leader's clock. Transactions prepared later
+    /// need not be awaited: they take effect after this read.
+    fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
         let map = self.map().read();
         let undecided_ms = undecided_since(&map, query, now_ms);
         if undecided_ms.is_some_and(|since_ms| since_ms <= now_ms) {
-            return Look::Undecided;
+            return ReadAttempt::Undecided;
         }
-        let answer = self.answer_by(&map, query);
-        self.note_reads(&map, query, &answer.findings);
+        let result = self.execute_query(&map, query);
+        self.record_reads(&map, query, &result.output);
         drop(map);
-        let deadline = match &answer.findings {
-            Findings::Keys(found) => found.iter().filter_map(deadline_of).min(),
-            Findings::Page(page) => page.deadline,
-            Findings::Count(_) | Findings::Compared(_) | Findings::Changes(_) | Findings::NotOwner => None,
+        let deadline = match &result.output {
+            QueryOutput::Keys(found) => found.iter().filter_map(deadline_of).min(),
+            QueryOutput::Page(page) => page.deadline,
+            QueryOutput::Count(_) | QueryOutput::Compared(_) | QueryOutput::Changes(_) | QueryOutput::NotOwner => None,
         };
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
-            return Look::Due;
+            return ReadAttempt::NeedsTick;
         }
-        Look::Answer(Reading { time_ms: answer.time_ms.max(now_ms), ..answer })
+        ReadAttempt::Ready(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
     }
 
-    /// Returns what this replica's map contains now, however old that is.
-    pub fn answer(&self, query: &GroupQuery<impl Borrow<Key>>) -> Reading {
+    /// Executes a query against this replica's map, which may be stale.
+    pub fn read_stale(&self, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
         let map = self.map().read();
-        let answer = self.answer_by(&map, query);
-        self.note_reads(&map, query, &answer.findings);
-        answer
+        let result = self.execute_query(&map, query);
+        self.record_reads(&map, query, &result.output);
+        result
     }
 
-    fn answer_by(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> Reading {
-        let findings =
+    fn execute_query(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
+        let output =
             match query {
-                GroupQuery::Keys(keys) => Some(Findings::Keys(look_up(map, keys))),
-                GroupQuery::Page(walk) => map.scan(walk).map(Findings::Page),
-                GroupQuery::Count(slots) => map.count(slots).map(Findings::Count),
+                GroupQuery::Keys(keys) => Some(QueryOutput::Keys(look_up(map, keys))),
+                GroupQuery::Page(walk) => map.scan(walk).map(QueryOutput::Page),
+                GroupQuery::Count(slots) => map.count(slots).map(QueryOutput::Count),
                 GroupQuery::Compare(keys) => {
                     let met = keys.iter().all(|(key, condition)| map.meets(key.borrow(), *condition));
-                    Some(Findings::Compared(met))
+                    Some(QueryOutput::Compared(met))
                 }
-                // A replica that has given up its map for a received one has applied nothing.
-                GroupQuery::Changes(wanted) => self.leadership.progress.index().map(|applied| {
-                    Findings::Changes(self.leadership.applied.changes.page(map, applied, wanted))
+                // A replica that has dropped its map to install a snapshot has no applied index.
+                GroupQuery::Changes(request) => self.leadership.progress.index().map(|applied| {
+                    QueryOutput::Changes(self.leadership.applied.changes.page(map, applied, request))
                 }),
             };
-        let findings = findings.unwrap_or(Findings::NotOwner);
-        Reading { time_ms: map.time_ms(), version: map.version(), parted: map.parted(), findings }
+        let output = output.unwrap_or(QueryOutput::NotOwner);
+        QueryResult { time_ms: map.time_ms(), version: map.version(), last_txn_version: map.last_cross_group_commit(), output }
     }
 
-    /// Notes how much was read, and which keys, for when some have to make room.
-    fn note_reads(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, findings: &Findings) {
-        self.count_looked_up(match query {
+    /// Records the read in the load statistics and, for eviction, in the access frequencies.
+    fn record_reads(&self, map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, output: &QueryOutput) {
+        self.count_lookups(match query {
             GroupQuery::Keys(keys) => keys.len(),
-            // The node itself asks for them, again and again.
+            // The node itself polls for changes continuously.
             GroupQuery::Changes(_) => 0,
             _ => 1,
         });
         let reads = self.leadership.applied.evictor.reads();
-        if let (true, GroupQuery::Keys(keys), Findings::Keys(found)) = (reads.are_noted(), query, findings) {
+        if let (true, GroupQuery::Keys(keys), QueryOutput::Keys(found)) = (reads.is_enabled(), query, output) {
             let there = keys.iter().zip(found).filter(|(_, found)| matches!(found, Lookup::Hit(_)));
             there.map(|((key, _), _)| key.borrow()).for_each(|key| {
-                reads.note(key.namespace(), Position::of(key), map.version());
+                reads.record(key.namespace(), Position::of(key), map.version());
             });
         }
     }
 
-    fn count_looked_up(&self, count: usize) {
-        self.looked_up.fetch_add(count as u64, Ordering::Relaxed);
+    fn count_lookups(&self, count: usize) {
+        self.lookups.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    /// Returns for how long, in ms, a transaction over several groups has been about to change the answer to
-    /// a query, or 0 if there is none.
+    /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
+    /// if there is none.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
         let now_ms = self.now_ms();
         let since_ms = undecided_since(&self.map().read(), query, now_ms);
@@ -191,9 +190,9 @@ impl Group {
     }
 }
 
-/// Returns since when (group time, ms) transactions over several groups hold what a query asks for.
+/// Returns since when (group time, ms) cross-group transactions have locked the keys that a query reads.
 fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
-    if !map.holds_keys() {
+    if !map.has_locked_keys() {
         return None;
     }
     let since = |key: &Key| map.undecided_since(key, now_ms);
@@ -206,20 +205,21 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
 }
 
 impl Group {
-    /// Returns whether this replica's lease proves that its map shows every write acknowledged before the call.
-    pub fn holds_lease(&self) -> bool {
-        self.batcher.early.have_ended() && self.leads_by_lease()
+    /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
+    /// call.
+    pub fn can_read_by_lease(&self) -> bool {
+        self.batcher.async_writes.is_settled() && self.leads_by_lease()
     }
 
-    /// Returns whether this replica leads by a lease that surely holds.
+    /// Returns whether this replica is the leader and its lease is certainly valid.
     pub(crate) fn leads_by_lease(&self) -> bool {
-        self.leadership.rest.disturb(&self.raft);
-        self.held_lease.holds(&self.leadership)
+        self.leadership.quiescence.record_activity(&self.raft);
+        self.leader_lease.is_valid(&self.leadership)
     }
 
     /// Calls `visit` with the value of each key, in the order of the keys and without copying the values.
     /// Stops when `visit` returns `false`, or at a key for which [`Self::read`] is needed. Only for reads
-    /// that began before [`Self::confirm`] or [`Self::holds_lease`] was called.
+    /// that began before [`Self::confirm`] or [`Self::can_read_by_lease`] was called.
     pub fn read_in_place<'k>(
         &self,
         keys: impl IntoIterator<Item = KeyRef<'k>>,
@@ -230,16 +230,16 @@ impl Group {
         let (reads, mut count) = (self.leadership.applied.evictor.reads(), 0);
         let keys = keys.into_iter().inspect(|_| count += 1);
         map.read_in_place(keys, |position, found| match found {
-            // The key is due, but only a tick makes it expire.
+            // The key's deadline has passed, but only a tick can expire it.
             FoundInPlace::Hit(found) if found.deadline().is_some_and(|deadline| deadline <= now_ms) => false,
             FoundInPlace::Hit(found) => {
-                reads.note(found.namespace(), position, map.version());
-                found.plain().is_ok_and(|value| visit(Some(&value)))
+                reads.record(found.namespace(), position, map.version());
+                found.uncompressed().is_ok_and(|value| visit(Some(&value)))
             }
             FoundInPlace::Miss => visit(None),
-            FoundInPlace::Held | FoundInPlace::NotOwner => false,
+            FoundInPlace::Locked | FoundInPlace::NotOwner => false,
         });
-        self.count_looked_up(count);
+        self.count_lookups(count);
     }
 }
 
@@ -250,9 +250,9 @@ fn look_up(map: &TtlMap, keys: &[(impl Borrow<Key>, ValuePart)]) -> Vec<Lookup> 
         #[cfg(feature = "mutants")]
         let one = crate::mutants::by_own_clock(one);
         if let Lookup::Hit(entry) = &one {
-            bytes += entry.plain_bytes();
+            bytes += entry.uncompressed_bytes();
         }
-        if bytes > READ_ANSWER_BYTES_MAX && !found.is_empty() {
+        if bytes > READ_RESPONSE_BYTES_MAX && !found.is_empty() {
             break;
         }
         found.push(one);

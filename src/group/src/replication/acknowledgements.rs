@@ -1,15 +1,15 @@
-//! Passes the answers to a stream of appends on to openraft. They stay in order, and end with the first one
-//! after which the later requests no longer fit. Each is passed on only when openraft cannot take it as proof
-//! of more than it says.
+//! Filters AppendEntries responses before openraft sees them, so that a stale response cannot extend a
+//! leader's lease. Responses stay in order, and the stream ends at the first one that invalidates the later
+//! requests.
 //!
-//! openraft counts a leader's lease from when the newest request was sent that an acknowledged entry covers
-//! (`InflightAppendQueue::drain_acked`). It confirms the leader's reads in the same way. But a request
-//! without entries, which carries a new commit index, ends at the same entry as the request before it. So the
-//! answer to the earlier request would count for the later one too, however much later that was sent.
+//! openraft counts a lease, and confirms reads, from the send time of the newest request that an acknowledged
+//! entry covers (`InflightAppendQueue::drain_acked`). But an empty request, which only carries a commit
+//! index, ends at the same entry as the request before it. The response to the earlier request would
+//! therefore count for the later one too, however much later that was sent.
 //!
-//! Suppose that a leader was stopped while another one was elected. It goes on, sends such a request, and
-//! then finds old answers waiting. They would confirm it, and it would serve data that is long out of date.
-//! So an acknowledgement is passed on only with the answer to the last request that ends at its entry.
+//! Suppose that a leader is paused while another is elected. It resumes, sends an empty request, and then
+//! reads old responses. They would confirm its leadership, and it would serve stale data. So an
+//! acknowledgement is forwarded only with the response to the last request that ends at its entry.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,12 +37,12 @@ pub(crate) struct RequestRange {
 
 /// The newest request of a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Requested {
+pub(crate) struct LastRequest {
     last: Option<LogId>,
     repeated: Arc<AtomicBool>,
 }
 
-impl Requested {
+impl LastRequest {
     /// Returns the range of the next request. Must be called for each request as openraft makes it, in that
     /// order.
     pub(crate) fn range(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> RequestRange {
@@ -56,13 +56,13 @@ impl Requested {
     }
 }
 
-type AnsweredAppend = Rpc<(AppendEntriesResponse<TypeConfig>, RequestRange)>;
+type AppendResult = Rpc<(AppendEntriesResponse<TypeConfig>, RequestRange)>;
 
-/// Returns the results that openraft gets for these answers, which come in the order of their requests.
-pub(crate) fn of<'s>(answers: impl Stream<Item = AnsweredAppend> + Send + 's) -> AppendStream<'s> {
-    let results = answers.scan(false, |ended, answer| {
+/// Converts responses, given in request order, into the results that openraft receives.
+pub(crate) fn filter_responses<'s>(responses: impl Stream<Item = AppendResult> + Send + 's) -> AppendStream<'s> {
+    let results = responses.scan(false, |ended, response| {
         let item = (!*ended).then(|| {
-            let (result, last_one) = result_of(answer);
+            let (result, last_one) = result_of(response);
             *ended = last_one;
             result
         });
@@ -71,10 +71,10 @@ pub(crate) fn of<'s>(answers: impl Stream<Item = AnsweredAppend> + Send + 's) ->
     Box::pin(results.filter_map(future::ready))
 }
 
-/// Returns the result to pass on, if there is one, and whether the later requests no longer fit.
-fn result_of(answer: AnsweredAppend) -> (Option<Rpc<StreamAppendResult<TypeConfig>>>, bool) {
-    let (response, RequestRange { prev, last, repeated }) = match answer {
-        Ok(answered) => answered,
+/// Returns the result to forward, if any, and whether the later requests are invalidated.
+fn result_of(result: AppendResult) -> (Option<Rpc<StreamAppendResult<TypeConfig>>>, bool) {
+    let (response, RequestRange { prev, last, repeated }) = match result {
+        Ok(pair) => pair,
         Err(error) => return (Some(Err(error)), true),
     };
     let failure = match response {
@@ -118,20 +118,20 @@ mod tests {
         }
     }
 
-    /// Returns the entries that openraft sees acknowledged. The requests are made one after the other, and
-    /// each answer comes as soon as the number of them in `answered_after` is made.
-    async fn passed_on(requests: &[(u64, u64)], answered_after: &[usize]) -> Vec<u64> {
-        let mut requested = Requested::default();
+    /// Returns the indexes that openraft sees acknowledged. Response `i` arrives once `respond_after[i]`
+    /// requests have been sent.
+    async fn passed_on(requests: &[(u64, u64)], respond_after: &[usize]) -> Vec<u64> {
+        let mut requested = LastRequest::default();
         let mut ranges = Vec::new();
         let mut passed_on = Vec::new();
         let mut made = requests.iter();
-        for (answer, after) in answered_after.iter().enumerate() {
-            while ranges.len() + answer < *after {
+        for (index, after) in respond_after.iter().enumerate() {
+            while ranges.len() + index < *after {
                 let (prev, last) = made.next().unwrap();
                 ranges.push(requested.range(&request(*prev, *last)));
             }
-            let answered = Ok((AppendEntriesResponse::Success, ranges.remove(0)));
-            let mut passed = of(futures_util::stream::iter([answered]));
+            let response = Ok((AppendEntriesResponse::Success, ranges.remove(0)));
+            let mut passed = filter_responses(futures_util::stream::iter([response]));
             if let Some(result) = passed.next().await {
                 passed_on.push(result.unwrap().unwrap().unwrap().index);
             }
@@ -140,25 +140,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_acknowledgement_waits_for_the_last_request_that_ends_at_its_entry() {
+    async fn ack_waits_for_last_request_ending_at_its_entry() {
         assert_eq!(
             passed_on(&[(1, 2), (2, 2)], &[2, 2]).await,
             [2],
-            "one answer cannot vouch for two requests"
+            "one response cannot confirm two requests"
         );
         assert_eq!(passed_on(&[(1, 2), (2, 2), (2, 2), (2, 5)], &[4, 4, 4, 4]).await, [2, 5]);
     }
 
     #[tokio::test]
-    async fn an_acknowledgement_that_can_vouch_for_its_own_request_only_is_told_at_once() {
+    async fn unambiguous_ack_is_forwarded_at_once() {
         assert_eq!(passed_on(&[(1, 2), (2, 2)], &[1, 2]).await, [2, 2]);
         assert_eq!(passed_on(&[(1, 2), (2, 3), (3, 4)], &[3, 3, 3]).await, [2, 3, 4]);
     }
 
     #[tokio::test]
-    async fn nothing_is_told_behind_a_failure() {
+    async fn nothing_is_forwarded_after_a_failure() {
         let (first, second) = (at(2), at(4));
-        let mut requested = Requested::default();
+        let mut requested = LastRequest::default();
         let ranges = [
             requested.range(&request(1, 2)),
             requested.range(&request(2, 4)),
@@ -169,9 +169,9 @@ mod tests {
             AppendEntriesResponse::PartialSuccess(Some(at(3))),
             AppendEntriesResponse::Success,
         ];
-        let answers = responses.into_iter().zip(ranges).map(Ok);
+        let results = responses.into_iter().zip(ranges).map(Ok);
         let passed_on: Vec<_> =
-            of(futures_util::stream::iter(answers)).map(|one| one.unwrap().unwrap()).collect().await;
+            filter_responses(futures_util::stream::iter(results)).map(|one| one.unwrap().unwrap()).collect().await;
         assert_eq!(passed_on, [Some(first), Some(at(3))]);
         assert!(passed_on.last() < Some(&Some(second)));
     }

@@ -1,4 +1,4 @@
-//! Runs calls side by side, but begins them in the order in which they are given.
+//! An append pipeline: runs calls concurrently, but starts them in order.
 
 use std::fmt;
 use std::task::Poll;
@@ -8,41 +8,41 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, poll};
 use tokio::task::unconstrained;
 
-/// The calls under way. Each one gets as far as its first wait before the next one begins. After that they
-/// finish in any order.
+/// The calls in flight. Each one runs up to its first await point before the next one starts; they may finish
+/// in any order.
 pub(crate) struct Pipeline<T> {
-    under_way: FuturesUnordered<BoxFuture<'static, T>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, T>>,
 }
 
 impl<T> fmt::Debug for Pipeline<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pipeline({} under way)", self.under_way.len())
+        write!(f, "Pipeline({} in flight)", self.in_flight.len())
     }
 }
 
 impl<T: Send + 'static> Pipeline<T> {
     pub(crate) fn new() -> Self {
-        Self { under_way: FuturesUnordered::new() }
+        Self { in_flight: FuturesUnordered::new() }
     }
 
-    /// Returns the number of calls under way.
+    /// Returns the number of calls in flight.
     pub(crate) fn len(&self) -> usize {
-        self.under_way.len()
+        self.in_flight.len()
     }
 
-    /// Begins a call. tokio makes a task that has run for long return early, at any point where it might
-    /// wait. Later calls would then overtake this one, so it begins without that constraint.
-    pub(crate) async fn begin(&mut self, call: impl Future<Output = T> + Send + 'static) {
+    /// Starts a call. tokio's cooperative scheduling can make a long-running task yield at any await point,
+    /// which would let later calls overtake this one, so the call is `unconstrained`.
+    pub(crate) async fn start(&mut self, call: impl Future<Output = T> + Send + 'static) {
         let mut call = unconstrained(call).boxed();
         match poll!(&mut call) {
-            Poll::Ready(result) => self.under_way.push(std::future::ready(result).boxed()),
-            Poll::Pending => self.under_way.push(call),
+            Poll::Ready(result) => self.in_flight.push(std::future::ready(result).boxed()),
+            Poll::Pending => self.in_flight.push(call),
         }
     }
 
-    /// Returns the next result, or `None` if no call is under way.
+    /// Returns the next result, or `None` if no call is in flight.
     pub(crate) async fn next(&mut self) -> Option<T> {
-        self.under_way.next().await
+        self.in_flight.next().await
     }
 }
 
@@ -56,17 +56,17 @@ mod tests {
     const CALLS: u32 = 10_000;
 
     #[tokio::test]
-    async fn calls_begin_in_order_however_long_the_task_runs() {
-        let (begun, mut order) = mpsc::channel(CALLS as usize);
+    async fn calls_start_in_order_despite_task_yields() {
+        let (started, mut order) = mpsc::channel(CALLS as usize);
         let mut pipeline = Pipeline::new();
         let mut ends = Vec::new();
         for call in 0..CALLS {
             let (end, ended) = oneshot::channel::<()>();
             ends.push(end);
-            let begun = begun.clone();
+            let started = started.clone();
             pipeline
-                .begin(async move {
-                    begun.send(call).await.unwrap();
+                .start(async move {
+                    started.send(call).await.unwrap();
                     ended.await.ok();
                     call
                 })
@@ -77,7 +77,7 @@ mod tests {
         while pipeline.next().await.is_some() {
             finished += 1;
         }
-        drop(begun);
+        drop(started);
         let mut seen = Vec::new();
         while let Some(call) = order.recv().await {
             seen.push(call);

@@ -1,10 +1,10 @@
-//! Pauses between attempts to reach a node that is down: they grow, and end as soon as the node is back.
+//! Exponential backoff for replication to an unreachable node. It ends as soon as the node is back.
 //!
-//! openraft pauses too before it makes its next request, but for a time that is fixed when the pause begins. So requests wait
-//! here before openraft learns that the node could not be reached, and openraft's own pause stays short.
+//! openraft's own backoff is fixed when it starts. So a failed request waits here before openraft learns of
+//! the failure, and openraft's backoff stays short.
 //!
-//! Relies on the transport's view of the node ([`Transport::health`]). That may be wrong, so no pause is longer than
-//! [`RECONNECT_BACKOFF_MAX`]. Heartbeats and votes never wait here.
+//! The failure detector ([`Transport::health`]) may be wrong, so no delay exceeds [`RECONNECT_BACKOFF_MAX`].
+//! Heartbeats and votes are never delayed.
 
 use quorate_base::NodeId;
 use tokio::time::timeout;
@@ -12,10 +12,11 @@ use tokio::time::timeout;
 use quorate_common::limits::{RECONNECT_BACKOFF, RECONNECT_BACKOFF_MAX};
 use quorate_net::transport::{PeerState, Transport};
 
-/// Waits until a node that could not be reached is back, but no longer than it has been down already: so the pauses double.
+/// Waits until an unreachable node is back, but no longer than it has already been down, so the delays
+/// double.
 pub(crate) async fn until_back(transport: &Transport, node: NodeId) {
     let health = transport.health(node).filter(|health| health.state != PeerState::Alive);
-    let Some(down_for) = health.map(|health| health.lasts()) else { return };
+    let Some(down_for) = health.map(|health| health.time_in_state()) else { return };
     let back = async {
         let mut changes = transport.watch_health();
         while transport.health(node).is_some_and(|health| health.state != PeerState::Alive) {
@@ -37,15 +38,15 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use quorate_net::transport::{AnswerSender, From, Handler, Net, TransportConfig};
+    use quorate_net::transport::{Responder, CallOrigin, Handler, Net, TransportConfig};
 
     const DOWN: NodeId = 2;
     const LONG: Duration = Duration::from_secs(15);
 
     async fn transport(node: NodeId) -> Transport {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let pulse = quorate_common::limits::pulse(50);
-        Transport::bind(TransportConfig { node, listen, net: Net::Tcp, pulse }).await.unwrap()
+        let heartbeat = quorate_common::limits::peer_heartbeat_interval(50);
+        Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
     }
 
     /// Returns a transport that finds node 2 down.
@@ -61,19 +62,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pause_is_as_long_as_the_node_has_been_down() {
+    async fn backoff_grows_with_downtime() {
         let here = without_peer().await;
         let mut pauses = Vec::new();
         for _ in 0..4 {
-            let began = Instant::now();
+            let started = Instant::now();
             until_back(&here, DOWN).await;
-            pauses.push(began.elapsed());
+            pauses.push(started.elapsed());
         }
         assert!(pauses[0] >= RECONNECT_BACKOFF && pauses[3] >= 3 * RECONNECT_BACKOFF, "{pauses:?}");
     }
 
     #[tokio::test]
-    async fn a_pause_ends_when_the_node_is_back() {
+    async fn backoff_ends_when_the_node_is_back() {
         let here = without_peer().await;
         let there = transport(DOWN).await;
         there.set_peer(1, &here.local_addr().to_string());
@@ -86,10 +87,10 @@ mod tests {
         assert!(tokio::time::timeout(LONG, back).await.is_ok(), "{:?}", here.health(DOWN));
     }
 
-    /// Leaves every call unanswered.
+    /// A handler that never responds.
     struct Nothing;
 
     impl Handler for Nothing {
-        fn handle(&self, _: From, _: u8, _: bytes::Bytes, _: AnswerSender) {}
+        fn handle(&self, _: CallOrigin, _: u8, _: bytes::Bytes, _: Responder) {}
     }
 }

@@ -1,13 +1,13 @@
-//! Sends commit indexes together with the next entries.
+//! Piggybacks commit indexes on the next entries.
 //!
-//! openraft makes a separate request whenever the commit index has moved. These requests wake a follower as
-//! often as the entries do. But while writes go on, the next entries follow within a millisecond and carry
-//! the commit index as well. So after a request with few entries, openraft is not asked for the next request
-//! until there are entries for it, or until [`COMMIT_HELD_MAX`] has passed. openraft makes no request before
-//! it is asked for one, so its times and acknowledgements are not affected.
+//! openraft sends a separate request whenever the commit index moves, which wakes followers as often as
+//! entries do. Under write load, however, the next entries follow within a millisecond and carry the commit
+//! index anyway. So after a small request, openraft's request stream is not polled until there are new
+//! entries or [`COMMIT_DELAY_MAX`] has passed. openraft creates a request only when polled, so its timestamps
+//! and acknowledgements are unaffected.
 //!
-//! The log must report what was appended. Entries never wait. A commit index waits for [`COMMIT_HELD_MAX`] at
-//! most, counted from the request before it.
+//! Entries are never delayed, provided that the log reports each append. A commit index is delayed by at most
+//! [`COMMIT_DELAY_MAX`] after the previous request.
 
 use futures_util::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
@@ -16,12 +16,12 @@ use raft_store::messages::payload_bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use quorate_common::limits::{COMMIT_HELD_BYTES_MAX, COMMIT_HELD_MAX};
+use quorate_common::limits::{COMMIT_DELAY_BYTES_MAX, COMMIT_DELAY_MAX};
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-/// Returns the requests of `input`. Each one is asked for once there are entries after the request before it,
-/// or else a little later. `submitted` is the index of the newest entry in the log.
+/// Wraps `input` so that each request is pulled once there are new entries, or after a short delay.
+/// `submitted` is the index of the newest entry in the log.
 pub(crate) fn with_entries<S>(
     input: S,
     submitted: watch::Receiver<u64>,
@@ -32,10 +32,10 @@ where
     stream::unfold((input, submitted, None), |(mut input, mut submitted, before)| async move {
         // A heartbeat is a stream of one request, and reads wait for its end.
         let ended = input.size_hint() == (0, Some(0));
-        if let Some((asked, last)) = before.filter(|_| !ended) {
+        if let Some((polled_at, last)) = before.filter(|_| !ended) {
             let entries = submitted.wait_for(|&newest| newest > last);
-            // The stream goes on in any case: after the timeout, and also if the log is gone.
-            let _ = timeout_at(asked + COMMIT_HELD_MAX, entries).await;
+            // Continue in any case: after the timeout, and also if the log is closed.
+            let _ = timeout_at(polled_at + COMMIT_DELAY_MAX, entries).await;
         }
         let request = input.next().await?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
@@ -47,7 +47,7 @@ where
 /// Returns whether a follower applies the request quickly. If not, the follower should apply it before the
 /// next entries come, because it could not acknowledge them meanwhile.
 fn is_brief(request: &AppendRequest) -> bool {
-    payload_bytes(request) <= COMMIT_HELD_BYTES_MAX
+    payload_bytes(request) <= COMMIT_DELAY_BYTES_MAX
 }
 
 #[cfg(test)]
@@ -56,7 +56,7 @@ mod tests {
     use std::time::Duration;
 
     use openraft::vote::RaftLeaderId as _;
-    use quorate_state::command::{Command, Condition, Delete, Packer};
+    use quorate_state::command::{Command, Condition, Delete, BatchBuilder};
     use quorate_base::key::Key;
     use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, Vote};
 
@@ -78,17 +78,17 @@ mod tests {
         }
     }
 
-    /// Returns how long it takes until each of the requests is made, if all are wanted at once. Each is given
-    /// by the index before its entries and by its last index. `newest` is the last index in the log.
+    /// Returns when each request is produced if the stream is polled continuously. A request is given as its
+    /// previous and last index. `newest` is the last index in the log.
     async fn made(requests: &[(u64, u64)], payload: Payload, newest: u64) -> Vec<Duration> {
         let (_log, submitted) = watch::channel(newest);
         let requests: Vec<_> = requests.iter().map(|&(prev, last)| request(prev, last, &payload)).collect();
         // Like openraft's stream, this one does not say how many requests will come.
         let input = Box::pin(stream::iter(requests).filter(|_| std::future::ready(true)));
-        let (began, mut made) = (Instant::now(), Vec::new());
+        let (started, mut made) = (Instant::now(), Vec::new());
         let mut requests = pin!(with_entries(input, submitted));
         while requests.next().await.is_some() {
-            made.push(began.elapsed());
+            made.push(started.elapsed());
         }
         made
     }
@@ -96,22 +96,22 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     #[tokio::test(start_paused = true)]
-    async fn entries_wait_for_nothing() {
+    async fn entries_are_not_delayed() {
         assert_eq!(made(&[(0, 1), (1, 3), (3, 4)], Payload::Blank, 4).await, [NOW; 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_index_alone_waits_a_moment() {
-        let expected = [NOW, COMMIT_HELD_MAX, 2 * COMMIT_HELD_MAX];
+    async fn commit_index_without_entries_is_delayed() {
+        let expected = [NOW, COMMIT_DELAY_MAX, 2 * COMMIT_DELAY_MAX];
         assert_eq!(made(&[(0, 1), (1, 1), (1, 1)], Payload::Blank, 1).await, expected);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_does_not_wait_behind_what_takes_long_to_apply() {
-        let mut packer = Packer::new();
+    async fn commit_index_is_not_delayed_after_a_large_request() {
+        let mut packer = BatchBuilder::new();
         let key = Key::new(0, &[b'k'; 500]).unwrap();
         let long = Command::Delete(Delete { key, condition: Condition::default() });
-        while packer.len() * 500 <= COMMIT_HELD_BYTES_MAX {
+        while packer.len() * 500 <= COMMIT_DELAY_BYTES_MAX {
             packer.push(&long);
         }
         let entry = Payload::Normal(packer.finish(0, 0));
@@ -124,21 +124,21 @@ mod tests {
         let input = stream::iter([request(0, 1, &Payload::Blank), request(1, 2, &Payload::Blank)]);
         let mut requests = pin!(with_entries(input, submitted));
         requests.next().await.unwrap();
-        let began = Instant::now();
+        let started = Instant::now();
         let (next, ()) = tokio::join!(requests.next(), async {
             // The clock is paused, so this takes no real time, and the time that passes is exact.
-            tokio::time::sleep(COMMIT_HELD_MAX / 5).await;
+            tokio::time::sleep(COMMIT_DELAY_MAX / 5).await;
             log.send_replace(2);
         });
-        assert_eq!((next.unwrap().entries.len(), began.elapsed()), (1, COMMIT_HELD_MAX / 5));
+        assert_eq!((next.unwrap().entries.len(), started.elapsed()), (1, COMMIT_DELAY_MAX / 5));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_heartbeat_is_not_waited_for() {
+    async fn heartbeat_stream_ends_without_delay() {
         let (_log, submitted) = watch::channel(1);
         let heartbeat = Box::pin(stream::once(async { request(1, 1, &Payload::Blank) }));
-        let began = Instant::now();
+        let started = Instant::now();
         assert_eq!(with_entries(heartbeat, submitted).count().await, 1);
-        assert_eq!(began.elapsed(), NOW);
+        assert_eq!(started.elapsed(), NOW);
     }
 }

@@ -1,8 +1,8 @@
-//! Passes Raft messages from peers to one group's replica.
+//! Inbound Raft RPCs of one replica.
 //!
-//! Appends keep their order of arrival and are pipelined: Raft gets the next one while earlier ones wait for
-//! the disk. [`Embargo`] and [`Election`] make the replica refuse votes. The second also lets votes pass that
-//! openraft would refuse because of a lease that nobody wants.
+//! Appends keep their arrival order and are pipelined: Raft receives the next one while earlier ones wait for
+//! the disk. [`VoteHoldOff`] and [`Election`] can make the replica reject votes. The latter also permits votes
+//! that openraft would reject because of a lease that was never requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,22 +21,22 @@ use crate::Raft;
 use super::append_order::Pipeline;
 use crate::election;
 use crate::election::{Election, Poll};
-use crate::read::lease::Embargo;
-use crate::quiesce::Rest;
+use crate::read::lease::VoteHoldOff;
+use crate::quiesce::Quiescer;
 use crate::election::leadership::Leadership;
 use super::wire::{self, AppendFlags};
 use quorate_common::limits::APPENDS_QUEUED_MAX;
-use quorate_net::transport::{AnswerSender, Service};
+use quorate_net::transport::{Responder, Service};
 
-type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, AnswerSender);
+type QueuedAppend = (AppendEntriesRequest<TypeConfig>, AppendFlags, Responder);
 
 /// Handles the Raft messages of one group.
 #[derive(Debug)]
 pub(crate) struct Inbound {
     raft: Raft,
-    embargo: Embargo,
+    vote_hold_off: VoteHoldOff,
     pub(crate) election: Election,
-    rest: Arc<Rest>,
+    quiescence: Arc<Quiescer>,
     appends: mpsc::Sender<QueuedAppend>,
     last_append: Mutex<Option<LastAppend>>,
 }
@@ -51,11 +51,11 @@ struct LastAppend {
 }
 
 impl Inbound {
-    pub(crate) fn new(leadership: Leadership, embargo: Embargo, election: Election) -> Self {
+    pub(crate) fn new(leadership: Leadership, vote_hold_off: VoteHoldOff, election: Election) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
-        let (raft, rest) = (leadership.raft.clone(), leadership.rest.clone());
+        let (raft, quiescence) = (leadership.raft.clone(), leadership.quiescence.clone());
         tokio::spawn(apply_appends(leadership, queue));
-        Self { raft, embargo, election, rest, appends, last_append: Mutex::default() }
+        Self { raft, vote_hold_off, election, quiescence, appends, last_append: Mutex::default() }
     }
 
     /// Returns whether the task that appends entries has ended.
@@ -63,38 +63,37 @@ impl Inbound {
         self.appends.is_closed()
     }
 
-    /// Handles one message. A malformed message is returned as an error and gets no answer.
+    /// Handles one message. A malformed message is returned as an error and gets no response.
     pub(crate) fn handle(
         &self,
         service: Service,
         body: Bytes,
-        answer: AnswerSender,
+        responder: Responder,
     ) -> Result<(), DecodeError> {
         match service {
             wire::APPEND => {
                 let (flags, mut request) =
                     wire::decode(body, |input| Ok((AppendFlags::read(input)?, messages::append(input)?)))?;
                 request.entries.iter_mut().for_each(detach);
-                self.note_append(&request);
+                self.record_append(&request);
                 if flags.lease && !self.election.promises.promise() {
                     return Ok(());
                 }
-                // If the queue is full, the append gets no answer. The leader then sees a lost call and slows
-                // down.
-                let _ = self.appends.try_send((request, flags, answer));
+                // If the queue is full, the append gets no response. The leader then sees a lost call and
+                // slows down.
+                let _ = self.appends.try_send((request, flags, responder));
             }
-            wire::VOTE => self.vote(wire::decode(body, messages::vote_request)?, answer, false),
-            wire::PRE_VOTE => self.vote(wire::decode(body, messages::vote_request)?, answer, true),
-            wire::TRANSFER => self.transfer(wire::decode(body, transfer_request)?, answer),
-            wire::POLL => self.poll(wire::decode(body, Poll::read)?, answer),
+            wire::VOTE => self.vote(wire::decode(body, messages::vote_request)?, responder, false),
+            wire::PRE_VOTE => self.vote(wire::decode(body, messages::vote_request)?, responder, true),
+            wire::TRANSFER => self.transfer(wire::decode(body, transfer_request)?, responder),
+            wire::POLL => self.poll(wire::decode(body, Poll::read)?, responder),
             other => return Err(DecodeError::Unknown { what: "Raft service", value: other.into() }),
         }
         Ok(())
     }
 
-    /// Notes an append, unless it is a late one of a deposed leader, which says nothing about the present
-    /// leader.
-    fn note_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    /// Records an append, unless it is a late one from a deposed leader.
+    fn record_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let leader = request.vote.leader_id;
         let mut last_append = self.last_append.lock();
         if last_append.is_some_and(|last_append| last_append.leader > leader) {
@@ -107,11 +106,11 @@ impl Inbound {
             Some(LastAppend { leader, at: Instant::now(), committed: request.leader_commit.max(before) });
     }
 
-    /// Handles a keepalive: `node` still leads in `term`, while the group rests. Returns whether this replica
-    /// relies on it. It does so only if the last append came from that leadership, because the keepalive then
-    /// counts as another append. Otherwise the replica would rest without knowing a living leader.
+    /// Handles a keepalive from the quiesced leader on `node`. Returns whether this replica relies on it. It
+    /// does only if the last append came from that leadership, because the keepalive then counts as another
+    /// append; otherwise the replica would be quiesced without a known live leader.
     pub(crate) fn keepalive(&self, node: NodeId, term: u64) -> bool {
-        let relied = self.rest.keepalive(node, term);
+        let relied = self.quiescence.keepalive(node, term);
         let leader = LeaderId { term, node_id: node };
         match self.last_append.lock().as_mut().filter(|last_append| relied && last_append.leader == leader) {
             Some(last_append) => last_append.at = Instant::now(),
@@ -136,63 +135,63 @@ impl Inbound {
         self.last_append.lock().filter(|last_append| last_append.leader.node_id == leader)
     }
 
-    fn vote(&self, mut request: VoteRequest<TypeConfig>, answer: AnswerSender, pre: bool) {
+    fn vote(&self, mut request: VoteRequest<TypeConfig>, responder: Responder, pre: bool) {
         let raft = self.raft.clone();
-        let promised = self.embargo.holds() || self.stands_by_its_leader(request.vote.leader_id.node_id);
+        let promised = self.vote_hold_off.is_active() || self.rejects_while_quiesced(request.vote.leader_id.node_id);
         if (promised && !request.leadership_transfer) || !self.election.may_vote_for(request.last_log_id) {
-            answer.send(encode_vote(&refusal(&raft), false));
+            responder.send(encode_vote(&refusal(&raft), false));
             return;
         }
-        let passing = if pre || request.leadership_transfer { None } else { self.election.release() };
-        request.leadership_transfer |= passing.is_some();
-        let (rest, majority_forgot) = (self.rest.clone(), !pre && self.election.recovery.majority_forgot());
+        let permit = if pre || request.leadership_transfer { None } else { self.election.bypass_lease() };
+        request.leadership_transfer |= permit.is_some();
+        let (quiescence, majority_lost_entries) = (self.quiescence.clone(), !pre && self.election.recovery.majority_lost_entries());
         tokio::spawn(async move {
-            let _passing = passing;
+            let _permit = permit;
             let response = if pre { raft.pre_vote(request).await } else { raft.vote(request).await };
             match response {
                 Ok(response) => {
                     if response.vote_granted && !pre {
-                        rest.wake(&raft);
+                        quiescence.wake(&raft);
                     }
-                    answer.send(encode_vote(&response, majority_forgot));
+                    responder.send(encode_vote(&response, majority_lost_entries));
                 }
-                Err(error) => tracing::debug!(%error, "vote request not answered"),
+                Err(error) => tracing::debug!(%error, "vote request failed"),
             }
         });
     }
 
-    /// Returns whether this replica refuses a vote because the group rests and the leader's node does not
-    /// seem gone. If this replica is the leader, it also wakes, so that all others get its heartbeats.
-    fn stands_by_its_leader(&self, candidate: NodeId) -> bool {
-        let stands = self.rest.stands_against(candidate) && self.election.lost_leader().is_none();
-        if stands {
-            self.rest.disturb(&self.raft);
+    /// Returns whether this replica rejects a vote because the group is quiesced and the leader's node
+    /// appears to be up. If this replica is the leader, it also wakes and resumes heartbeats.
+    fn rejects_while_quiesced(&self, candidate: NodeId) -> bool {
+        let rejects = self.quiescence.rejects_candidate(candidate) && self.election.lost_leader().is_none();
+        if rejects {
+            self.quiescence.record_activity(&self.raft);
         }
-        stands
+        rejects
     }
 
-    fn poll(&self, poll: Poll, answer: AnswerSender) {
+    fn poll(&self, poll: Poll, responder: Responder) {
         let election = self.election.clone();
         tokio::spawn(async move {
             let follows = election.would_follow(&poll).await;
-            answer.send(Bytes::from_static(if follows { &election::YES } else { &election::NO }));
+            responder.send(Bytes::from_static(if follows { &election::YES } else { &election::NO }));
         });
     }
 
-    fn transfer(&self, request: TransferLeaderRequest<TypeConfig>, answer: AnswerSender) {
-        if !self.election.lacks_nothing() {
+    fn transfer(&self, request: TransferLeaderRequest<TypeConfig>, responder: Responder) {
+        if !self.election.is_log_complete() {
             return;
         }
-        // Only the heir wakes. After a long rest the election timers of the others would be over at once, and
-        // they would stand against it.
+        // Only the transferee wakes. After a long quiescence the election timers of the others would fire at
+        // once, and they would campaign against it.
         if *request.to_node_id() == self.election.node {
-            self.rest.wake(&self.raft);
+            self.quiescence.wake(&self.raft);
         }
         let raft = self.raft.clone();
         tokio::spawn(async move {
             match raft.handle_transfer_leader(request).await {
-                Ok(_) => answer.send(Bytes::new()),
-                Err(error) => tracing::debug!(%error, "leadership transfer not taken"),
+                Ok(_) => responder.send(Bytes::new()),
+                Err(error) => tracing::debug!(%error, "leadership transfer failed"),
             }
         });
     }
@@ -204,24 +203,24 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
         tokio::select! {
             biased;
             next = queue.recv(), if pipeline.len() < APPENDS_QUEUED_MAX => match next {
-                Some((request, flags, answer)) => {
+                Some((request, flags, responder)) => {
                     if leadership.diverges_from(&request).await {
                         continue;
                     }
-                    let (raft, word) = (leadership.raft.clone(), (request.vote.leader_id, flags.keepalive));
-                    pipeline.begin(async move { (raft.append_entries(request).await, word, answer) }).await;
+                    let (raft, announcement) = (leadership.raft.clone(), (request.vote.leader_id, flags.keepalive));
+                    pipeline.start(async move { (raft.append_entries(request).await, announcement, responder) }).await;
                 }
                 None => return,
             },
-            Some((response, (leader, keepalive), answer)) = pipeline.next() => match response {
+            Some((response, (leader, keepalive), responder)) = pipeline.next() => match response {
                 Ok(response) => {
                     if response.is_success() {
-                        leadership.applied.clock.met_other_leader();
-                        leadership.rest.appended(&leadership.raft, leader, keepalive);
+                        leadership.applied.clock.observe_other_leader();
+                        leadership.quiescence.appended(&leadership.raft, leader, keepalive);
                     }
-                    answer.send(wire::encode(|out| messages::put_append_response(out, &response)));
+                    responder.send(wire::encode(|out| messages::put_append_response(out, &response)));
                 }
-                Err(error) => tracing::debug!(%error, "append not answered"),
+                Err(error) => tracing::debug!(%error, "append failed"),
             },
         }
     }
@@ -240,11 +239,11 @@ fn refusal(raft: &Raft) -> VoteResponse<TypeConfig> {
     VoteResponse::new(vote, None, false)
 }
 
-/// Encodes the answer to a vote request. One more byte says that a majority may have forgotten entries.
-fn encode_vote(response: &VoteResponse<TypeConfig>, majority_forgot: bool) -> Bytes {
+/// Encodes a vote response. An extra byte signals that a majority may have lost entries.
+fn encode_vote(response: &VoteResponse<TypeConfig>, majority_lost_entries: bool) -> Bytes {
     wire::encode(|out| {
         messages::put_vote_response(out, response);
-        out.extend(majority_forgot.then_some(1));
+        out.extend(majority_lost_entries.then_some(1));
     })
 }
 

@@ -1,16 +1,16 @@
-//! What openraft leaves open, and what Quorate does about it. Each file can be read alone.
+//! Extensions to openraft: the behaviour that Quorate needs and openraft lacks.
 //!
-//! | openraft | What is missing | What is done | Fails without it |
+//! | openraft | Problem | Solution | Test |
 //! |---|---|---|---|
-//! | counts a leader's lease from the newest request that an acknowledged entry covers | An old answer proves nothing of a newer request | [`acknowledgements`] passes an answer on only if it belongs to the newest request of its entry | `an_acknowledgement_waits_for_the_last_request_that_ends_at_its_entry` |
-//! | handles one append after the other | Appends that wait for the disk should not delay the next | [`append_order`] lets them run side by side, begun in order | `calls_begin_in_order_however_long_the_task_runs` |
-//! | waits for a fixed time before it tries a node again that was down | The pause is too short for a node that stays down, and too long for one that is back | [`backoff`] waits until the node is back | `a_pause_ends_when_the_node_is_back` |
-//! | sends every new commit index in a request of its own | Two thirds of the wake-ups of followers carry no entries | [`commit_index`] lets it travel with the next entries | `a_commit_index_alone_waits_a_moment` |
-//! | waits for a lease and an election timeout when a leader dies | A new leader could come as soon as a majority sees that the old one is gone | [`crate::election`] | `group::tests::succession` |
-//! | forgets its promises at a restart, measures leases by one clock, promises them always | Reads by lease could be stale, and elections wait for leases that nobody uses | [`crate::read::lease`] | `group::tests::embargo`, `leases` |
-//! | votes by the log it has | A node that gave its log back could help to elect a leader without committed entries | [`crate::election::log_floor`] remembers where the log ended | `group::tests::leaving` |
-//! | takes every acknowledged entry for durable | With `semi-sync`, a voter that lost power may have forgotten some | [`crate::election::power_loss`] keeps it out of elections until it has recovered | `sim --focus semi-sync`, `blackout` |
-//! | sends heartbeats for each group | A thousand idle groups are 40,000 messages a second | [`crate::quiesce`] stops them, [`crate::quiesce::policy`] decides when, [`crate::quiesce::keepalive`] replaces them | `group::tests::rest` |
+//! | counts a leader's lease from the newest request that an acknowledged entry covers | An old response proves nothing about a newer request | Forward an acknowledgement only if it belongs to the newest request that ends at its entry | `ack_waits_for_last_request_ending_at_its_entry` |
+//! | handles appends sequentially | An append that waits for the disk delays the next | Run appends concurrently, started in order | `calls_start_in_order_despite_task_yields` |
+//! | retries an unreachable node after a fixed delay | Too short for a node that stays down, too long for one that is back | Exponential backoff that ends when the node is back | `backoff_ends_when_the_node_is_back` |
+//! | sends every new commit index in its own request | Two thirds of follower wake-ups carry no entries | Piggyback it on the next entries | `commit_index_without_entries_is_delayed` |
+//! | waits for a lease and an election timeout when a leader dies | Failover could start as soon as a majority sees that the leader is down | Fast failover | the group's failover tests |
+//! | always grants leases, forgets them at a restart, and measures them by one clock | Lease reads could be stale, and elections wait for unused leases | Vote hold-off and on-demand leases | the group's vote hold-off and lease tests |
+//! | votes by the log it has | A node that cleared its log could elect a leader that lacks committed entries | The log floor records where the log ended | the group's replica removal tests |
+//! | treats every acknowledged entry as durable | With `semi-sync`, a voter that lost power may have lost entries | Exclude it from elections until it has recovered | `sim --profile semi-sync`, `blackout` |
+//! | sends heartbeats per group | A thousand idle groups send 40,000 messages a second | Quiesce idle groups and send one keepalive per node | the group's quiescence tests |
 
 pub(crate) mod inbound;
 pub(crate) mod network;

@@ -1,7 +1,7 @@
-//! openraft's network for one group, on the connections that all groups of a node share.
+//! The openraft network adapter of one group, over the connections that all groups of a node share.
 //!
-//! Appends are pipelined: each request is sent as soon as openraft makes it, and the answers come back in order. What openraft
-//! does not do by itself is in [`super`].
+//! Appends are pipelined: each request is sent as soon as openraft creates it, and responses are returned in
+//! order.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,15 +29,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::acknowledgements;
-use super::acknowledgements::{AppendStream, Requested};
+use super::acknowledgements::{AppendStream, LastRequest};
 use super::backoff::until_back;
 use super::commit_index;
-use crate::election::OwnCandidacies;
-use crate::read::lease::Demand;
+use crate::election::OwnCampaigns;
+use crate::read::lease::LeaseDemand;
 use crate::election::power_loss::Recovery;
-use crate::quiesce::Rest;
-use crate::snapshot::outgoing::Outgoing;
-use crate::snapshot::send::{Pace, SendError, SnapshotSender};
+use crate::quiesce::Quiescer;
+use crate::snapshot::outgoing::OutgoingSnapshot;
+use crate::snapshot::send::{SnapshotThrottle, SendError, SnapshotSender};
 use super::wire::{self, AppendFlags};
 use quorate_common::limits::{APPEND_BYTES_IN_FLIGHT_MAX, APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, RECONNECT_BACKOFF, SNAPSHOT_RETRY_PAUSE};
 use quorate_net::transport::{CallError, Lane, Service, Transport};
@@ -45,8 +45,8 @@ use quorate_net::transport::{CallError, Lane, Service, Transport};
 pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Pinned<'s, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 's>>;
 
-/// How long followers take to store entries: from when this node sends them until the follower says that they
-/// are on disk. The times are kept for each node that follows a group led here, for all groups together.
+/// Append latency per follower, from sending entries until the follower acknowledges them, aggregated over
+/// all groups that this node leads.
 #[derive(Debug, Default)]
 pub struct AppendTimes(Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>);
 
@@ -54,35 +54,35 @@ pub struct AppendTimes(Mutex<BTreeMap<NodeId, Arc<FollowerAppends>>>);
 #[derive(Debug)]
 struct FollowerAppends {
     counts: Mutex<PeerAppends>,
-    /// The bytes of entries that may be on their way. A node that comes back is behind in all its groups at once.
-    room: Arc<Semaphore>,
+    /// Limits the bytes of entries in flight. A returning node lags in all its groups at once.
+    in_flight: Arc<Semaphore>,
 }
 
 impl Default for FollowerAppends {
     fn default() -> Self {
-        Self { counts: Mutex::default(), room: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
+        Self { counts: Mutex::default(), in_flight: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)) }
     }
 }
 
 impl FollowerAppends {
-    /// Waits until a request may go. What it carries counts until the returned value is dropped.
-    async fn room_for(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
+    /// Waits until the request fits within the in-flight limit. Its bytes count until the permit is dropped.
+    async fn acquire(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<OwnedSemaphorePermit> {
         let bytes = messages::payload_bytes(request).min(APPEND_BYTES_IN_FLIGHT_MAX);
         if bytes == 0 {
             return None;
         }
-        // Nobody closes the semaphore.
-        self.room.clone().acquire_many_owned(bytes as u32).await.ok()
+        // The semaphore is never closed.
+        self.in_flight.clone().acquire_many_owned(bytes as u32).await.ok()
     }
 }
 
 /// The appends to one follower.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PeerAppends {
-    /// The times of the appends that were answered. Appends without entries are left out, since they wait for
-    /// no disk.
+    /// Latencies of the appends that got a response. Empty appends are excluded, since they do not wait for
+    /// the disk.
     pub times: Durations,
-    /// The number of appends without a usable answer: not sent, lost, refused or malformed.
+    /// The number of appends without a usable response: not sent, lost, refused or malformed.
     pub failed: u64,
 }
 
@@ -98,9 +98,9 @@ impl AppendTimes {
 }
 
 impl PeerAppends {
-    /// Counts one append: whether it carried entries, whether it was answered, and how long that took.
-    fn count(&mut self, entries: bool, answered: bool, took: Duration) {
-        match (answered, entries) {
+    /// Records one append: whether it had entries, whether it got a response, and its latency.
+    fn count(&mut self, entries: bool, responded: bool, took: Duration) {
+        match (responded, entries) {
             (false, _) => self.failed += 1,
             (true, true) => self.times.record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)),
             (true, false) => {}
@@ -115,13 +115,13 @@ pub(crate) struct GroupNetwork {
     /// This node.
     pub(crate) node: NodeId,
     pub(crate) transport: Transport,
-    pub(crate) outgoing: Arc<Outgoing>,
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) outgoing: Arc<OutgoingSnapshot>,
+    pub(crate) throttle: Arc<SnapshotThrottle>,
     pub(crate) appends: Arc<AppendTimes>,
-    pub(crate) demand: Arc<Demand>,
-    pub(crate) rest: Arc<Rest>,
+    pub(crate) demand: Arc<LeaseDemand>,
+    pub(crate) quiescence: Arc<Quiescer>,
     pub(crate) recovery: Arc<Recovery>,
-    pub(crate) own_candidacies: Arc<OwnCandidacies>,
+    pub(crate) own_campaigns: Arc<OwnCampaigns>,
     /// The index of the newest entry in this replica's log.
     pub(crate) submitted: watch::Receiver<u64>,
 }
@@ -155,7 +155,7 @@ impl GroupClient {
         call.await.map_err(rpc_error)
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
         service: Service,
         option: &RPCOption,
@@ -170,29 +170,30 @@ impl GroupClient {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        // The flags are read after openraft has noted when the request was sent: leases depend on that order.
+        // The flags are read after openraft has recorded the request's send time. Lease safety depends on
+        // that order.
         let (leader, entries) = (request.vote.leader_id, !request.entries.is_empty());
         let flags =
-            AppendFlags { lease: self.network.demand.asks(), keepalive: self.announces_rest(&request) };
+            AppendFlags { lease: self.network.demand.requests_lease(), keepalive: self.announces_keepalives(&request) };
         let body = wire::body(self.network.group, |out| {
             flags.put(out);
             messages::put_append(out, &request);
         });
         let began = Instant::now();
-        let answer = self.call(wire::APPEND, body, APPEND_TIMEOUT).await;
-        self.appends.counts.lock().count(entries, answer.is_ok(), began.elapsed());
-        let response = wire::decode(answer?, messages::append_response).map_err(malformed)?;
+        let result = self.call(wire::APPEND, body, APPEND_TIMEOUT).await;
+        self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
+        let response = wire::decode(result?, messages::append_response).map_err(malformed)?;
         if flags.keepalive && response.is_success() {
-            self.network.rest.note_informed(leader, self.target);
+            self.network.quiescence.record_informed(leader, self.target);
         }
         Ok(response)
     }
 
     /// Returns whether the request announces that keepalives will replace the heartbeats. It does so only if
     /// it also commits its last entry, since the replica then knows everything.
-    fn announces_rest(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    fn announces_keepalives(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.network.rest.promises(request.vote.leader_id) && request.leader_commit == last
+        self.network.quiescence.announces_keepalives(request.vote.leader_id) && request.leader_commit == last
     }
 
     /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it. After an attempt
@@ -202,8 +203,8 @@ impl GroupClient {
         vote: Vote,
         snapshot: &StoredSnapshot,
     ) -> Rpc<SnapshotResponse<TypeConfig>> {
-        let GroupNetwork { group, node, transport, outgoing, pace, .. } = (*self.network).clone();
-        let sender = SnapshotSender { group, node, target: self.target, transport, outgoing, pace };
+        let GroupNetwork { group, node, transport, outgoing, throttle, .. } = (*self.network).clone();
+        let sender = SnapshotSender { group, node, target: self.target, transport, outgoing, throttle };
         let mut arrived = 0;
         let error = match sender.send(&vote, snapshot, &mut arrived).await {
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
@@ -233,27 +234,27 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (client, mut requested) = (self.clone(), Requested::default());
+        let (client, mut requested) = (self.clone(), LastRequest::default());
         let appends = self.appends.clone();
-        let answers = commit_index::with_entries(input, self.network.submitted.clone())
+        let responses = commit_index::with_entries(input, self.network.submitted.clone())
             .then(move |request| {
                 let appends = appends.clone();
-                async move { (appends.room_for(&request).await, request) }
+                async move { (appends.acquire(&request).await, request) }
             })
-            .map(move |(room, request)| {
+            .map(move |(permit, request)| {
                 let range = requested.range(&request);
                 let client = client.clone();
                 async move {
-                    let answer = client.append(request).await;
-                    drop(room);
-                    if matches!(answer, Err(RPCError::Unreachable(_))) && !client.heartbeats {
+                    let result = client.append(request).await;
+                    drop(permit);
+                    if matches!(result, Err(RPCError::Unreachable(_))) && !client.heartbeats {
                         until_back(&client.network.transport, client.target).await;
                     }
-                    answer.map(|response| (response, range))
+                    result.map(|response| (response, range))
                 }
             })
             .buffered(APPENDS_IN_FLIGHT_MAX);
-        futures_util::future::ready(Ok(acknowledgements::of(answers))).boxed()
+        futures_util::future::ready(Ok(acknowledgements::filter_responses(responses))).boxed()
     }
 
     async fn vote(
@@ -261,14 +262,14 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let request = self.network.own_candidacies.plain(request);
+        let request = self.network.own_campaigns.clear_transfer_flag(request);
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
         let read = |input: &mut Decoder| {
             Ok((messages::vote_response(input)?, input.remaining() > 0 && input.bool()?))
         };
-        let (response, majority_forgot) = self.ask(wire::VOTE, &option, put, read).await?;
-        if majority_forgot {
-            self.network.recovery.note_loss(request.vote.leader_id.term);
+        let (response, majority_lost_entries) = self.request(wire::VOTE, &option, put, read).await?;
+        if majority_lost_entries {
+            self.network.recovery.record_loss(request.vote.leader_id.term);
         }
         Ok(response)
     }
@@ -279,7 +280,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
-        self.ask(wire::PRE_VOTE, &option, put, messages::vote_response).await
+        self.request(wire::PRE_VOTE, &option, put, messages::vote_response).await
     }
 
     async fn full_snapshot(
@@ -301,13 +302,13 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         // This comes first: a voter that receives the request may elect another leader at once, whatever it has promised.
-        self.network.demand.hand_over(request.from_leader().leader_id);
+        self.network.demand.record_transfer(request.from_leader().leader_id);
         let put = |out: &mut Vec<u8>| {
             messages::put_vote(out, request.from_leader());
             put_u64(out, *request.to_node_id());
             put_option(out, request.last_log_id(), messages::put_log_id);
         };
-        self.ask(wire::TRANSFER, &option, put, |_| Ok(())).await.map(Ok)
+        self.request(wire::TRANSFER, &option, put, |_| Ok(())).await.map(Ok)
     }
 
     fn backoff(&self) -> Option<Backoff> {
@@ -334,8 +335,8 @@ mod tests {
     fn heartbeats_are_not_timed_and_failures_are_counted() {
         let all = AppendTimes::default();
         let took = Duration::from_millis(3);
-        for (entries, answered) in [(true, true), (false, true), (true, false), (false, false)] {
-            all.of(2).counts.lock().count(entries, answered, took);
+        for (entries, responded) in [(true, true), (false, true), (true, false), (false, false)] {
+            all.of(2).counts.lock().count(entries, responded, took);
         }
         let counted = all.all()[&2];
         assert_eq!((counted.times.count(), counted.times.max(), counted.failed), (1, 3_000_000, 2));

@@ -1,16 +1,15 @@
-//! The messages between the replicas of a group: the number of each service, the group number at the start of
-//! a body, and the messages that carry a snapshot to a follower.
+//! The wire format of messages between replicas: service numbers, the group id prefix, and snapshot transfer.
 //!
 //! ```text
-//! begin   sender u64 | sequence u64 | chunks u32 | bytes u64 | what the snapshot covers
-//!         answer: stream u32 | next chunk u32
+//! begin   sender u64 | sequence u64 | chunks u32 | bytes u64 | snapshot metadata
+//!         response: stream u32 | next chunk u32
 //! chunk   stream u32 | chunk u32 | frame
-//!         answer: nothing
+//!         response: empty
 //! end     stream u32 | vote
-//!         answer: vote
+//!         response: vote
 //! ```
-//! The next chunk is not 0 if the receiver goes on with a stream that broke off. It is the number of all
-//! chunks if the receiver has them all.
+//! The next chunk is non-zero if the receiver resumes an interrupted stream, and equals the chunk count if it
+//! has them all.
 
 use std::io;
 
@@ -27,24 +26,24 @@ use quorate_net::transport::Service;
 pub const APPEND: Service = 1;
 /// Request a vote.
 pub(crate) const VOTE: Service = 2;
-/// Ask whether a vote would be granted.
+/// Request a pre-vote.
 pub(crate) const PRE_VOTE: Service = 3;
-/// Ask a voter to take over leadership.
+/// Transfer the leadership to a voter.
 pub(crate) const TRANSFER: Service = 4;
-/// Begin to send a snapshot, or go on with it.
+/// Start or resume a snapshot transfer.
 pub const SNAPSHOT_BEGIN: Service = 5;
 /// One chunk of a snapshot.
 pub(crate) const SNAPSHOT_CHUNK: Service = 6;
 /// Install the snapshot that was sent.
 pub(crate) const SNAPSHOT_END: Service = 7;
 
-/// Ask a voter whether it sees that the leader is gone and would vote for this node.
+/// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
 pub(crate) const POLL: Service = 8;
 
-/// Tell a node which groups this one leads at rest (`gaps::keepalive`).
+/// A keepalive that lists the quiesced groups that the sender leads.
 pub const KEEPALIVE: Service = 9;
 
-/// Ask a voter for what a replica needs to know after a power loss (`gaps::power_loss`).
+/// Poll a voter during power-loss recovery.
 pub(crate) const RECOVER: Service = 10;
 
 /// Returns whether a service is one of a group's own.
@@ -69,9 +68,9 @@ pub(crate) struct Offer {
     pub(crate) sequence: u64,
     /// The number of chunks.
     pub(crate) chunks: u32,
-    /// The size of all chunks together, in bytes.
+    /// The total size of the chunks, in bytes.
     pub(crate) bytes: u64,
-    /// What the snapshot covers.
+    /// The snapshot metadata.
     pub(crate) meta: SnapshotMeta,
 }
 
@@ -111,9 +110,9 @@ impl Offer {
 /// The flags of an append, in addition to Raft's own fields: one byte in front of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AppendFlags {
-    /// Whether the leader asks for a lease (`gaps::lease`).
+    /// Whether the leader requests a lease.
     pub(crate) lease: bool,
-    /// Whether keepalives will replace the leader's heartbeats (`gaps::rest`).
+    /// Whether keepalives will replace the leader's heartbeats.
     pub(crate) keepalive: bool,
 }
 

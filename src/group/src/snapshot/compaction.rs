@@ -1,4 +1,4 @@
-//! Keeps the log of one replica short: takes snapshots, and purges the entries that they cover.
+//! Log compaction of one replica: takes snapshots and purges the entries that they cover.
 
 use openraft::metrics::WaitError;
 use raft_store::types::LogId;
@@ -6,11 +6,11 @@ use quorate_wal::GroupStats;
 use tokio::time::Instant;
 
 use crate::{ChangeError, Group, GroupMetrics};
-use quorate_common::limits::SNAPSHOT_ASKED_AGAIN;
+use quorate_common::limits::SNAPSHOT_REQUEST_INTERVAL;
 
 impl Group {
-    /// Takes a snapshot of this replica now, and returns the last index in it. Asks openraft repeatedly: it
-    /// ignores the request while it takes another snapshot, which may not cover everything.
+    /// Takes a snapshot now and returns its last index. The request is repeated because openraft ignores it
+    /// while another snapshot, which may not cover everything, is being built.
     pub async fn snapshot(&self, deadline: Instant) -> Result<Option<u64>, ChangeError> {
         let unknown = |error: &dyn std::fmt::Display| ChangeError::Unknown(error.to_string());
         let version = self.leadership.applied.version();
@@ -21,7 +21,7 @@ impl Group {
         loop {
             self.raft.trigger().snapshot().await.map_err(|error| unknown(&error))?;
             let left = deadline.saturating_duration_since(Instant::now());
-            let wait = self.raft.wait(Some(left.min(SNAPSHOT_ASKED_AGAIN)));
+            let wait = self.raft.wait(Some(left.min(SNAPSHOT_REQUEST_INTERVAL)));
             let waited = tokio::select! {
                 biased;
                 waited = wait.metrics(reached, "a snapshot of everything applied") => waited,
@@ -33,36 +33,36 @@ impl Group {
             };
             match waited {
                 Ok(metrics) => {
-                    self.leadership.applied.cover(version);
+                    self.leadership.applied.record_snapshot(version);
                     return Ok(index(metrics.snapshot));
                 }
-                Err(WaitError::Timeout(..)) if left > SNAPSHOT_ASKED_AGAIN => {}
+                Err(WaitError::Timeout(..)) if left > SNAPSHOT_REQUEST_INTERVAL => {}
                 Err(WaitError::Timeout(..)) => {
-                    return Err(ChangeError::Late(format!("group {} has no new snapshot yet", self.id)));
+                    return Err(ChangeError::TimedOut(format!("group {} has no new snapshot yet", self.id)));
                 }
                 Err(error) => return Err(unknown(&error)),
             }
         }
     }
 
-    /// Returns the last index in the snapshot that a follower is receiving, or has just received and goes on
-    /// from, if there is one. The log after that index must stay, until the follower needs no more than about
-    /// the newest `keep_bytes` of the log, which stay anyway.
-    pub fn snapshot_under_way(&self, keep_bytes: u64) -> Option<u64> {
+    /// Returns the last index of the snapshot that a follower is receiving or catching up from, if any. The
+    /// log after that index must be retained until the follower needs only the newest `keep_bytes` or so,
+    /// which are retained anyway.
+    pub fn pinned_snapshot_index(&self, keep_bytes: u64) -> Option<u64> {
         let log = self.log.group_stats(self.id);
         let leads = self.leadership.current().is_ok();
-        self.leadership.seen(|metrics| {
+        self.leadership.with_metrics(|metrics| {
             let followers = metrics.replication.as_ref().filter(|_| leads);
             let matched = |node| followers?.get(&node).map(|&matched| index(matched).unwrap_or(0));
-            self.outgoing.follow(kept_from(&log, keep_bytes).unwrap_or(0), matched);
+            self.outgoing.release_if_caught_up(kept_from(&log, keep_bytes).unwrap_or(0), matched);
         });
-        // The first entry in the log would not tell, because a log may be purged to its end.
+        // The log's first entry cannot be used here, because a log may be purged completely.
         let purged = self.log.bounds(self.id).ok().and_then(|(purged, _)| purged);
-        self.outgoing.covers(purged.map(|id| id.index), Instant::now())
+        self.outgoing.pinned_index(purged.map(|id| id.index), Instant::now())
     }
 
-    /// Stops keeping the log for such a follower.
-    pub fn give_up_snapshot_under_way(&self) {
+    /// Releases the pinned snapshot, so that the log after it can be purged.
+    pub fn release_pinned_snapshot(&self) {
         self.outgoing.release();
     }
 
@@ -70,7 +70,7 @@ impl Group {
     /// second number is an estimate, as if all entries had the same size.
     pub fn log_bytes_and_new(&self) -> [u64; 2] {
         let log = self.log.group_stats(self.id);
-        let covered = self.leadership.seen(|metrics| index(metrics.snapshot)).unwrap_or(0);
+        let covered = self.leadership.with_metrics(|metrics| index(metrics.snapshot)).unwrap_or(0);
         let applied = self.leadership.progress.index().unwrap_or(0);
         let new = applied.saturating_sub(covered).min(log.entries);
         let new_bytes = u128::from(log.bytes) * u128::from(new) / u128::from(log.entries.max(1));
@@ -91,12 +91,12 @@ impl Group {
     pub async fn purge_up_to_snapshot(&self, keep_bytes: u64) {
         let log = self.log.group_stats(self.id);
         let (Some(first), Some(kept_from)) = (log.first_index, kept_from(&log, keep_bytes)) else { return };
-        let Some(covered) = self.leadership.seen(|metrics| index(metrics.snapshot)) else { return };
+        let Some(covered) = self.leadership.with_metrics(|metrics| index(metrics.snapshot)) else { return };
         // A follower that is receiving a snapshot needs the log after that snapshot.
-        let sent = self.snapshot_under_way(keep_bytes).unwrap_or(covered);
+        let sent = self.pinned_snapshot_index(keep_bytes).unwrap_or(covered);
         let upto = kept_from.saturating_sub(1).min(covered).min(sent);
         if upto > first
-            && let Err(error) = self.raft.trigger().purge_log(self.outgoing.purge(upto)).await
+            && let Err(error) = self.raft.trigger().purge_log(self.outgoing.reserve_purge(upto)).await
         {
             tracing::warn!(group = self.id, %error, "log not purged");
         }

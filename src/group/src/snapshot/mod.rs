@@ -1,4 +1,4 @@
-//! Takes snapshots of a group when its log is long, and sends them from node to node.
+//! Snapshots of a group: log compaction, transfer between nodes, and repair from a peer.
 
 pub(crate) mod outgoing;
 pub(crate) mod receive;

@@ -1,13 +1,12 @@
-//! Holds the snapshot that a group is sending to followers that lag too far behind for its log.
+//! Pins the snapshot that a group is sending to lagging followers.
 //!
-//! While the snapshot is held, openraft gets this one and no newer one (see `SnapshotPin`), and the log after
-//! it stays. So a follower that has received it goes on with entries, and does not need the next snapshot at
-//! once.
+//! While a snapshot is pinned, openraft gets no newer one (see `SnapshotPin`) and the log after it is
+//! retained. A follower that has received it can therefore continue with entries instead of needing the next
+//! snapshot at once.
 //!
-//! The snapshot is held until every follower that began to receive it has all of it, and has then caught up
-//! by entries so far that the log it still needs would stay anyway. It is released earlier if no chunk or
-//! entry has arrived for a little more than [`SNAPSHOT_RESUME_WITHIN`]. The part of the node that limits the
-//! disk usage ([`quorate_node`]) may release it earlier too.
+//! The pin lasts until every follower that started receiving the snapshot has installed it and has caught up
+//! to the part of the log that is retained anyway. It is released earlier if no chunk or entry is delivered
+//! for slightly longer than [`SNAPSHOT_RESUME_WITHIN`], or if the node needs the disk space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,144 +20,141 @@ use tokio::time::Instant;
 use quorate_common::limits::SNAPSHOT_RESUME_WITHIN;
 
 #[derive(Debug)]
-struct HeldSnapshot {
+struct PinnedSnapshot {
     snapshot: StoredSnapshot,
-    /// The followers that have begun to receive it and do not have all of it yet.
+    /// The followers that are still receiving it.
     to: BTreeSet<NodeId>,
     /// The followers that have all of it and now receive entries, each with the last index that it is known
     /// to have.
     behind: BTreeMap<NodeId, u64>,
-    /// The time at which a chunk of it or an entry after it last arrived, or at which it was first begun.
-    /// Beginning it again is no progress.
-    moved_at: Instant,
+    /// When a chunk or a later entry was last delivered, or when the transfer first started. A restart does
+    /// not count as progress.
+    progressed_at: Instant,
 }
 
-/// The snapshot that is on its way, if there is one. The group's clients share it.
+/// The snapshot being sent, if any. Shared by the group's replication clients.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshot {
     pin: SnapshotPin,
     state: Mutex<OutgoingState>,
 }
 
 #[derive(Debug, Default)]
 struct OutgoingState {
-    held: Option<HeldSnapshot>,
-    /// The last index that was purged from the log, or that openraft was asked to purge. It may purge the log
-    /// later, but from then on it sends no follower anything up to that index.
-    gone: u64,
+    pinned: Option<PinnedSnapshot>,
+    /// The last index that was purged or whose purge was requested. openraft may purge later, but no longer
+    /// sends entries up to that index.
+    purged_upto: u64,
 }
 
-impl Outgoing {
-    /// Creates the state without a snapshot on its way. `pin` is that of the group's state machine.
+impl OutgoingSnapshot {
+    /// Creates the state with no snapshot in transfer. `pin` belongs to the group's state machine.
     pub(crate) fn new(pin: SnapshotPin) -> Self {
         Self { pin, state: Mutex::default() }
     }
 
-    /// Notes that `target` begins to receive `snapshot`. Only one snapshot is held at a time. If openraft had
-    /// asked for another one before, that one is sent without being held. So is a snapshot if the log after
-    /// it was purged before the follower answered. The follower could not go on from it, and would get the
-    /// same snapshot for ever.
+    /// Records that `target` starts receiving `snapshot`. Only one snapshot is pinned at a time; any other is
+    /// sent unpinned. So is a snapshot whose following log was purged before the follower responded: the
+    /// follower could not continue from it, and would receive the same snapshot forever.
     pub(crate) fn begin(&self, target: NodeId, snapshot: &StoredSnapshot) {
-        let OutgoingState { held, gone } = &mut *self.state.lock();
-        if held.is_none() && *gone > last_in(snapshot) {
+        let OutgoingState { pinned, purged_upto } = &mut *self.state.lock();
+        if pinned.is_none() && *purged_upto > last_in(snapshot) {
             return;
         }
         let fresh = || {
             self.pin.set(snapshot.clone());
             let (to, behind) = (BTreeSet::new(), BTreeMap::new());
-            HeldSnapshot { snapshot: snapshot.clone(), to, behind, moved_at: Instant::now() }
+            PinnedSnapshot { snapshot: snapshot.clone(), to, behind, progressed_at: Instant::now() }
         };
-        let held = held.get_or_insert_with(fresh);
-        if held.snapshot.id() == snapshot.id() {
-            held.to.insert(target);
-            held.behind.remove(&target);
+        let pinned = pinned.get_or_insert_with(fresh);
+        if pinned.snapshot.id() == snapshot.id() {
+            pinned.to.insert(target);
+            pinned.behind.remove(&target);
         }
     }
 
-    /// Notes that a chunk of `snapshot` arrived.
-    pub(crate) fn moved(&self, snapshot: &StoredSnapshot) {
-        if let Some(held) = self.state.lock().held.as_mut().filter(|held| held.snapshot.id() == snapshot.id())
+    /// Records that a chunk of `snapshot` was delivered.
+    pub(crate) fn record_progress(&self, snapshot: &StoredSnapshot) {
+        if let Some(pinned) = self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
         {
-            held.moved_at = Instant::now();
+            pinned.progressed_at = Instant::now();
         }
     }
 
-    /// Notes that `target` has all of `snapshot`. From now on [`Self::follow`] notes how far the follower is.
+    /// Records that `target` has installed `snapshot`. From now on [`Self::release_if_caught_up`] tracks its progress.
     pub(crate) fn done(&self, target: NodeId, snapshot: &StoredSnapshot) {
-        if let Some(held) = self.state.lock().held.as_mut().filter(|held| held.snapshot.id() == snapshot.id())
-            && held.to.remove(&target)
+        if let Some(pinned) = self.state.lock().pinned.as_mut().filter(|pinned| pinned.snapshot.id() == snapshot.id())
+            && pinned.to.remove(&target)
         {
-            held.behind.insert(target, held.covers());
-            held.moved_at = Instant::now();
+            pinned.behind.insert(target, pinned.last_index());
+            pinned.progressed_at = Instant::now();
         }
     }
 
     /// Releases the snapshot once every follower has all of it, and all entries before `kept_from`, the first
     /// index that stays in the log anyway. `matched` returns the index up to which a follower has the log at
     /// least, or `None` if it no longer follows this replica.
-    pub(crate) fn follow(&self, kept_from: u64, matched: impl Fn(NodeId) -> Option<u64>) {
-        self.release_if(&mut self.state.lock().held, |held| {
-            let before = held.behind.clone();
-            held.behind.retain(|&node, seen| {
+    pub(crate) fn release_if_caught_up(&self, kept_from: u64, matched: impl Fn(NodeId) -> Option<u64>) {
+        self.release_if(&mut self.state.lock().pinned, |pinned| {
+            let before = pinned.behind.clone();
+            pinned.behind.retain(|&node, seen| {
                 *seen = matched(node).map_or(kept_from, |matched| matched.max(*seen));
                 *seen + 1 < kept_from
             });
-            if held.behind != before {
-                held.moved_at = Instant::now();
+            if pinned.behind != before {
+                pinned.progressed_at = Instant::now();
             }
-            held.to.is_empty() && held.behind.is_empty()
+            pinned.to.is_empty() && pinned.behind.is_empty()
         });
     }
 
-    /// Releases the snapshot. Streams under way go on, but cannot be resumed.
+    /// Releases the snapshot. Transfers in flight continue, but cannot be resumed.
     pub(crate) fn release(&self) {
-        self.release_if(&mut self.state.lock().held, |_| true);
+        self.release_if(&mut self.state.lock().pinned, |_| true);
     }
 
-    /// Returns the last index in the snapshot that is held. Releases the snapshot first if holding it is of
-    /// no use: nothing has arrived for too long, or the log after it is gone. `purged` is the last index that
-    /// was purged.
-    pub(crate) fn covers(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
+    /// Returns the last index of the pinned snapshot. First releases it if the transfer has stalled or the
+    /// log after it was purged. `purged` is the last purged index.
+    pub(crate) fn pinned_index(&self, purged: Option<u64>, now: Instant) -> Option<u64> {
         let mut state = self.state.lock();
-        state.gone = state.gone.max(purged.unwrap_or(0));
-        let gone = state.gone;
-        self.release_if(&mut state.held, |held| held.is_stale(now) || gone > held.covers());
-        state.held.as_ref().map(HeldSnapshot::covers)
+        state.purged_upto = state.purged_upto.max(purged.unwrap_or(0));
+        let purged_upto = state.purged_upto;
+        self.release_if(&mut state.pinned, |pinned| pinned.is_stale(now) || purged_upto > pinned.last_index());
+        state.pinned.as_ref().map(PinnedSnapshot::last_index)
     }
 
-    /// Returns the index up to which openraft may be asked to purge the log, `upto` at most. The log after
-    /// the snapshot that is held stays. The caller then asks openraft, so the log up to that index counts as
-    /// gone from now on.
-    pub(crate) fn purge(&self, upto: u64) -> u64 {
+    /// Caps the purge index `upto` so that the log after the pinned snapshot is retained. The caller then
+    /// requests the purge, so the log up to the returned index counts as purged from now on.
+    pub(crate) fn reserve_purge(&self, upto: u64) -> u64 {
         let mut state = self.state.lock();
-        let upto = state.held.as_ref().map_or(upto, |held| upto.min(held.covers()));
-        state.gone = state.gone.max(upto);
+        let upto = state.pinned.as_ref().map_or(upto, |pinned| upto.min(pinned.last_index()));
+        state.purged_upto = state.purged_upto.max(upto);
         upto
     }
 
-    fn release_if(&self, held: &mut Option<HeldSnapshot>, unwanted: impl FnOnce(&mut HeldSnapshot) -> bool) {
-        if held.as_mut().is_some_and(unwanted) {
-            *held = None;
+    fn release_if(&self, pinned: &mut Option<PinnedSnapshot>, should_release: impl FnOnce(&mut PinnedSnapshot) -> bool) {
+        if pinned.as_mut().is_some_and(should_release) {
+            *pinned = None;
             self.pin.clear();
         }
     }
 }
 
-impl HeldSnapshot {
+impl PinnedSnapshot {
     /// Returns the last index in the snapshot.
-    fn covers(&self) -> u64 {
+    fn last_index(&self) -> u64 {
         last_in(&self.snapshot)
     }
 
-    /// Returns whether nothing has arrived for too long. The snapshot is held a little longer than the
-    /// follower keeps what it has.
+    /// Returns whether the transfer has stalled. The pin lasts slightly longer than the follower keeps its
+    /// partial snapshot.
     fn is_stale(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.moved_at) > SNAPSHOT_RESUME_WITHIN + Duration::from_secs(1)
+        now.saturating_duration_since(self.progressed_at) > SNAPSHOT_RESUME_WITHIN + Duration::from_secs(1)
     }
 }
 
 fn last_in(snapshot: &StoredSnapshot) -> u64 {
-    snapshot.covers().last.map_or(0, |last| last.index)
+    snapshot.metadata().last.map_or(0, |last| last.index)
 }
 
 #[cfg(test)]
@@ -170,9 +166,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the state without a snapshot on its way, its pin, and two snapshots that end at index 10 and
-    /// 20.
-    fn outgoing() -> (TempDir, SnapshotPin, Outgoing, [StoredSnapshot; 2]) {
+    /// Returns an idle state, its pin, and two snapshots that end at indexes 10 and 20.
+    fn outgoing() -> (TempDir, SnapshotPin, OutgoingSnapshot, [StoredSnapshot; 2]) {
         let dir = tempfile::tempdir().unwrap();
         let store = SnapshotStore::open(dir.path()).unwrap();
         let snapshot = |index| {
@@ -180,90 +175,90 @@ mod tests {
             store.begin(1).unwrap().finish(raft_store::stored_meta(&SnapshotMeta { last_log_id, ..SnapshotMeta::default() })).unwrap()
         };
         let pin = SnapshotPin::default();
-        (dir, pin.clone(), Outgoing::new(pin), [snapshot(10), snapshot(20)])
+        (dir, pin.clone(), OutgoingSnapshot::new(pin), [snapshot(10), snapshot(20)])
     }
 
     #[tokio::test]
-    async fn the_log_behind_a_snapshot_stays_until_the_follower_needs_no_more_than_stays_anyway() {
+    async fn pin_lasts_until_followers_reach_the_retained_log() {
         let (_dir, pin, outgoing, [first, _]) = outgoing();
         outgoing.begin(2, &first);
         outgoing.begin(3, &first);
-        outgoing.follow(50, |_| Some(60));
-        assert!(pin.get().is_some(), "nobody has it yet");
+        outgoing.release_if_caught_up(50, |_| Some(60));
+        assert!(pin.get().is_some(), "no follower has it yet");
         outgoing.done(2, &first);
         outgoing.done(3, &first);
-        outgoing.follow(50, |_| Some(0));
+        outgoing.release_if_caught_up(50, |_| Some(0));
         assert!(pin.get().is_some(), "both have no more than it");
-        outgoing.follow(50, |node| Some(if node == 2 { 60 } else { 48 }));
+        outgoing.release_if_caught_up(50, |node| Some(if node == 2 { 60 } else { 48 }));
         assert!(pin.get().is_some(), "the log from 49 on is still needed");
-        outgoing.follow(60, |_| Some(58));
+        outgoing.release_if_caught_up(60, |_| Some(58));
         assert!(pin.get().is_some(), "it falls behind");
-        outgoing.follow(60, |_| Some(59));
+        outgoing.release_if_caught_up(60, |_| Some(59));
         assert!(pin.get().is_none(), "60 and what follows stays anyway");
     }
 
     #[tokio::test]
-    async fn a_follower_that_makes_no_progress_or_is_gone_is_waited_for_no_longer() {
+    async fn stalled_or_removed_follower_releases_the_pin() {
         let (_dir, pin, outgoing, [first, second]) = outgoing();
         outgoing.begin(2, &first);
         outgoing.done(2, &first);
-        outgoing.follow(50, |_| Some(10));
-        let in_vain = Instant::now() + SNAPSHOT_RESUME_WITHIN + Duration::from_secs(2);
-        assert_eq!((outgoing.covers(None, in_vain), pin.get().is_none()), (None, true));
+        outgoing.release_if_caught_up(50, |_| Some(10));
+        let after_timeout = Instant::now() + SNAPSHOT_RESUME_WITHIN + Duration::from_secs(2);
+        assert_eq!((outgoing.pinned_index(None, after_timeout), pin.get().is_none()), (None, true));
         outgoing.begin(3, &second);
         outgoing.done(3, &second);
-        outgoing.follow(50, |_| None);
+        outgoing.release_if_caught_up(50, |_| None);
         assert!(pin.get().is_none(), "it is no follower any more");
     }
 
     #[tokio::test]
-    async fn the_first_snapshot_is_held_until_all_who_began_it_have_it() {
+    async fn first_snapshot_stays_pinned_until_all_receivers_finish() {
         let (_dir, pin, outgoing, [first, second]) = outgoing();
         outgoing.begin(2, &first);
         outgoing.begin(3, &first);
         outgoing.begin(4, &second);
-        assert_eq!(outgoing.covers(Some(4), Instant::now()), Some(10));
+        assert_eq!(outgoing.pinned_index(Some(4), Instant::now()), Some(10));
         outgoing.done(2, &first);
         outgoing.done(3, &second);
         outgoing.done(4, &second);
-        outgoing.follow(0, |_| Some(20));
+        outgoing.release_if_caught_up(0, |_| Some(20));
         assert_eq!(pin.get().map(|pinned| pinned.id()), Some(first.id()));
         outgoing.done(3, &first);
-        outgoing.follow(0, |_| Some(20));
-        assert_eq!((outgoing.covers(Some(4), Instant::now()), pin.get().is_none()), (None, true));
+        outgoing.release_if_caught_up(0, |_| Some(20));
+        assert_eq!((outgoing.pinned_index(Some(4), Instant::now()), pin.get().is_none()), (None, true));
         outgoing.begin(4, &second);
-        assert_eq!(outgoing.covers(Some(4), Instant::now()), Some(20));
+        assert_eq!(outgoing.pinned_index(Some(4), Instant::now()), Some(20));
         outgoing.release();
-        assert!(outgoing.covers(Some(4), Instant::now()).is_none() && pin.get().is_none());
+        assert!(outgoing.pinned_index(Some(4), Instant::now()).is_none() && pin.get().is_none());
     }
 
     #[tokio::test]
-    async fn a_snapshot_is_of_no_use_once_the_log_behind_it_is_gone() {
+    async fn purging_past_the_snapshot_releases_it() {
         let (_dir, pin, outgoing, [first, _]) = outgoing();
         outgoing.begin(2, &first);
-        assert_eq!(outgoing.covers(Some(10), Instant::now()), Some(10));
-        assert_eq!((outgoing.covers(Some(11), Instant::now()), pin.get().is_none()), (None, true));
+        assert_eq!(outgoing.pinned_index(Some(10), Instant::now()), Some(10));
+        assert_eq!((outgoing.pinned_index(Some(11), Instant::now()), pin.get().is_none()), (None, true));
     }
 
     #[tokio::test]
-    async fn what_openraft_was_told_to_let_go_of_counts_as_gone_before_it_does() {
+    async fn requested_purge_counts_as_done() {
         let (_dir, pin, outgoing, [first, second]) = outgoing();
-        assert_eq!(outgoing.purge(15), 15);
+        assert_eq!(outgoing.reserve_purge(15), 15);
         outgoing.begin(2, &first);
-        assert!(pin.get().is_none(), "the follower could not go on from it");
+        assert!(pin.get().is_none(), "the follower could not continue from it");
         outgoing.begin(2, &second);
         assert_eq!(pin.get().map(|pinned| pinned.id()), Some(second.id()));
-        assert_eq!(outgoing.purge(25), 20, "it can from this one, as long as it is held");
-        assert_eq!(outgoing.covers(Some(4), Instant::now()), Some(20));
+        assert_eq!(outgoing.reserve_purge(25), 20, "the log after the pinned snapshot is retained");
+        assert_eq!(outgoing.pinned_index(Some(4), Instant::now()), Some(20));
     }
 
     #[tokio::test]
-    async fn a_snapshot_is_given_up_a_while_after_its_last_chunk() {
+    async fn stalled_transfer_releases_the_pin() {
         let (_dir, pin, outgoing, [first, _]) = outgoing();
         let later = Instant::now() + SNAPSHOT_RESUME_WITHIN;
         outgoing.begin(2, &first);
-        assert_eq!(outgoing.covers(None, later), Some(10));
-        let in_vain = later + Duration::from_secs(2);
-        assert_eq!((outgoing.covers(None, in_vain), pin.get().is_none()), (None, true));
+        assert_eq!(outgoing.pinned_index(None, later), Some(10));
+        let after_timeout = later + Duration::from_secs(2);
+        assert_eq!((outgoing.pinned_index(None, after_timeout), pin.get().is_none()), (None, true));
     }
 }

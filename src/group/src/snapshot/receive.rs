@@ -1,11 +1,11 @@
-//! Receives a snapshot that another node streams (`send`). Chunks go to the store in order, and only a whole
-//! snapshot is used.
+//! Receives a snapshot streamed by another node. Chunks are stored in order, and only a complete snapshot is
+//! used.
 //!
-//! The chunks that came before a connection broke are kept for [`SNAPSHOT_RESUME_WITHIN`]: if the sender
-//! offers the very same snapshot again (equal [`Offer`]s), the stream goes on after them. One stream for each
-//! group is kept. An offer of any other snapshot drops it, as do chunks that fail their checks and the end of
-//! the receiver. Nothing is left of a dropped stream. The replica takes over the snapshot's state before
-//! openraft installs it ([`raft_store::Takeover`]).
+//! After a connection failure, the received chunks are kept for [`SNAPSHOT_RESUME_WITHIN`], and the stream
+//! resumes if the sender offers the same snapshot again (an equal [`Offer`]). Each group keeps one stream. It
+//! is discarded without a trace when another snapshot is offered, a chunk fails validation, or the receiver
+//! stops. The replica loads the snapshot's state before openraft installs it
+//! ([`raft_store::raft::LiveInstall`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::replication::wire;
 use crate::replication::wire::Offer;
 use crate::{Raft, metrics_of};
 use quorate_common::limits::{SNAPSHOT_MESSAGES_QUEUED_MAX, SNAPSHOT_RESUME_WITHIN};
-use quorate_net::transport::{AnswerSender, Service};
+use quorate_net::transport::{Responder, Service};
 
 enum Message {
     Begin(Offer),
@@ -36,7 +36,7 @@ enum Message {
 /// A handle to one group's receiver.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
-    queue: mpsc::Sender<(Message, AnswerSender)>,
+    queue: mpsc::Sender<(Message, Responder)>,
 }
 
 impl SnapshotReceiver {
@@ -45,7 +45,7 @@ impl SnapshotReceiver {
         Self::spawn_with(group, store, to, SNAPSHOT_RESUME_WITHIN)
     }
 
-    /// Does the same as [`Self::spawn`], but keeps a broken stream for another time.
+    /// Like [`Self::spawn`], with a custom retention time for interrupted streams.
     pub(crate) fn spawn_with(
         group: GroupId,
         store: SnapshotStore,
@@ -53,7 +53,7 @@ impl SnapshotReceiver {
         kept_for: Duration,
     ) -> Self {
         let (queue, messages) = mpsc::channel(SNAPSHOT_MESSAGES_QUEUED_MAX);
-        let worker = ReceiveWorker { group, store, to, kept_for, begun: 0, stream: None };
+        let worker = ReceiveWorker { group, store, to, kept_for, last_stream: 0, stream: None };
         tokio::spawn(worker.run(messages));
         Self { queue }
     }
@@ -63,16 +63,16 @@ impl SnapshotReceiver {
         self.queue.is_closed()
     }
 
-    /// Handles one message. If that fails or the queue is full, the message gets no answer, which ends the
-    /// sender's attempt.
+    /// Handles one message. If that fails or the queue is full, there is no response, which ends the sender's
+    /// attempt.
     pub fn handle(
         &self,
         service: Service,
         body: Bytes,
-        answer: AnswerSender,
+        responder: Responder,
     ) -> Result<(), DecodeError> {
         let message = wire::decode(body, |input| message(service, input))?;
-        let _ = self.queue.try_send((message, answer));
+        let _ = self.queue.try_send((message, responder));
         Ok(())
     }
 }
@@ -88,7 +88,7 @@ fn message(service: Service, input: &mut Decoder) -> Result<Message, DecodeError
     })
 }
 
-/// The stream under way, or the one that broke off.
+/// The stream in progress, or the last interrupted one.
 struct SnapshotStream {
     /// A number that changes each time the sender begins. It shows which messages belong to an earlier
     /// attempt.
@@ -98,27 +98,26 @@ struct SnapshotStream {
 }
 
 enum StreamContent {
-    Coming(SnapshotWriter),
-    /// The complete snapshot. It is kept until the stream is dropped, since the answer to its end may get
-    /// lost.
-    Whole(StoredSnapshot),
+    Partial(SnapshotWriter),
+    /// The complete snapshot. It is kept until the stream is dropped, since the final response may be lost.
+    Complete(StoredSnapshot),
 }
 
 impl StreamContent {
     /// Returns the index of the next chunk.
     fn next(&self) -> u32 {
         match self {
-            Self::Coming(writer) => writer.chunks(),
-            Self::Whole(stored) => stored.chunks(),
+            Self::Partial(writer) => writer.chunks(),
+            Self::Complete(stored) => stored.chunks(),
         }
     }
 }
 
-/// The use of a complete snapshot.
+/// The consumer of a received snapshot.
 #[derive(Debug)]
 pub enum Destination {
     /// A running replica that is behind.
-    Replica { raft: Raft, turn: Arc<Semaphore> },
+    Replica { raft: Raft, install_permit: Arc<Semaphore> },
     /// A closed replica whose own snapshot is damaged or gone.
     Repair(Repair),
 }
@@ -128,20 +127,20 @@ struct ReceiveWorker {
     store: SnapshotStore,
     to: Destination,
     kept_for: Duration,
-    begun: u32,
+    last_stream: u32,
     stream: Option<SnapshotStream>,
 }
 
 impl ReceiveWorker {
-    async fn run(mut self, mut messages: mpsc::Receiver<(Message, AnswerSender)>) {
+    async fn run(mut self, mut messages: mpsc::Receiver<(Message, Responder)>) {
         loop {
             let next = match self.stream {
                 Some(_) => tokio::time::timeout(self.kept_for, messages.recv()).await,
                 None => Ok(messages.recv().await),
             };
             match next {
-                Ok(Some((message, answer))) => match self.handle(message).await {
-                    Ok(body) => answer.send(body),
+                Ok(Some((message, responder))) => match self.handle(message).await {
+                    Ok(body) => responder.send(body),
                     Err(error) => tracing::warn!(group = self.group, "snapshot not received: {error:#}"),
                 },
                 Ok(None) => break,
@@ -159,7 +158,7 @@ impl ReceiveWorker {
         }
     }
 
-    /// Goes on with the stream of the same snapshot, or begins a new stream in place of any other.
+    /// Resumes the stream of the same snapshot, or replaces any other stream with a new one.
     async fn begin(&mut self, offer: Offer) -> anyhow::Result<Bytes> {
         let content = match self.stream.take() {
             Some(stream) if stream.offer == offer => stream.content,
@@ -168,17 +167,17 @@ impl ReceiveWorker {
                     repair.accept(&offer).await?;
                 }
                 let (store, group) = (self.store.clone(), self.group);
-                StreamContent::Coming(blocking::run(move || store.begin(group)).await??)
+                StreamContent::Partial(blocking::run(move || store.begin(group)).await??)
             }
         };
-        self.begun += 1;
-        let (number, next) = (self.begun, content.next());
+        self.last_stream += 1;
+        let (number, next) = (self.last_stream, content.next());
         tracing::info!(
             group = self.group,
             from = offer.sender,
             next,
             chunks = offer.chunks,
-            "snapshot coming"
+            "receiving a snapshot"
         );
         self.stream = Some(SnapshotStream { number, offer, content });
         Ok(wire::encode(|out| {
@@ -188,15 +187,15 @@ impl ReceiveWorker {
     }
 
     async fn chunk(&mut self, number: u32, index: u32, frame: Bytes) -> anyhow::Result<Bytes> {
-        let due = self.stream(number)?.content.next();
-        ensure!(index == due, "chunk {index} came when {due} was due");
-        let Some(SnapshotStream { offer, content: StreamContent::Coming(mut writer), .. }) =
+        let expected = self.stream(number)?.content.next();
+        ensure!(index == expected, "received chunk {index}, expected chunk {expected}");
+        let Some(SnapshotStream { offer, content: StreamContent::Partial(mut writer), .. }) =
             self.stream.take()
         else {
             anyhow::bail!("chunk {index} is one too many");
         };
         let write = move || writer.put_raw(&frame).map(|()| writer);
-        let content = StreamContent::Coming(blocking::run(write).await??);
+        let content = StreamContent::Partial(blocking::run(write).await??);
         self.stream = Some(SnapshotStream { number, offer, content });
         Ok(Bytes::new())
     }
@@ -206,12 +205,12 @@ impl ReceiveWorker {
         let (next, chunks) = (stream.content.next(), stream.offer.chunks);
         let meta = stream.offer.meta.clone();
         ensure!(next == chunks, "the stream ended at chunk {next} of {chunks}");
-        let stored = self.whole().await?;
+        let stored = self.finish_writing().await?;
         let vote = match &self.to {
             Destination::Repair(repair) => repair.adopt(stored, &meta).await?,
-            Destination::Replica { raft, turn } => {
-                let _turn = turn.clone().acquire_owned().await?;
-                if let Err(error) = take_over(raft, vote, &stored).await {
+            Destination::Replica { raft, install_permit } => {
+                let _permit = install_permit.clone().acquire_owned().await?;
+                if let Err(error) = load_snapshot(raft, vote, &stored).await {
                     self.drop_stream().await;
                     return Err(error);
                 }
@@ -222,20 +221,20 @@ impl ReceiveWorker {
     }
 
     /// Makes the received chunks durable, and keeps the snapshot in the stream.
-    async fn whole(&mut self) -> anyhow::Result<StoredSnapshot> {
+    async fn finish_writing(&mut self) -> anyhow::Result<StoredSnapshot> {
         let SnapshotStream { number, offer, content } =
-            self.stream.take().context("no stream is under way")?;
+            self.stream.take().context("no snapshot stream is in progress")?;
         let meta = offer.meta.clone();
         let stored = match content {
-            StreamContent::Coming(writer) => blocking::run(move || writer.finish(raft_store::stored_meta(&meta))).await??,
-            StreamContent::Whole(stored) => stored,
+            StreamContent::Partial(writer) => blocking::run(move || writer.finish(raft_store::stored_meta(&meta))).await??,
+            StreamContent::Complete(stored) => stored,
         };
-        self.stream = Some(SnapshotStream { number, offer, content: StreamContent::Whole(stored.clone()) });
+        self.stream = Some(SnapshotStream { number, offer, content: StreamContent::Complete(stored.clone()) });
         Ok(stored)
     }
 
     fn stream(&self, number: u32) -> anyhow::Result<&SnapshotStream> {
-        let stream = self.stream.as_ref().context("no snapshot stream is under way")?;
+        let stream = self.stream.as_ref().context("no snapshot stream is in progress")?;
         ensure!(stream.number == number, "stream {number} was replaced by stream {}", stream.number);
         Ok(stream)
     }
@@ -254,15 +253,16 @@ impl ReceiveWorker {
     }
 }
 
-/// Makes a snapshot the replica's state, unless its sender was deposed: openraft would not install it then.
-async fn take_over(raft: &Raft, sender: Vote, stored: &StoredSnapshot) -> anyhow::Result<()> {
+/// Loads a snapshot as the replica's state, unless its sender was deposed, in which case openraft would not
+/// install it.
+async fn load_snapshot(raft: &Raft, sender: Vote, stored: &StoredSnapshot) -> anyhow::Result<()> {
     if metrics_of(raft).vote > sender {
         return Ok(());
     }
     let snapshot = stored.clone();
-    let begun = raft.with_state_machine(|machine| Box::pin(async move { machine.take_over(&snapshot) }));
-    match begun.await?? {
-        Some(takeover) => Ok(blocking::run(move || takeover.finish()).await??),
+    let started = raft.with_state_machine(|machine| Box::pin(async move { machine.begin_live_install(&snapshot) }));
+    match started.await?? {
+        Some(install) => Ok(blocking::run(move || install.finish()).await??),
         None => Ok(()),
     }
 }

@@ -1,9 +1,9 @@
-//! Repairs a replica whose snapshot is damaged or missing with the snapshot of a peer, if its log and vote
-//! are whole.
+//! Snapshot repair: replaces a damaged or missing snapshot with a peer's, provided that the log and the vote
+//! are intact.
 //!
-//! While it has no snapshot, the group stays closed on this node. It answers no Raft message, so to the
-//! others this voter is down, and its log and vote stay as they are. [`Repair::adopt`] makes a peer's
-//! snapshot the group's own. Then the group is opened as after any restart.
+//! Until then the group stays closed on this node. It does not respond to Raft messages, so the others see
+//! this voter as down, and its log and vote do not change. [`Repair::adopt`] installs the peer's snapshot,
+//! and the group is then opened as after any restart.
 //!
 //! **Why this is safe.** Let `P` be the last entry that was purged from the log. The snapshot of the peer
 //! covers everything up to entry `S`, with `S >= P`.
@@ -16,17 +16,17 @@
 //!   such entries are dropped too.
 //! - Entries up to `S` are purged only once the snapshot that contains them is current and durable. Until
 //!   then, a crash leaves the group as it was: closed, with its log.
-//! - No promise is forgotten, because the vote only ever grows. It is raised to the leadership that made
-//!   entry `S`, if that is newer. That leadership was won, and a message of its leader would have raised the
-//!   vote in the same way. After the start the voter keeps its embargo (`lease`) as always.
+//! - No promise is forgotten, because the vote only grows. It is raised to the leadership that created entry
+//!   `S`, if that is newer. That leadership was won, and a message from its leader would have raised the vote
+//!   in the same way. After opening, the voter observes its vote hold-off as usual.
 //!
 //! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may be the only
 //! copy of the data. So it is replaced only by a complete snapshot that has passed validation. If no peer has one, the group
 //! stays closed until an operator removes the invalid key.
 //!
-//! **Where it is not done.** If the log is damaged, acknowledged entries and votes may be gone. A voter that
-//! forgot them could help to elect a leader without them. If the snapshot has a newer format, it is not
-//! damaged. If every replica's snapshot is damaged, there is no peer to ask, and nothing is served.
+//! **Limits.** A damaged log is not repaired: acknowledged entries and votes may be lost, and a voter without
+//! them could elect a leader that lacks them. A snapshot in a newer format is not considered damaged. If
+//! every replica's snapshot is damaged, the group stays unavailable.
 
 use anyhow::{Context as _, ensure};
 use quorate_base::codec::Decoder;
@@ -46,7 +46,7 @@ use crate::replication::wire::Offer;
 use crate::{Group, GroupDeps, ManualRepairs};
 use quorate_common::limits::SNAPSHOT_INSTALL_TIMEOUT;
 
-/// The error that a group cannot be opened from this disk alone, though its log and vote are whole.
+/// The error for a group whose log and vote are intact, but which cannot be opened without a peer's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("group {group}: {why}; a peer's snapshot of entry {at_least} or later is needed")]
 pub struct NeedsSnapshot {
@@ -68,8 +68,8 @@ pub(crate) fn check_snapshot_covers_purge(
 ) -> anyhow::Result<()> {
     let Some(Gap { at_least, covered }) = recovery::gap(log, snapshots, group)? else { return Ok(()) };
     let why = match covered {
-        None => format!("its log begins behind entry {at_least} and there is no snapshot"),
-        Some(covered) => format!("its log begins behind entry {at_least} and the snapshot ends at {covered}"),
+        None => format!("its log starts after entry {at_least} and there is no snapshot"),
+        Some(covered) => format!("its log starts after entry {at_least} and the snapshot ends at {covered}"),
     };
     Err(NeedsSnapshot { group, at_least, damaged: false, invalid: false, why }.into())
 }
@@ -107,7 +107,7 @@ pub fn inspect_snapshot(
                 );
             }
             // After a crash during an install, the snapshot has entries that the log lacks. They must not be forgotten.
-            let covered = snapshot.covers().last.map(|last| last.index);
+            let covered = snapshot.metadata().last.map(|last| last.index);
             let at_least = if covered > last.map(|id| id.index) { covered } else { purged };
             Some(SnapshotFault { at_least, invalid: true, why })
         }
@@ -138,17 +138,16 @@ pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Optio
 pub struct Repair {
     pub deps: GroupDeps,
     pub need: NeedsSnapshot,
-    /// The node that was asked for its snapshot. Other nodes may offer theirs at the same time, as the
-    /// group's leader does.
+    /// The node whose snapshot was requested. Others, such as the leader, may offer theirs at the same time.
     pub from: NodeId,
 }
 
 impl Repair {
-    /// Refuses an offer of another node, and one that does not cover what is needed. Otherwise sets a damaged
-    /// snapshot aside to make room.
+    /// Rejects an offer from another node, or one that does not cover the required index. Otherwise removes a
+    /// damaged snapshot to free its space.
     pub(super) async fn accept(&self, offer: &Offer) -> anyhow::Result<()> {
         let NeedsSnapshot { group, at_least, damaged, invalid, .. } = self.need;
-        ensure!(offer.sender == self.from, "node {} was asked, not node {}", self.from, offer.sender);
+        ensure!(offer.sender == self.from, "the snapshot was requested from node {}, not from node {}", self.from, offer.sender);
         let covers = offer.meta.last_log_id.map(|last| last.index);
         ensure!(covers >= Some(at_least), "the snapshot offered ends at {covers:?}, before {at_least}");
         let snapshots = self.deps.snapshots.clone();
@@ -158,8 +157,8 @@ impl Repair {
         Ok(())
     }
 
-    /// Makes a complete snapshot the group's own, and makes the log and the vote agree with it. The module's
-    /// comment explains the order. Returns the vote.
+    /// Installs a complete snapshot, and reconciles the log and the vote with it. See the module
+    /// documentation for the order of the steps. Returns the vote.
     pub(super) async fn adopt(&self, stored: StoredSnapshot, meta: &SnapshotMeta) -> anyhow::Result<Vote> {
         let (log, group) = (&self.deps.log, self.need.group);
         let last = meta.last_log_id.context("the snapshot is empty")?;
@@ -168,9 +167,9 @@ impl Repair {
             blocking::run(move || prepare_replacement(&snapshots, &stored)).await??;
         }
         let vote = raise_vote(log, group, last).await?;
-        let dropped = recovery::drop_contradicting(log, group, &last).await;
+        let dropped = recovery::truncate_conflicting(log, group, &last).await;
         if let Some(from) = dropped.context("truncating the log")? {
-            tracing::info!(group, from, "entries that contradict the snapshot taken over are dropped");
+            tracing::info!(group, from, "dropped log entries that contradict the peer's snapshot");
         }
         let snapshots = self.deps.snapshots.clone();
         let current = blocking::run(move || snapshots.commit(&stored)).await??;
@@ -186,7 +185,7 @@ impl Repair {
 /// Validates a peer's snapshot. Removes the group's invalid one if it is newer, since the store never commits an older snapshot.
 fn prepare_replacement(snapshots: &SnapshotStore, received: &StoredSnapshot) -> Result<(), SnapshotError> {
     received.validate(&[])?;
-    if snapshots.current(received.group()).is_some_and(|own| own.covers().last > received.covers().last) {
+    if snapshots.current(received.group()).is_some_and(|own| own.metadata().last > received.metadata().last) {
         snapshots.remove(received.group())?;
     }
     Ok(())
@@ -216,21 +215,21 @@ impl Group {
     ) -> anyhow::Result<u64> {
         let current = || {
             let stored = deps.snapshots.current(self.id)?;
-            let covers = stored.covers().last?.index;
+            let covers = stored.metadata().last?.index;
             (covers >= at_least).then_some((stored, covers))
         };
         if current().is_none() {
             self.snapshot(Instant::now() + SNAPSHOT_INSTALL_TIMEOUT).await?;
         }
         let (stored, covers) =
-            current().with_context(|| format!("this replica is not as far as {at_least}"))?;
+            current().with_context(|| format!("this replica has not applied index {at_least} yet"))?;
         let sender = SnapshotSender {
             group: self.id,
             node: self.node,
             target,
             transport: deps.transport.clone(),
             outgoing: self.outgoing.clone(),
-            pace: deps.pace.clone(),
+            throttle: deps.snapshot_throttle.clone(),
         };
         sender.send(&self.metrics().vote, &stored, &mut 0).await?;
         Ok(covers)

@@ -1,8 +1,9 @@
-//! Streams a snapshot to another node: the offer, chunks with a bounded number and size in flight, the end.
+//! Streams a snapshot to another node: an offer, then chunks (limited in number and size in flight), then an
+//! end message.
 //!
-//! The same stream serves a follower that is too far behind for its leader's log, and a replica whose own snapshot is damaged
-//! (`repair`). The receiver says which chunk it waits for, so an attempt begins where the one before broke off. It answers
-//! for a chunk once it is written, so a slow disk there slows down the stream and nothing else here.
+//! The same protocol serves a lagging follower and a replica that repairs its snapshot. The receiver states
+//! which chunk it needs next, so a retry resumes where the last attempt stopped. It acknowledges a chunk once
+//! it is written, so its disk applies backpressure to this stream only.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +19,19 @@ use quorate_base::{GroupId, NodeId, blocking};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::outgoing::Outgoing;
+use super::outgoing::OutgoingSnapshot;
 use crate::replication::wire;
 use crate::replication::wire::Offer;
 use quorate_common::limits::*;
 use quorate_net::transport::{CallError, Lane, Service, Transport};
 
-/// Holds the snapshots that a node sends to a rate, so that they leave processor, disk and network to its writes: a token
-/// bucket without a burst, shared by all streams of the node. A node that leads many groups may have to send a snapshot of each
-/// at once, so what they take of its memory is bounded too.
+/// Rate-limits a node's outgoing snapshots, so that they leave CPU, disk and network capacity for writes: a
+/// token bucket without burst, shared by all streams. It also limits their memory, since a node may send
+/// snapshots of many groups at once.
 #[derive(Debug)]
-pub struct Pace {
+pub struct SnapshotThrottle {
     bytes_per_s: u64,
-    /// Held by the stream that reads a chunk and waits for its share.
+    /// Locked by the stream that is reading a chunk and waiting for its share.
     reading: AsyncMutex<()>,
     /// The bytes that may be in flight.
     in_flight: Arc<Semaphore>,
@@ -38,7 +39,7 @@ pub struct Pace {
     paid_at: Mutex<Instant>,
 }
 
-impl Pace {
+impl SnapshotThrottle {
     /// Lets `bytes_per_s` through each second, which must be at least 1.
     pub fn new(bytes_per_s: u64) -> Self {
         let (reading, in_flight) =
@@ -46,12 +47,12 @@ impl Pace {
         Self { bytes_per_s: bytes_per_s.max(1), reading, in_flight, paid_at: Mutex::new(Instant::now()) }
     }
 
-    /// Waits until `bytes` may go. They count against the rate even if the caller gives up before.
-    async fn take(&self, bytes: usize) {
+    /// Waits until `bytes` may be sent. They count against the rate even if the caller cancels.
+    async fn acquire(&self, bytes: usize) {
         tokio::time::sleep_until(self.reserve(bytes, Instant::now())).await;
     }
 
-    /// Returns when `bytes` asked for at `now` may go: once everything before them is paid for.
+    /// Returns when `bytes` requested at `now` may be sent, which is after all earlier reservations.
     fn reserve(&self, bytes: usize, now: Instant) -> Instant {
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
         let mut paid_at = self.paid_at.lock();
@@ -66,8 +67,8 @@ impl Pace {
 pub(crate) enum SendError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("malformed answer: {0}")]
-    Answer(#[from] DecodeError),
+    #[error("malformed response: {0}")]
+    Response(#[from] DecodeError),
     #[error("the snapshot cannot be read: {0}")]
     Read(String),
 }
@@ -80,8 +81,8 @@ pub(crate) struct SnapshotSender {
     pub(crate) node: NodeId,
     pub(crate) target: NodeId,
     pub(crate) transport: Transport,
-    pub(crate) outgoing: Arc<Outgoing>,
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) outgoing: Arc<OutgoingSnapshot>,
+    pub(crate) throttle: Arc<SnapshotThrottle>,
 }
 
 /// A chunk that was read, and its share of the bytes that may be in flight.
@@ -92,8 +93,8 @@ struct Chunk {
 }
 
 impl SnapshotSender {
-    /// Sends the chunks of `snapshot` that the receiver does not have, and counts them in `arrived`. Returns the receiver's
-    /// vote once it has taken the snapshot over.
+    /// Sends the chunks of `snapshot` that the receiver lacks, and counts them in `arrived`. Returns the
+    /// receiver's vote once it has installed the snapshot.
     pub(crate) async fn send(
         &self,
         vote: &Vote,
@@ -101,7 +102,7 @@ impl SnapshotSender {
         arrived: &mut u32,
     ) -> Result<Vote, SendError> {
         let (stream, next) = self.begin(snapshot).await?;
-        // This comes after the answer, so that nothing is held for a receiver that does not answer.
+        // Pin only after the response, so that an unresponsive receiver pins nothing.
         self.outgoing.begin(self.target, snapshot);
         let reader = Reader { sender: self.clone(), snapshot: snapshot.clone() };
         // Chunks are read one after the other and sent without waiting for each. The receiver writes them in order.
@@ -111,7 +112,7 @@ impl SnapshotSender {
             .buffered(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX)
             .try_for_each(|()| {
                 *arrived += 1;
-                self.outgoing.moved(snapshot);
+                self.outgoing.record_progress(snapshot);
                 futures_util::future::ready(Ok(()))
             })
             .await?;
@@ -119,9 +120,9 @@ impl SnapshotSender {
             put_u32(out, stream);
             messages::put_vote(out, vote);
         };
-        let answer = self.call(wire::SNAPSHOT_END, put, SNAPSHOT_INSTALL_TIMEOUT).await?;
+        let response = self.call(wire::SNAPSHOT_END, put, SNAPSHOT_INSTALL_TIMEOUT).await?;
         self.outgoing.done(self.target, snapshot);
-        Ok(wire::decode(answer, messages::vote)?)
+        Ok(wire::decode(response, messages::vote)?)
     }
 
     async fn call(
@@ -137,8 +138,8 @@ impl SnapshotSender {
     /// Offers the snapshot. Returns the stream's number and the first chunk that the receiver does not have.
     async fn begin(&self, snapshot: &StoredSnapshot) -> Result<(u32, u32), SendError> {
         let offer = Offer::of(self.node, snapshot).map_err(|error| SendError::Read(error.to_string()))?;
-        let answer = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out), SNAPSHOT_CHUNK_TIMEOUT).await?;
-        Ok(wire::decode(answer, |input| {
+        let response = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out), SNAPSHOT_CHUNK_TIMEOUT).await?;
+        Ok(wire::decode(response, |input| {
             let (stream, next) = (input.u32()?, input.u32()?);
             if next > offer.chunks { Err(DecodeError::Invalid("next chunk")) } else { Ok((stream, next)) }
         })?)
@@ -152,9 +153,9 @@ impl SnapshotSender {
             put_u32(out, index);
             out.extend_from_slice(&frame);
         };
-        let answer = self.call(wire::SNAPSHOT_CHUNK, put, SNAPSHOT_CHUNK_TIMEOUT).await;
+        let response = self.call(wire::SNAPSHOT_CHUNK, put, SNAPSHOT_CHUNK_TIMEOUT).await;
         drop(share);
-        Ok(answer.map(drop)?)
+        Ok(response.map(drop)?)
     }
 }
 
@@ -166,11 +167,11 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads a chunk and waits until it may go.
+    /// Reads a chunk and waits for the rate limit.
     async fn read(self, index: u32) -> Result<Chunk, SendError> {
         let Self { sender, snapshot } = self;
-        let pace = sender.pace.clone();
-        let _turn = pace.reading.lock().await;
+        let throttle = sender.throttle.clone();
+        let _guard = throttle.reading.lock().await;
         let unreadable = |error: &dyn std::fmt::Display| SendError::Read(error.to_string());
         let read =
             blocking::run(move || snapshot.read_raw(index)).await.map_err(|error| unreadable(&error))?;
@@ -182,8 +183,8 @@ impl Reader {
         })?;
         let share = frame.len().min(SNAPSHOT_BYTES_IN_FLIGHT_MAX) as u32;
         let share =
-            pace.in_flight.clone().acquire_many_owned(share).await.map_err(|error| unreadable(&error))?;
-        pace.take(frame.len()).await;
+            throttle.in_flight.clone().acquire_many_owned(share).await.map_err(|error| unreadable(&error))?;
+        throttle.acquire(frame.len()).await;
         Ok(Chunk { index, frame, share })
     }
 }
@@ -193,14 +194,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_rate_holds_over_all_who_take_and_idle_time_earns_nothing() {
-        let pace = Pace::new(1000);
+    async fn rate_is_shared_and_idle_time_earns_no_burst() {
+        let throttle = SnapshotThrottle::new(1000);
         let start = Instant::now() + Duration::from_secs(1);
         let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(pace.reserve(500, at(0)), at(0));
-        assert_eq!(pace.reserve(250, at(0)), at(500));
-        assert_eq!(pace.reserve(1, at(600)), at(750));
-        assert_eq!(pace.reserve(1000, at(9000)), at(9000));
-        assert_eq!(pace.reserve(1, at(9000)), at(10_000));
+        assert_eq!(throttle.reserve(500, at(0)), at(0));
+        assert_eq!(throttle.reserve(250, at(0)), at(500));
+        assert_eq!(throttle.reserve(1, at(600)), at(750));
+        assert_eq!(throttle.reserve(1000, at(9000)), at(9000));
+        assert_eq!(throttle.reserve(1, at(9000)), at(10_000));
     }
 }

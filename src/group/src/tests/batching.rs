@@ -1,22 +1,23 @@
-//! The batcher: one entry for all that waits, in order, and refusals that are true.
+//! Tests of the batcher: queued commands share one entry, keep their order, and are never applied if
+//! rejected.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_state::command::{Command, Get, Reply};
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, PACKED_COMMANDS_MAX};
+use quorate_base::limits::{ENTRY_BUDGET_BYTES, BATCH_COMMANDS_MAX};
 use tokio::task::JoinHandle;
 
 use crate::{Batch, Group, ProposeError};
 use super::harness::*;
 use super::helpers::*;
 use quorate_common::limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
-use quorate_common::namespace::Replication;
+use quorate_common::namespace::ReplicationMode;
 
-/// A leader whose entries in flight stay there, so that everything else waits.
+/// A leader whose in-flight entries are stalled, so that all other proposals queue up.
 struct Busy {
-    rig: Rig,
+    rig: TestGroup,
     leader: Arc<Group>,
     paused: Paused,
     in_flight: Vec<JoinHandle<bool>>,
@@ -24,7 +25,7 @@ struct Busy {
 
 impl Busy {
     async fn start() -> Self {
-        let rig = Rig::three().await;
+        let rig = TestGroup::three().await;
         rig.write(&VOTERS, set("before", 1)).await;
         rig.converged(&VOTERS).await;
         let leader = rig.at(rig.leader().await);
@@ -43,7 +44,7 @@ impl Busy {
         self.leader.metrics().last_log_index.unwrap()
     }
 
-    async fn resume(self) -> (Rig, Arc<Group>) {
+    async fn resume(self) -> (TestGroup, Arc<Group>) {
         drop(self.paused);
         for proposal in self.in_flight {
             assert!(soon(proposal).await.unwrap());
@@ -53,7 +54,7 @@ impl Busy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_waits_travels_in_one_entry_in_order() {
+async fn queued_proposals_share_one_entry_in_order() {
     const WAITING: usize = 200;
     let busy = Busy::start().await;
     let (group, before) = (busy.leader.clone(), busy.last_index());
@@ -76,17 +77,17 @@ async fn what_waits_travels_in_one_entry_in_order() {
     let mut len = 0;
     for (number, reply) in replies.iter().enumerate() {
         len += format!("{number};").len();
-        assert!(reply.contains(&format!("len: {len} ")), "reply {number} should tell {len}: {reply}");
+        assert!(reply.contains(&format!("len: {len} ")), "reply {number} should contain {len}: {reply}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_full_queue_refuses_what_then_never_happens() {
+async fn proposal_rejected_by_a_full_queue_is_never_applied() {
     let busy = Busy::start().await;
-    let full: Vec<_> = (0..PROPOSALS_QUEUED_MAX / PACKED_COMMANDS_MAX)
+    let full: Vec<_> = (0..PROPOSALS_QUEUED_MAX / BATCH_COMMANDS_MAX)
         .map(|_| {
             let group = busy.leader.clone();
-            let batch = Batch::new(&vec![append("full", "x"); PACKED_COMMANDS_MAX]);
+            let batch = Batch::new(&vec![append("full", "x"); BATCH_COMMANDS_MAX]);
             tokio::spawn(async move { group.propose(batch).await.is_ok() })
         })
         .collect();
@@ -107,7 +108,7 @@ async fn a_full_queue_refuses_what_then_never_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_malformed_batch_is_refused_without_harm_to_others() {
+async fn malformed_batch_does_not_affect_others() {
     let busy = Busy::start().await;
     let before = busy.last_index();
     let malformed = Batch::received(Bytes::from_static(b"\xffnonsense"), 1);
@@ -126,15 +127,15 @@ async fn a_malformed_batch_is_refused_without_harm_to_others() {
 
 #[tokio::test]
 async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry() {
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("large", "x".repeat(ENTRY_BUDGET_BYTES))).await;
-    let asynchronous = |command| Batch::new(&[command]).replicated(Replication::Async);
+    let asynchronous = |command| Batch::new(&[command]).with_replication(ReplicationMode::Async);
     // A write is acknowledged early only if another one was applied a moment before, which depends on the scheduler.
     let acknowledged = soon(async {
         for attempt in 0.. {
             rig.write(&VOTERS, set("recent", attempt)).await;
             let leader = rig.at(rig.leader().await);
-            let large_reply = leader.propose(asynchronous(Command::Get(Get::whole(key("large")))));
+            let large_reply = leader.propose(asynchronous(Command::Get(Get::full(key("large")))));
             let (_, written) =
                 tokio::join!(biased; large_reply, leader.propose(asynchronous(set("k", attempt))));
             if written.is_ok_and(|written| written.replies == [Reply::Done]) {

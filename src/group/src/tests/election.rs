@@ -1,5 +1,5 @@
-//! A leader that seems gone: who stands in its place, and when. A cable that is cut here refuses connections, as a process
-//! that is gone does, while the leader lives: the evidence is false.
+//! Tests of fast failover. A partition here refuses connections, like a dead process, while the leader is
+//! still alive, so the failure detector is wrong.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use super::harness::*;
 use super::helpers::*;
 
-/// Far longer than an election on evidence takes, and than any of these tests may.
+/// Far longer than a fast failover, and than any of these tests may take.
 const LONG_LEASE: u64 = 10_000;
 /// Time for what should not happen to happen.
 const WHILE: Duration = Duration::from_millis(400);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn voters_that_see_the_leader_gone_wait_for_no_lease_that_nobody_wants() {
-    let rig = Rig::start(3, with_lease(LONG_LEASE)).await;
+async fn failover_does_not_wait_for_an_unrequested_lease() {
+    let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let old = rig.leader().await;
     rig.write(&VOTERS, set("key", "old")).await;
     let others = rig.others(&[old]);
@@ -27,25 +27,25 @@ async fn voters_that_see_the_leader_gone_wait_for_no_lease_that_nobody_wants() {
     assert!(cut.elapsed() < rig.lease() / 2, "it took {:?}", cut.elapsed());
     rig.write(&others, set("key", "new")).await;
     let by_lease = tokio::time::timeout(WHILE, rig.at(old).read(&one_key("key"), proof(true))).await;
-    assert!(!matches!(by_lease, Ok(Ok(_))), "a deposed leader answered: {by_lease:?}");
+    assert!(!matches!(by_lease, Ok(Ok(_))), "a deposed leader served a read: {by_lease:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_lease_that_was_promised_is_kept_though_the_leader_seems_gone() {
-    let rig = Rig::start(3, with_lease(1500)).await;
+async fn failover_waits_for_a_promised_lease() {
+    let rig = TestGroup::start(3, with_lease(1500)).await;
     let old = rig.leader().await;
     rig.write(&VOTERS, set("key", "old")).await;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     read(&rig.at(old), "key", true).await.unwrap();
     rig.isolate(old);
     rig.leader_of(&rig.others(&[old])).await;
-    let elected = asked.elapsed();
-    assert!(elected >= rig.lease(), "elected {elected:?} after a lease was asked for");
+    let elected = requested_at.elapsed();
+    assert!(elected >= rig.lease(), "elected {elected:?} after a lease was requested");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_voter_that_sees_the_leader_gone_deposes_nobody() {
-    let rig = Rig::start(3, with_lease(LONG_LEASE)).await;
+async fn single_voter_cannot_depose_the_leader() {
+    let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
     let term = rig.at(leader).metrics().current_term;
@@ -59,27 +59,27 @@ async fn one_voter_that_sees_the_leader_gone_deposes_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_voter_that_has_voted_meanwhile_does_not_stand_a_term_further() {
-    let rig = Rig::start(3, with_lease(LONG_LEASE)).await;
+async fn voter_does_not_campaign_after_its_vote_changed() {
+    let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     let [voter, candidate] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.cut(leader, voter);
     let group = rig.at(voter);
-    let succession = &group.inbound.election;
-    until("it sees the leader gone", || succession.lost_leader().is_some()).await;
-    let asked = succession.lost_leader().unwrap();
-    let term = asked.vote.leader_id.term + 1;
+    let election = &group.inbound.election;
+    until("it sees the leader gone", || election.lost_leader().is_some()).await;
+    let lost_leader = election.lost_leader().unwrap();
+    let term = lost_leader.vote.leader_id.term + 1;
     rig.grant(voter, candidate, term).await;
-    succession.ask_to_stand(asked.vote).await.unwrap();
+    election.campaign_if_unchanged(lost_leader.vote).await.unwrap();
     let vote = group.raft.with_raft_state(|state| *state.vote_ref()).await.unwrap();
     assert_eq!(vote, Vote::new(term, candidate));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn voters_try_again_after_a_candidacy_that_failed() {
-    let rig = Rig::start(3, with_lease(LONG_LEASE)).await;
+async fn voters_retry_after_a_failed_campaign() {
+    let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let old = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
@@ -98,19 +98,19 @@ async fn voters_try_again_after_a_candidacy_that_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_stands_by_itself_overrides_no_lease() {
-    let rig = Rig::start(3, with_lease(LONG_LEASE)).await;
+async fn own_campaign_does_not_override_leases() {
+    let rig = TestGroup::start(3, with_lease(LONG_LEASE)).await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.cut(leader, one);
     let group = rig.at(one);
-    let succession = &group.inbound.election;
-    until("it sees the leader gone", || succession.lost_leader().is_some()).await;
+    let election = &group.inbound.election;
+    until("it sees the leader gone", || election.lost_leader().is_some()).await;
     read(&rig.at(leader), "key", true).await.unwrap();
     let before = rig.at(other).metrics().vote;
-    succession.stand(succession.lost_leader().unwrap()).await;
+    election.campaign(election.lost_leader().unwrap()).await;
     assert_eq!(rig.at(one).metrics().vote, Vote::new(before.leader_id.term + 1, one));
     pass(WHILE).await;
     assert_eq!(rig.at(other).metrics().vote, before, "a lease was promised");

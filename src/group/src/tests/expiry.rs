@@ -1,4 +1,4 @@
-//! Deadlines: the log's time decides them, a leader's clock only says when to ask for more of it.
+//! Tests of key expiry: group time decides it, and the leader's clock only triggers ticks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use quorate_base::limits::EXPIRED_REMOVED_PER_ENTRY;
 use quorate_state::map::{KeyRef, Lookup};
 use tokio::time::Instant;
 
-use crate::{Batch, Findings, Group, Reading};
+use crate::{Batch, QueryOutput, Group, QueryResult};
 use super::harness::*;
 use super::helpers::*;
 use quorate_common::limits::TICK_INTERVAL;
 
-/// Long enough for an answer that should not come to come.
+/// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);
 /// Group time counts whole milliseconds, and both ends of a span are cut down to one.
 const GRAIN: Duration = Duration::from_millis(2);
@@ -25,20 +25,20 @@ fn deadline_of(replies: &Replies) -> u64 {
     }
 }
 
-/// No answer shows a key whose deadline is at or before the time it carries, or hides one whose is not.
-fn assert_true_to_its_time(lookups: &Reading, deadline: u64) {
+/// Asserts that a result contains the key if and only if its time is before the deadline.
+fn assert_consistent_with_time(lookups: &QueryResult, deadline: u64) {
     let seen = value(lookups).is_some();
     assert_eq!(seen, lookups.time_ms < deadline, "deadline {deadline}: {lookups:?}");
 }
 
-async fn watch_to_the_end(rig: Arc<Rig>, deadline: u64, lease: bool) {
+async fn read_until_expired(rig: Arc<TestGroup>, deadline: u64, lease: bool) {
     let mut expired = 0;
     let ends = Instant::now() + LONG;
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
         for node in VOTERS {
             let Ok(lookups) = read(&rig.at(node), "key", lease).await else { continue };
-            assert_true_to_its_time(&lookups, deadline);
+            assert_consistent_with_time(&lookups, deadline);
             assert!(expired == 0 || value(&lookups).is_none(), "it came back: {lookups:?}");
             expired += usize::from(value(&lookups).is_none());
         }
@@ -46,15 +46,15 @@ async fn watch_to_the_end(rig: Arc<Rig>, deadline: u64, lease: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_key_seen_expired_is_never_seen_again_whoever_leads() {
-    let rig = Arc::new(Rig::three().await);
+async fn expired_key_never_reappears_across_leader_changes() {
+    let rig = Arc::new(TestGroup::three().await);
     let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(300))).await);
-    let watchers = [true, false].map(|lease| tokio::spawn(watch_to_the_end(rig.clone(), deadline, lease)));
+    let watchers = [true, false].map(|lease| tokio::spawn(read_until_expired(rig.clone(), deadline, lease)));
     for _ in 0..6 {
         let leader = rig.leader().await;
-        let heir = VOTERS[(leader as usize) % VOTERS.len()];
-        // It may fail: a leader that was deposed in between is none to hand over.
-        let _ = rig.at(leader).transfer_to(heir, Instant::now() + rig.lease()).await;
+        let transferee = VOTERS[(leader as usize) % VOTERS.len()];
+        // The transfer may fail if the leader was deposed in the meantime.
+        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
         pass(Duration::from_millis(60)).await;
     }
     for watcher in watchers {
@@ -66,12 +66,12 @@ async fn past(group: &Group, deadline: u64) {
     until("the replica's clock passes the deadline", || group.now_ms() > deadline).await;
 }
 
-/// The leader's clock is past the deadline and the log's time is not: nobody may say that the key is gone, for
-/// a leader that comes after may still see it, nor show it.
+/// The deadline has passed by the leader's clock but not in group time. The read must not report the key as
+/// missing, since a later leader may still see it, and must not return it either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_read_of_a_due_key_waits_for_the_tick() {
+async fn read_of_an_overdue_key_waits_for_a_tick() {
     for lease in [false, true] {
-        let rig = Rig::three().await;
+        let rig = TestGroup::three().await;
         let leader = rig.at(rig.leader().await);
         let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(200))).await);
         let paused = Paused::at(&leader);
@@ -84,7 +84,7 @@ async fn a_read_of_a_due_key_waits_for_the_tick() {
             assert!(early.is_err(), "no tick can have been applied: {early:?}");
         }
         drop(paused);
-        let outcome = if let Ok(answer) = early { answer } else { soon(reading).await };
+        let outcome = if let Ok(result) = early { result } else { soon(reading).await };
         if let Ok(lookups) = outcome.unwrap() {
             assert_eq!(value(&lookups), None);
             assert!(lookups.time_ms >= deadline && leader.map().read().time_ms() >= deadline, "{lookups:?}");
@@ -94,7 +94,7 @@ async fn a_read_of_a_due_key_waits_for_the_tick() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_replica_never_expires_a_key_by_its_own_clock() {
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     let behind = rig.others(&[leader])[0];
     let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(600))).await);
@@ -109,27 +109,27 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
         });
         shown
     };
-    assert_eq!(seen(), [true], "too slow to tell");
+    assert_eq!(seen(), [true], "the test ran too slowly to be conclusive");
     past(&replica, deadline).await;
-    assert!(seen().is_empty(), "whether it is gone takes a tick to tell");
+    assert!(seen().is_empty(), "only a tick can expire the key");
     pass(GRAIN).await;
-    let (lookups, time_ms) = (replica.answer(&one_key("key")), replica.map().read().time_ms());
+    let (lookups, time_ms) = (replica.read_stale(&one_key("key")), replica.map().read().time_ms());
     assert_eq!(lookups.time_ms, time_ms);
-    assert_true_to_its_time(&lookups, deadline);
-    assert!(time_ms < deadline, "too slow to tell");
+    assert_consistent_with_time(&lookups, deadline);
+    assert!(time_ms < deadline, "the test ran too slowly to be conclusive");
     rig.heal();
     until("the tick reaches it", || {
-        replica.answer(&one_key("key")).findings == Findings::Keys(vec![Lookup::Miss])
+        replica.read_stale(&one_key("key")).output == QueryOutput::Keys(vec![Lookup::Miss])
     })
     .await;
 }
 
-/// The new leader's clock goes on from what it heard last: a deadline comes no earlier, however the leader went.
+/// The new leader's clock continues from the last time it received, after both a crash and a transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leader_change_expires_no_key_early() {
     const TTL: Duration = Duration::from_millis(2500);
     for crash in [false, true] {
-        let rig = Rig::three().await;
+        let rig = TestGroup::three().await;
         let old = rig.leader().await;
         let began = Instant::now();
         let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(2500))).await);
@@ -144,7 +144,7 @@ async fn a_leader_change_expires_no_key_early() {
         while !expired {
             let lookups = rig.read(&others, "key").await;
             expired = value(&lookups).is_none();
-            assert_true_to_its_time(&lookups, deadline);
+            assert_consistent_with_time(&lookups, deadline);
             let age = began.elapsed();
             assert!(!expired || age + GRAIN >= TTL, "expired after {age:?} (crash: {crash})");
             assert!(age < TTL + LONG, "it never expires");
@@ -152,11 +152,12 @@ async fn a_leader_change_expires_no_key_early() {
     }
 }
 
-/// Far more than one tick removes, and nobody writes: the ticks go on until none is left.
+/// Far more keys expire than one tick removes, and there are no writes, so ticks must continue until none is
+/// left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_idle_group_gets_rid_of_all_expired_keys() {
+async fn idle_group_removes_all_expired_keys() {
     const KEYS: usize = 20 * EXPIRED_REMOVED_PER_ENTRY;
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     let leader = rig.at(rig.leader().await);
     let written = (0..KEYS).map(|n| set_for(&format!("key-{n}"), 1, Expiry::AfterMs(300)));
     let proposed = leader.propose(Batch::new(&written.collect::<Vec<_>>())).await.unwrap();

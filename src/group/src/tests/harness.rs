@@ -1,5 +1,5 @@
-//! Replicas of one group in one process: real logs, real snapshot stores, real connections. Connections can be
-//! cut, messages thrown away, and replicas restarted.
+//! Test harness: the replicas of one group in one process, with real logs, snapshot stores and connections.
+//! Tests can partition nodes, drop messages and restart replicas.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft::raft::VoteRequest;
 use quorate_state::command::{Command, Replies};
 use quorate_state::map::Lookup;
-use raft_store::{Loads, messages};
+use raft_store::{SnapshotPreloads, messages};
 use raft_store::types::{LogId, Vote};
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{SharedLog, WalOptions};
@@ -20,9 +20,9 @@ use tempfile::TempDir;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::{Findings, Floor, Group, GroupDeps, Pace, Reading, clear, held, settings};
+use crate::{QueryOutput, LogFloor, Group, GroupDeps, SnapshotThrottle, QueryResult, clear, stored_log_end, settings};
 use crate::replication::wire;
-use super::fault_injection::Gate;
+use super::fault_injection::MessageFilter;
 use super::helpers::*;
 use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
 
@@ -30,9 +30,9 @@ use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
 pub(super) const GROUP: GroupId = 0;
 /// The voters every test starts with.
 pub(super) const VOTERS: [NodeId; 3] = [1, 2, 3];
-/// Memory of a node's log for recent entries: little, so that who was away gets what is on disk.
+/// A small log cache, so that a lagging follower is served from disk.
 pub(super) const LOG_CACHE_BYTES: u64 = 64 << 10;
-/// Where nobody listens.
+/// An address on which nothing listens.
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// openraft's settings as a node has them, with this lease in ms.
@@ -42,17 +42,17 @@ pub(super) fn with_lease(lease: u64) -> openraft::Config {
 
 struct Replica {
     deps: GroupDeps,
-    gate: Arc<Gate>,
+    filter: Arc<MessageFilter>,
     dir: PathBuf,
 }
 
 /// Some nodes that all know each other.
-pub(super) struct Rig {
+pub(super) struct TestGroup {
     replicas: BTreeMap<NodeId, Replica>,
     _dir: TempDir,
 }
 
-impl Rig {
+impl TestGroup {
     /// Three voters that have a leader, and a lease of 400 ms.
     pub(super) async fn three() -> Self {
         Self::start(3, with_lease(400)).await
@@ -64,8 +64,8 @@ impl Rig {
         let raft = Arc::new(raft.validate().unwrap());
         let mut replicas = BTreeMap::new();
         for node in 1..=nodes {
-            let folder = dir.path().join(node.to_string());
-            replicas.insert(node, Replica::start(node, folder, raft.clone()).await);
+            let node_dir = dir.path().join(node.to_string());
+            replicas.insert(node, Replica::start(node, node_dir, raft.clone()).await);
         }
         let rig = Self { replicas, _dir: dir };
         rig.heal();
@@ -76,12 +76,12 @@ impl Rig {
 
     /// A node's replica.
     pub(super) fn at(&self, node: NodeId) -> Arc<Group> {
-        self.gate(node).group.read().clone().unwrap()
+        self.filter(node).group.read().clone().unwrap()
     }
 
-    /// What stands before a node's replica.
-    pub(super) fn gate(&self, node: NodeId) -> &Gate {
-        &self.replicas[&node].gate
+    /// A node's message filter.
+    pub(super) fn filter(&self, node: NodeId) -> &MessageFilter {
+        &self.replicas[&node].filter
     }
 
     /// A node's connections.
@@ -146,47 +146,47 @@ impl Rig {
         leading().unwrap_or(nodes[0])
     }
 
-    /// Stops a node's replica and its log, and opens both again from disk; since when it was closed.
+    /// Stops a node's replica and log, and reopens both from disk. Returns when it was closed.
     pub(super) async fn restart(&mut self, node: NodeId) -> Instant {
         let replica = self.replicas.get_mut(&node).unwrap();
-        let group = replica.gate.group.write().take().unwrap();
+        let group = replica.filter.group.write().take().unwrap();
         group.shutdown().await;
         drop(group);
         let closed = Instant::now();
         replica.deps.log.close().unwrap();
         replica.deps.log = reopened(replica.dir.join("log")).await;
         let group = Group::open(GROUP, &replica.deps, None, closed).await.unwrap();
-        *replica.gate.group.write() = Some(group);
+        *replica.filter.group.write() = Some(group);
         closed
     }
 
-    /// Stops a node's replica and gives its space back; where its log ended.
-    pub(super) async fn clear(&mut self, node: NodeId) -> Floor {
+    /// Stops a node's replica and frees its disk space. Returns where its log ended.
+    pub(super) async fn clear(&mut self, node: NodeId) -> LogFloor {
         let replica = &self.replicas[&node];
-        let group = replica.gate.group.write().take().unwrap();
+        let group = replica.filter.group.write().take().unwrap();
         group.shutdown().await;
         drop(group);
-        let floor = held(GROUP, &replica.deps).unwrap().unwrap();
+        let floor = stored_log_end(GROUP, &replica.deps).unwrap().unwrap();
         clear(GROUP, &replica.deps).await.unwrap();
         floor
     }
 
     /// Opens a replica that was cleared, after a restart of its log.
-    pub(super) async fn begin_anew(&mut self, node: NodeId, floor: Option<Floor>) {
+    pub(super) async fn reopen_cleared(&mut self, node: NodeId, floor: Option<LogFloor>) {
         let replica = self.replicas.get_mut(&node).unwrap();
         replica.deps.log.close().unwrap();
         replica.deps.log = reopened(replica.dir.join("log")).await;
         let group = Group::open(GROUP, &replica.deps, floor, Instant::now()).await.unwrap();
-        *replica.gate.group.write() = Some(group);
+        *replica.filter.group.write() = Some(group);
     }
 
-    /// The last entry in a node's log, for a candidate to have: metrics may be behind it, and nobody votes for who has
-    /// less than itself.
+    /// The last entry in a node's log, read from the Raft core because metrics may lag.
     pub(super) async fn last_log(&self, node: NodeId) -> Option<LogId> {
         self.at(node).inbound.election.last_log().await.unwrap()
     }
 
-    /// Has a voter grant its vote to `candidate` in `term`, as for a hand-over, which no lease prevents.
+    /// Makes a voter grant its vote to `candidate` in `term`, as for a leadership transfer, which overrides
+    /// leases.
     pub(super) async fn grant(&self, voter: NodeId, candidate: NodeId, term: u64) {
         let mut request = VoteRequest::new(Vote::new(term, candidate), self.last_log(voter).await);
         request.leadership_transfer = true;
@@ -200,7 +200,7 @@ impl Rig {
         &self.replicas[&node].deps.log
     }
 
-    /// Makes a byte of every kilobyte of a node's log another one, on disk.
+    /// Corrupts one byte in every kilobyte of a node's log files.
     pub(super) fn damage_log(&self, node: NodeId) {
         for file in std::fs::read_dir(self.replicas[&node].dir.join("log")).unwrap() {
             let path = file.unwrap().path();
@@ -212,7 +212,7 @@ impl Rig {
         }
     }
 
-    /// Writes through whichever of `nodes` leads, again until it is done: for commands that may be done twice.
+    /// Writes through the leader among `nodes`, retrying until it succeeds. The command must be idempotent.
     pub(super) async fn write(&self, nodes: &[NodeId], command: Command) -> Replies {
         let ends = Instant::now() + LONG;
         loop {
@@ -226,8 +226,8 @@ impl Rig {
         }
     }
 
-    /// Reads through whichever of `nodes` leads, again until there is an answer.
-    pub(super) async fn read(&self, nodes: &[NodeId], name: &str) -> Reading {
+    /// Reads through the leader among `nodes`, retrying until it succeeds.
+    pub(super) async fn read(&self, nodes: &[NodeId], name: &str) -> QueryResult {
         let ends = Instant::now() + LONG;
         loop {
             let leader = self.leader_of(nodes).await;
@@ -245,18 +245,18 @@ impl Rig {
         until("all have applied everything", || nodes.iter().all(|node| index(node) >= newest)).await;
     }
 
-    /// Nodes in whose log or map a key stands.
-    pub(super) fn held_by(&self, name: &str) -> Vec<NodeId> {
+    /// Returns the nodes whose log or map contains a key.
+    pub(super) fn nodes_with_key(&self, name: &str) -> Vec<NodeId> {
         self.others(&[])
             .into_iter()
             .filter(|&node| self.logged(node, name) || self.mapped(node, name))
             .collect()
     }
 
-    /// Fails if a key stands in any log or map.
+    /// Asserts that no log or map contains a key.
     pub(super) fn assert_nowhere(&self, name: &str) {
-        let held_by = self.held_by(name);
-        assert!(held_by.is_empty(), "{name} was said not to be applied, and nodes {held_by:?} have it");
+        let nodes = self.nodes_with_key(name);
+        assert!(nodes.is_empty(), "{name} was said not to be applied, and nodes {nodes:?} have it");
     }
 
     fn logged(&self, node: NodeId, name: &str) -> bool {
@@ -266,7 +266,7 @@ impl Rig {
     }
 
     fn mapped(&self, node: NodeId, name: &str) -> bool {
-        self.at(node).answer(&one_key(name)).findings != Findings::Keys(vec![Lookup::Miss])
+        self.at(node).read_stale(&one_key(name)).output != QueryOutput::Keys(vec![Lookup::Miss])
     }
 }
 
@@ -274,36 +274,36 @@ impl Replica {
     async fn start(node: NodeId, dir: PathBuf, raft: Arc<openraft::Config>) -> Self {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
         let transport =
-            Transport::bind(TransportConfig { node, listen, net: Net::Tcp, pulse: quorate_common::limits::pulse(50) })
+            Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat: quorate_common::limits::peer_heartbeat_interval(50) })
                 .await
                 .unwrap();
         let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();
         let log = reopened(dir.join("log")).await;
-        let pace = Arc::new(Pace::new(u64::MAX));
-        // They rest only if a test looks at them, as a node does.
-        let (appends, rest_after) = (Arc::default(), Duration::from_millis(1));
-        let loads = Arc::new(Loads::begin(&snapshots));
-        let takeover = Arc::new(Semaphore::new(1));
+        let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));
+        // Replicas quiesce only if a test runs the checks.
+        let (appends, quiesce_after) = (Arc::default(), Duration::from_millis(1));
+        let loads = Arc::new(SnapshotPreloads::begin(&snapshots));
+        let install_permit = Arc::new(Semaphore::new(1));
         let deps = GroupDeps {
             node,
             transport,
             log,
             snapshots,
             loads,
-            takeover,
+            install_permit,
             raft,
-            pace,
+            snapshot_throttle: throttle,
             appends,
-            rest_after,
-            waves: Arc::default(),
+            quiesce_after,
+            group_commit: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
         };
         let group = Group::open(GROUP, &deps, None, Instant::now()).await.unwrap();
-        let gate = Arc::new(Gate::new(group));
-        deps.transport.serve(gate.clone());
-        Self { deps, gate, dir }
+        let filter = Arc::new(MessageFilter::new(group));
+        deps.transport.serve(filter.clone());
+        Self { deps, filter, dir }
     }
 }
 

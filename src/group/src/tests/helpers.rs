@@ -1,4 +1,4 @@
-//! The steps tests are made of: commands, proposals, reads, waiting.
+//! Test helpers: commands, proposals, reads and waits.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -8,28 +8,28 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::Instant;
 
-use crate::{Batch, Findings, Group, GroupQuery, Proof, ProposeError, ReadIndexError, Reading};
+use crate::{Batch, QueryOutput, Group, GroupQuery, LeadershipProof, ProposeError, ReadIndexError, QueryResult};
 
 /// Longer than anything here takes; reaching it is a failure.
 pub(super) const LONG: Duration = Duration::from_secs(15);
-/// How often a condition is looked at.
+/// The polling interval for conditions.
 pub(super) const POLL: Duration = Duration::from_millis(2);
 
 /// Waits for a condition.
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(super) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let ends = Instant::now() + LONG;
-    while !holds() {
-        assert!(Instant::now() < ends, "it never came to this: {what}");
+    while !condition() {
+        assert!(Instant::now() < ends, "timed out waiting until: {what}");
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Waits for what must come.
+/// Awaits a future, and fails the test on a timeout.
 pub(super) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, what).await.expect("it takes too long")
+    tokio::time::timeout(LONG, what).await.expect("timed out")
 }
 
-/// Lets time pass that is itself what a test is about.
+/// Sleeps, in tests where time itself is under test.
 pub(super) async fn pass(time: Duration) {
     tokio::time::sleep(time).await;
 }
@@ -40,13 +40,13 @@ pub(super) async fn propose(group: &Group, command: Command) -> Result<Replies, 
 }
 
 /// Reads one key at a replica.
-pub(super) async fn read(group: &Group, name: &str, lease: bool) -> Result<Reading, ReadIndexError> {
+pub(super) async fn read(group: &Group, name: &str, lease: bool) -> Result<QueryResult, ReadIndexError> {
     soon(group.read(&one_key(name), proof(lease))).await
 }
 
 /// By lease, or by a quorum.
-pub(super) fn proof(lease: bool) -> Proof {
-    if lease { Proof::Lease } else { Proof::Quorum }
+pub(super) fn proof(lease: bool) -> LeadershipProof {
+    if lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
 }
 
 pub(super) fn key(name: &str) -> Key {
@@ -75,8 +75,8 @@ pub(super) fn append(name: &str, value: &str) -> Command {
 }
 
 /// The value of the one key looked up.
-pub(super) fn value(answer: &Reading) -> Option<String> {
-    let Findings::Keys(found) = &answer.findings else { panic!("no keys were asked for: {answer:?}") };
+pub(super) fn value(result: &QueryResult) -> Option<String> {
+    let QueryOutput::Keys(found) = &result.output else { panic!("not a key lookup: {result:?}") };
     match &found[..] {
         [Lookup::Hit(entry)] => Some(String::from_utf8(entry.value.to_vec()).unwrap()),
         [Lookup::Miss] => None,
@@ -84,9 +84,9 @@ pub(super) fn value(answer: &Reading) -> Option<String> {
     }
 }
 
-/// The question for one key.
+/// A query for one key.
 pub(super) fn one_key(name: &str) -> GroupQuery {
-    GroupQuery::Keys(vec![(key(name), ValuePart::Whole)])
+    GroupQuery::Keys(vec![(key(name), ValuePart::Full)])
 }
 
 /// Waits until a replica knows that an entry behind those it has applied is committed.
@@ -108,14 +108,14 @@ impl Paused {
     pub(super) fn at(group: &Group) -> Self {
         let map = group.map().clone();
         let (resume, resumed) = mpsc::channel::<()>();
-        let (holding, holds) = mpsc::channel();
+        let (locking, locked) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             // Lets readers pass and writers not.
-            let _held = map.upgradable_read();
-            let _ = holding.send(());
+            let _guard = map.upgradable_read();
+            let _ = locking.send(());
             let _ = resumed.recv();
         });
-        holds.recv().unwrap();
+        locked.recv().unwrap();
         Self { resume: Some(resume), thread: Some(thread) }
     }
 }

@@ -1,7 +1,7 @@
-//! Answers that a deposed leader finds late: they prove what they proved when they were given, and no more.
+//! Tests that delayed append responses do not confirm a deposed leader.
 //!
-//! This is what a process meets that was stopped through an election: answers wait in its sockets, and it goes on
-//! sending before it has read them.
+//! This happens to a process that was paused during an election: responses wait in its sockets, and it sends
+//! new requests before it reads them.
 
 use std::time::Duration;
 
@@ -13,14 +13,15 @@ use crate::Group;
 use super::harness::*;
 use super::helpers::*;
 
-/// Tries until the appends that are held back have not run out of time, as they may on a machine that is busy.
+/// Attempts per test, because the delayed appends may time out on a busy machine.
 const TRIES: usize = 5;
-/// Long enough for what a leader sends to be sent, and for an answer that should not come to come.
+/// Long enough for the leader to send its requests, and for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(150);
 
-/// Two followers have an entry, the leader has not heard so, and they have elected another and written.
+/// Both followers have stored an entry without the old leader knowing, have elected a new leader, and have
+/// written.
 struct Deposed {
-    rig: Rig,
+    rig: TestGroup,
     old: NodeId,
     others: Vec<NodeId>,
     /// The old leader's last entry.
@@ -29,18 +30,18 @@ struct Deposed {
 
 impl Deposed {
     async fn leader() -> Self {
-        let rig = Rig::three().await;
+        let rig = TestGroup::three().await;
         let old = rig.leader().await;
         let others = rig.others(&[old]);
         rig.write(&VOTERS, set("key", "old")).await;
         rig.converged(&VOTERS).await;
-        others.iter().for_each(|&other| rig.gate(other).hold_answers(Some(old)));
+        others.iter().for_each(|&other| rig.filter(other).delay_responses(Some(old)));
         let leader = rig.at(old);
-        tokio::spawn(async move { propose(&leader, set("last", "heard")).await });
-        until("the followers have the entry", || rig.held_by("last").len() == VOTERS.len()).await;
+        tokio::spawn(async move { propose(&leader, set("last", "stored")).await });
+        until("the followers have the entry", || rig.nodes_with_key("last").len() == VOTERS.len()).await;
         let last = rig.at(old).metrics().last_log_index.unwrap();
-        rig.gate(old).refuse(|_| true);
-        others.iter().for_each(|&other| rig.gate(other).refuse(move |seen| seen.from == old));
+        rig.filter(old).drop_if(|_| true);
+        others.iter().for_each(|&other| rig.filter(other).drop_if(move |seen| seen.from == old));
         rig.write(&others, set("key", "new")).await;
         Self { rig, old, others, last }
     }
@@ -49,33 +50,35 @@ impl Deposed {
         self.rig.at(self.old)
     }
 
-    /// Lets the old leader hear the answers one after the other; whether they came in time to count.
-    async fn hears(&self) -> bool {
+    /// Delivers the delayed responses to the old leader one by one. Returns whether they arrived before their
+    /// timeout.
+    async fn deliver_responses(&self) -> bool {
         for &other in &self.others {
-            self.rig.gate(other).hold_answers(None);
+            self.rig.filter(other).delay_responses(None);
             pass(WHILE).await;
         }
         self.group().leadership.progress.index() >= Some(self.last)
     }
 }
 
-/// The first late answer commits the entry, so the leader tells the other follower; whose late answer is none to that.
+/// The first late response commits the entry, so the leader sends the commit index to the other follower,
+/// whose late response must not count for that request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn late_answers_confirm_no_read_that_began_after_the_election() {
+async fn late_responses_do_not_confirm_a_later_read() {
     for _ in 0..TRIES {
         let deposed = Deposed::leader().await;
         let group = deposed.group();
-        assert!(group.leads(), "nobody has told it otherwise");
-        let asks_a_quorum = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(LONG);
-        let mut reading = Box::pin(group.raft.get_read_linearizer(asks_a_quorum));
+        assert!(group.leads(), "it must not know that it is deposed");
+        let quorum_read = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(LONG);
+        let mut reading = Box::pin(group.raft.get_read_linearizer(quorum_read));
         assert!(poll!(&mut reading).is_pending());
-        // Messages to openraft are taken in order, so the read has begun when this is answered.
+        // openraft handles messages in order, so the read has started when this returns.
         group.raft.with_raft_state(|_| ()).await.unwrap();
-        let counts = deposed.hears().await;
-        assert!(poll!(&mut reading).is_pending(), "nobody was asked who still follows it");
+        let counts = deposed.deliver_responses().await;
+        assert!(poll!(&mut reading).is_pending(), "no follower has confirmed the leader since the read started");
         for lease in [true, false] {
-            let unanswered = read(&group, "key", lease).await;
-            assert!(unanswered.is_err(), "lease {lease}: {unanswered:?}");
+            let result = read(&group, "key", lease).await;
+            assert!(result.is_err(), "lease {lease}: {result:?}");
         }
         if counts {
             return;

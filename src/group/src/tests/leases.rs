@@ -1,4 +1,4 @@
-//! Lease reads: never older than what was acknowledged before they began, whoever leads by then.
+//! Tests that lease reads are never stale, across leader changes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,31 +14,31 @@ use super::helpers::*;
 #[derive(Debug, Default)]
 struct Register {
     acknowledged: AtomicU64,
-    answered: AtomicU64,
+    served: AtomicU64,
 }
 
 impl Register {
-    async fn grow(&self, rig: &Rig, nodes: &[NodeId]) {
+    async fn grow(&self, rig: &TestGroup, nodes: &[NodeId]) {
         let next = self.acknowledged.load(Ordering::Acquire) + 1;
         rig.write(nodes, set("register", next)).await;
         self.acknowledged.store(next, Ordering::Release);
     }
 
-    /// Reads at one node; whether it answered.
-    async fn check(&self, rig: &Rig, node: NodeId, lease: bool) -> bool {
+    /// Reads at one node and checks the value. Returns whether the read succeeded.
+    async fn check(&self, rig: &TestGroup, node: NodeId, lease: bool) -> bool {
         let floor = self.acknowledged.load(Ordering::Acquire);
         let Ok(lookups) = read(&rig.at(node), "register", lease).await else { return false };
         let found = value(&lookups).map_or(0, |text| text.parse().unwrap());
         assert!(
             found >= floor,
-            "node {node} answered {found} after {floor} was acknowledged (lease: {lease})"
+            "node {node} returned {found} after {floor} was acknowledged (lease: {lease})"
         );
-        self.answered.fetch_add(1, Ordering::Relaxed);
+        self.served.fetch_add(1, Ordering::Relaxed);
         true
     }
 }
 
-async fn keep_reading(register: Arc<Register>, rig: Arc<Rig>, node: NodeId, lease: bool) {
+async fn keep_reading(register: Arc<Register>, rig: Arc<TestGroup>, node: NodeId, lease: bool) {
     loop {
         register.check(&rig, node, lease).await;
         tokio::task::yield_now().await;
@@ -46,9 +46,9 @@ async fn keep_reading(register: Arc<Register>, rig: Arc<Rig>, node: NodeId, leas
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn after_a_transfer_the_old_leader_answers_no_lease_read() {
+async fn lease_reads_are_never_stale_across_transfers() {
     const ROUNDS: usize = 8;
-    let rig = Arc::new(Rig::three().await);
+    let rig = Arc::new(TestGroup::three().await);
     let register = Arc::new(Register::default());
     register.grow(&rig, &VOTERS).await;
     let readers: Vec<_> = VOTERS
@@ -57,66 +57,66 @@ async fn after_a_transfer_the_old_leader_answers_no_lease_read() {
         .collect();
     for _ in 0..ROUNDS {
         let leader = rig.leader().await;
-        let heir = VOTERS[(leader as usize) % VOTERS.len()];
-        // It may fail: a leader that was deposed in between is none to hand over.
-        let _ = rig.at(leader).transfer_to(heir, Instant::now() + rig.lease()).await;
+        let transferee = VOTERS[(leader as usize) % VOTERS.len()];
+        // The transfer may fail if the leader was deposed in the meantime.
+        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
         register.grow(&rig, &rig.others(&[leader])).await;
     }
-    assert!(register.answered.load(Ordering::Relaxed) > 0);
+    assert!(register.served.load(Ordering::Relaxed) > 0);
     for reader in readers {
         assert!(!reader.is_finished(), "{:?}", reader.await);
         reader.abort();
     }
 }
 
-/// The heir may lead as soon as it hears, while its predecessor's lease has long to run.
+/// The transferee may become leader as soon as it receives the request, long before the old lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_gives_its_lease_up_before_anybody_hears_of_a_hand_over() {
-    let rig = Rig::start(3, with_lease(5000)).await;
+async fn leader_revokes_its_lease_before_sending_a_transfer() {
+    let rig = TestGroup::start(3, with_lease(5000)).await;
     let leader = rig.leader().await;
     let group = rig.at(leader);
     soon(group.leadership.established()).await.unwrap();
-    let holds = || group.held_lease.holds(&group.leadership);
-    until("the lease holds", holds).await;
+    let is_valid = || group.leader_lease.is_valid(&group.leadership);
+    until("the lease holds", is_valid).await;
     rig.isolate(leader);
-    let heir = rig.others(&[leader])[0];
-    group.raft.trigger().transfer_leader(heir).await.unwrap();
-    until("the lease is given up", || !holds()).await;
-    let (_, age) = group.leadership.acknowledged().expect("nobody else was elected");
-    assert!(age < rig.lease() * 4 / 5, "it ran out by itself, after {age:?}");
+    let transferee = rig.others(&[leader])[0];
+    group.raft.trigger().transfer_leader(transferee).await.unwrap();
+    until("the lease is given up", || !is_valid()).await;
+    let (_, age) = group.leadership.acknowledged().expect("no other leader was elected");
+    assert!(age < rig.lease() * 4 / 5, "the lease expired instead of being revoked, after {age:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cut_off_leader_reads_by_its_lease_for_four_fifths_of_it() {
-    let rig = Rig::start(3, with_lease(1000)).await;
+async fn partitioned_leader_serves_lease_reads_for_four_fifths_of_the_lease() {
+    let rig = TestGroup::start(3, with_lease(1000)).await;
     let leader = rig.leader().await;
     let register = Register::default();
     register.grow(&rig, &VOTERS).await;
     let group = rig.at(leader);
     soon(group.read_index(true)).await.unwrap();
-    // What was acknowledged at the very moment the lease was first asked for counts only if no time passes until it
-    // is looked at, so that moment is left behind. Then one just before the cut, as young as it can be.
+    // An acknowledgement from the instant of the first lease request counts only if no time has passed, so
+    // wait first. Then get a fresh acknowledgement just before the partition.
     pass(rig.lease() / 10).await;
     soon(group.read_index(false)).await.unwrap();
     rig.isolate(leader);
     let cut = Instant::now();
-    let mut answered = 0;
+    let mut served = 0;
     while Instant::now() < cut + rig.lease() {
         let began = Instant::now();
         if register.check(&rig, leader, true).await {
-            answered += 1;
+            served += 1;
             assert!(began <= cut + rig.lease() * 4 / 5, "read {:?} after the cut", began - cut);
         }
         pass(Duration::from_millis(1)).await;
     }
-    assert!(answered > 0, "no lease read at all");
+    assert!(served > 0, "no lease read at all");
 }
 
-/// The case in which openraft alone answers stale: B waits for a vote, A held it back for the sake of the
+/// The case in which plain openraft serves a stale read: B needs a vote, A withholds it because of the
 /// leader's lease, and A restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
-    let mut rig = Rig::start(3, with_lease(800)).await;
+    let mut rig = TestGroup::start(3, with_lease(800)).await;
     let leader = rig.leader().await;
     let [a, b] = rig.others(&[leader])[..] else { panic!("three nodes") };
     let register = Arc::new(Register::default());
@@ -131,7 +131,7 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     let elected = || rig.at(a).leads() || rig.at(b).leads();
     let ends = Instant::now() + LONG;
     while !elected() {
-        assert!(Instant::now() < ends, "nobody was elected");
+        assert!(Instant::now() < ends, "no leader was elected");
         rig.at(b).raft.trigger().elect(true).await.unwrap();
         pass(Duration::from_millis(20)).await;
     }

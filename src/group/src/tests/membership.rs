@@ -1,4 +1,4 @@
-//! Members come and go: with a quorum at every step, and whoever left serves nothing.
+//! Tests of membership changes: the quorum is kept at every step, and removed nodes serve nothing.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +13,20 @@ use super::harness::*;
 use super::helpers::*;
 use quorate_common::limits::{CAUGHT_UP_LAG, VOTER_ACKED_WITHIN};
 
-/// Long enough for a heartbeat to be answered many times over.
+/// Long enough for many heartbeat round trips.
 const WHILE: std::time::Duration = std::time::Duration::from_millis(500);
 /// A fourth node, without a part in anything yet.
 const FOURTH: NodeId = 4;
 
-async fn leader(rig: &Rig) -> std::sync::Arc<crate::Group> {
+async fn leader(rig: &TestGroup) -> std::sync::Arc<crate::Group> {
     rig.at(rig.leader_of(&VOTERS).await)
 }
 
-async fn assert_serves_nothing(rig: &Rig, node: NodeId) {
+async fn assert_serves_nothing(rig: &TestGroup, node: NodeId) {
     let group = rig.at(node);
     for lease in [true, false] {
-        let unanswered = read(&group, "key", lease).await;
-        assert!(unanswered.is_err(), "lease {lease}: {unanswered:?}");
+        let result = read(&group, "key", lease).await;
+        assert!(result.is_err(), "lease {lease}: {result:?}");
     }
     let refused = soon(propose(&group, set("refused", 1))).await;
     assert!(matches!(refused, Err(ProposeError::NotLeader(_))), "{refused:?}");
@@ -34,12 +34,12 @@ async fn assert_serves_nothing(rig: &Rig, node: NodeId) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_learner_becomes_a_voter_and_leaves_again() {
-    let rig = Rig::start(4, with_lease(800)).await;
+    let rig = TestGroup::start(4, with_lease(800)).await;
     rig.write(&VOTERS, set("key", "old")).await;
     let fourth = rig.at(FOURTH);
     let group = leader(&rig).await;
     soon(group.add_learner(FOURTH)).await.unwrap();
-    until("it holds what the voters do", || value(&fourth.answer(&one_key("key"))).as_deref() == Some("old"))
+    until("it holds what the voters do", || value(&fourth.read_stale(&one_key("key"))).as_deref() == Some("old"))
         .await;
     assert_eq!((group.summary().learners, group.voters()), (vec![FOURTH], BTreeSet::from(VOTERS)));
     assert_serves_nothing(&rig, FOURTH).await;
@@ -51,18 +51,18 @@ async fn a_learner_becomes_a_voter_and_leaves_again() {
 
     rig.write(&VOTERS, set("key", "new")).await;
     assert_serves_nothing(&rig, FOURTH).await;
-    // Time for it to stand for election, if it did.
+    // Long enough for it to campaign, if it were to.
     pass(rig.lease() * 2).await;
     assert_serves_nothing(&rig, FOURTH).await;
-    let candidacies = VOTERS.map(|voter| rig.gate(voter).seen(wire::VOTE)).concat();
-    assert!(candidacies.iter().all(|seen| seen.from != FOURTH), "it disturbed those it left");
+    let vote_requests = VOTERS.map(|voter| rig.filter(voter).seen(wire::VOTE)).concat();
+    assert!(vote_requests.iter().all(|seen| seen.from != FOURTH), "it disturbed those it left");
     assert_eq!(value(&rig.read(&VOTERS, "key").await).as_deref(), Some("new"));
 }
 
-/// By its length alone a short log would take a node that never answered for one that is close.
+/// Judged by lag alone, a node that never responded would count as caught up with a short log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_node_that_never_answered_has_not_caught_up_with_a_short_log() {
-    let rig = Rig::start(4, with_lease(800)).await;
+async fn unresponsive_learner_is_not_caught_up_with_a_short_log() {
+    let rig = TestGroup::start(4, with_lease(800)).await;
     rig.write(&VOTERS, set("key", "old")).await;
     rig.isolate(FOURTH);
     let group = leader(&rig).await;
@@ -75,7 +75,7 @@ async fn a_node_that_never_answered_has_not_caught_up_with_a_short_log() {
 /// A voter with an empty log would count for the majority and could not help to make one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_learner_has_not_caught_up_before_its_log_has() {
-    let rig = Rig::start(4, with_lease(800)).await;
+    let rig = TestGroup::start(4, with_lease(800)).await;
     rig.isolate(FOURTH);
     for number in 0..=CAUGHT_UP_LAG {
         rig.write(&VOTERS, set("key", number)).await;
@@ -84,35 +84,35 @@ async fn a_learner_has_not_caught_up_before_its_log_has() {
     let early = tokio::time::timeout(rig.lease(), group.add_learner(FOURTH)).await;
     assert!(early.is_err(), "it cannot have got anything: {early:?}");
     rig.heal();
-    let wanted = group.metrics().last_log_index;
+    let leader_last = group.metrics().last_log_index;
     soon(leader(&rig).await.add_learner(FOURTH)).await.unwrap();
-    // What openraft tells about itself may be older.
+    // openraft's metrics may be stale.
     let fourth = rig.at(FOURTH);
     let received = fourth.log.group_stats(fourth.id()).last_index;
-    assert!(received.map(|index| index + CAUGHT_UP_LAG) >= wanted, "{received:?} of {wanted:?}");
+    assert!(received.map(|index| index + CAUGHT_UP_LAG) >= leader_last, "{received:?} of {leader_last:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_learner_does_not_count_for_a_majority() {
-    let rig = Rig::start(4, with_lease(800)).await;
+    let rig = TestGroup::start(4, with_lease(800)).await;
     rig.write(&VOTERS, set("key", 1)).await;
     let group = leader(&rig).await;
     soon(group.add_learner(FOURTH)).await.unwrap();
     let led_by = group.view(false).seen_by;
     rig.others(&[led_by, FOURTH]).into_iter().for_each(|voter| rig.isolate(voter));
     rig.join(led_by, FOURTH);
-    let unanswered = read(&group, "key", false).await;
-    assert!(unanswered.is_err(), "one voter and a learner are no majority: {unanswered:?}");
+    let result = read(&group, "key", false).await;
+    assert!(result.is_err(), "one voter and a learner are no majority: {result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_change_that_would_lose_the_quorum_is_refused_before_it_is_proposed() {
-    let rig = Rig::three().await;
+async fn change_that_would_lose_quorum_is_rejected() {
+    let rig = TestGroup::three().await;
     let led_by = rig.leader().await;
     let [lost, healthy] = rig.others(&[led_by])[..] else { panic!("three nodes") };
     let group = rig.at(led_by);
     let healthy_voters = || group.healthy_voters(&group.metrics(), VOTER_ACKED_WITHIN);
-    until("all voters are heard", || healthy_voters() == VOTERS.into()).await;
+    until("all voters are healthy", || healthy_voters() == VOTERS.into()).await;
     rig.isolate(lost);
     until("the lost voter is missed", || healthy_voters() == [led_by, healthy].into()).await;
     let before = group.metrics().last_log_index;
@@ -125,7 +125,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused_before_it_is_proposed() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leader_that_was_removed_serves_nothing() {
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("key", "old")).await;
     let old = rig.leader().await;
     let others = rig.others(&[old]);
@@ -135,11 +135,10 @@ async fn a_leader_that_was_removed_serves_nothing() {
     assert_eq!(value(&rig.read(&others, "key").await).as_deref(), Some("new"));
 }
 
-/// openraft's vote goes on to name it, and one voter alone needs nobody's word.
-/// openraft's core would end.
+/// openraft's core task would exit otherwise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_has_removed_itself_changes_no_members() {
-    let rig = Rig::start(4, with_lease(800)).await;
+async fn removed_leader_cannot_change_membership() {
+    let rig = TestGroup::start(4, with_lease(800)).await;
     let old = rig.leader_of(&VOTERS).await;
     let group = rig.at(old);
     let other = VOTERS.into_iter().find(|voter| *voter != old).unwrap();
@@ -150,28 +149,28 @@ async fn a_leader_that_has_removed_itself_changes_no_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_was_removed_takes_itself_for_none_though_it_hears_of_no_other() {
-    let rig = Rig::three().await;
+async fn removed_leader_steps_down_without_a_successor() {
+    let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("key", "old")).await;
     let old = rig.leader().await;
     let (group, others) = (rig.at(old), rig.others(&[old]));
-    for &heir in &others {
-        rig.gate(heir).refuse(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
-        // The last voter needs nobody's vote.
-        rig.at(heir).raft.runtime_config().elect(false);
+    for &transferee in &others {
+        rig.filter(transferee).drop_if(|seen| [wire::TRANSFER, wire::PRE_VOTE, wire::VOTE].contains(&seen.service));
+        // The last voter could elect itself.
+        rig.at(transferee).raft.runtime_config().elect(false);
     }
     soon(group.remove_voter(others[0])).await.unwrap();
     soon(group.remove_voter(old)).await.unwrap();
     until("it has stepped down", || group.metrics().state != ServerState::Leader).await;
     assert_eq!(group.metrics().current_leader, Some(old), "else this shows nothing");
     assert_eq!((group.leads(), group.leader(), group.last_leader()), (false, None, None));
-    assert!(group.leader_but(None).now_or_never().is_none(), "it is no new leader either");
+    assert!(group.await_other_leader(None).now_or_never().is_none(), "it is no new leader either");
     assert_serves_nothing(&rig, old).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn only_the_leader_changes_members_and_only_those_there_are() {
-    let rig = Rig::start(4, with_lease(800)).await;
+async fn changes_require_the_leader_and_valid_members() {
+    let rig = TestGroup::start(4, with_lease(800)).await;
     rig.write(&VOTERS, set("key", 1)).await;
     let led_by = rig.leader().await;
     let follower = rig.at(rig.others(&[led_by, FOURTH])[0]);
@@ -191,10 +190,11 @@ async fn only_the_leader_changes_members_and_only_those_there_are() {
     assert_eq!(group.voters(), BTreeSet::from(VOTERS));
 }
 
-/// A replica may be opened anew, as when a cluster is founded: who waited for news of the old one would never hear of any.
+/// A replica may be reopened, as during bootstrap, and a task that waits on the old instance would never
+/// wake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_follows_a_replica_hears_that_it_has_stopped() {
-    let rig = Rig::three().await;
+async fn shutdown_wakes_content_waiters() {
+    let rig = TestGroup::three().await;
     let group = rig.at(1);
     rig.converged(&VOTERS).await;
     while tokio::time::timeout(rig.lease(), group.content_changed()).await.is_ok() {}

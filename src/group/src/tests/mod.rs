@@ -1,7 +1,7 @@
-//! Whole groups: three replicas in one process, with partitions, restarts and leaders that move.
+//! Integration tests of a group: three replicas in one process, with partitions, restarts and leader changes.
 //!
-//! What a test waits for is a condition with a deadline. Time itself is waited for only where it is what is
-//! tested: leases, embargoes, deadlines of keys.
+//! Tests wait for conditions with a deadline. They sleep only where time itself is under test: leases, vote
+//! hold-offs and key expiry.
 
 mod batching;
 mod vote_hold_off;

@@ -1,4 +1,4 @@
-//! What becomes of proposals where nobody leads, or nobody leads any more: a refusal is final.
+//! Tests of proposals at followers and deposed leaders: a rejected proposal is never applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use quorate_state::command::{PackedEntry, Packer};
+use quorate_state::command::{CommandBatch, BatchBuilder};
 use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -21,8 +21,8 @@ use super::helpers::*;
 type Outcomes = Arc<Mutex<Vec<(String, Result<(), ProposeError>)>>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_proposal_at_a_follower_reaches_no_log() {
-    let rig = Rig::three().await;
+async fn proposal_at_a_follower_is_not_appended() {
+    let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("before", 1)).await;
     for follower in rig.others(&[leader]) {
@@ -31,21 +31,21 @@ async fn a_proposal_at_a_follower_reaches_no_log() {
     }
     rig.write(&VOTERS, set("behind", 1)).await;
     rig.converged(&VOTERS).await;
-    assert_eq!(rig.held_by("behind").len(), 3, "the log is searched in vain");
+    assert_eq!(rig.nodes_with_key("behind").len(), 3, "the log is searched in vain");
     rig.assert_nowhere("refused");
 }
 
-/// What the batcher relies on: openraft says `ForwardToLeader` only of what it did not append.
+/// The batcher relies on openraft returning `ForwardToLeader` only for entries that it did not append.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn openraft_appends_nothing_that_it_forwards() {
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     let old = rig.leader().await;
-    let heir = rig.others(&[old])[0];
+    let transferee = rig.others(&[old])[0];
     let outdated = rig.at(old).leadership.current().unwrap();
-    rig.at(old).transfer_to(heir, Instant::now() + LONG).await.unwrap();
-    rig.at(heir).transfer_to(old, Instant::now() + LONG).await.unwrap();
+    rig.at(old).transfer_to(transferee, Instant::now() + LONG).await.unwrap();
+    rig.at(transferee).transfer_to(old, Instant::now() + LONG).await.unwrap();
     until("the old leader leads again", || rig.at(old).leads()).await;
-    for (node, name) in [(old, "outdated-leadership"), (heir, "at-a-follower")] {
+    for (node, name) in [(old, "outdated-leadership"), (transferee, "at-a-follower")] {
         let refused = written_as(&rig.at(node), outdated, name).await;
         let forwarded = matches!(refused, Ok(Err(ClientWriteError::ForwardToLeader(_))));
         assert!(forwarded, "{name}: {refused:?}");
@@ -65,17 +65,17 @@ async fn written_as(
     soon(outcome).await
 }
 
-fn entry(name: &str) -> PackedEntry {
-    let mut packer = Packer::new();
+fn entry(name: &str) -> CommandBatch {
+    let mut packer = BatchBuilder::new();
     packer.push(&set(name, 1));
     packer.finish(1, 1)
 }
 
-/// A leader that is cut off appends what it is given and cannot know what becomes of it; what it refuses once
-/// it knows that it does not lead, it did not append.
+/// A partitioned leader cannot know the outcome of what it appended. What it rejects after stepping down was
+/// not appended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_cut_off_leader_calls_unknown_whatever_it_appended() {
-    let rig = Rig::three().await;
+async fn partitioned_leader_reports_appended_proposals_as_unknown() {
+    let rig = TestGroup::three().await;
     let cut_off = rig.leader().await;
     rig.write(&VOTERS, set("before", 1)).await;
     rig.isolate(cut_off);
@@ -99,7 +99,7 @@ async fn a_cut_off_leader_calls_unknown_whatever_it_appended() {
         match proposal.await.unwrap() {
             Err(ProposeError::NotLeader(_)) => refused.push(name),
             Err(ProposeError::Unknown(_)) => unknown += 1,
-            other => panic!("{name}: nobody could acknowledge or refuse this: {other:?}"),
+            other => panic!("{name}: unexpected outcome: {other:?}"),
         }
     }
     rig.write(&VOTERS, set("behind", 1)).await;
@@ -113,9 +113,9 @@ async fn a_cut_off_leader_calls_unknown_whatever_it_appended() {
 /// Leadership moves again and again under proposals at every node: an acknowledged one is there, a refused one
 /// is not, and none is there twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn while_leadership_moves_every_outcome_is_true() {
+async fn outcomes_are_accurate_across_leadership_transfers() {
     const ROUNDS: usize = 8;
-    let rig = Arc::new(Rig::three().await);
+    let rig = Arc::new(TestGroup::three().await);
     let outcomes = Outcomes::default();
     let proposers: Vec<_> = VOTERS
         .into_iter()
@@ -123,9 +123,9 @@ async fn while_leadership_moves_every_outcome_is_true() {
         .collect();
     for _ in 0..ROUNDS {
         let leader = rig.leader().await;
-        let heir = VOTERS[(leader as usize) % VOTERS.len()];
-        // It may fail: a leader that was deposed in between is none to hand over.
-        let _ = rig.at(leader).transfer_to(heir, Instant::now() + rig.lease()).await;
+        let transferee = VOTERS[(leader as usize) % VOTERS.len()];
+        // The transfer may fail if the leader was deposed in the meantime.
+        let _ = rig.at(leader).transfer_to(transferee, Instant::now() + rig.lease()).await;
     }
     proposers.iter().for_each(|proposer| proposer.abort());
     rig.write(&VOTERS, set("behind", 1)).await;
@@ -142,7 +142,7 @@ async fn while_leadership_moves_every_outcome_is_true() {
     }
 }
 
-async fn keep_proposing(rig: Arc<Rig>, node: NodeId, outcomes: Outcomes) {
+async fn keep_proposing(rig: Arc<TestGroup>, node: NodeId, outcomes: Outcomes) {
     for number in 0.. {
         let name = format!("moving-{node}-{number:04}");
         let outcome = propose(&rig.at(node), append(&name, "x")).await.map(drop);

@@ -1,4 +1,4 @@
-//! Groups at rest. Who looks at them and vouches for them is played here, as `node::vouching` does it.
+//! Tests of quiescence. They drive the periodic checks and keepalives that a node would run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use raft_store::types::{TypeConfig, Vote};
 use raft_store::messages;
 use tokio::time::Instant;
 
-use crate::Proof;
+use crate::LeadershipProof;
 use crate::replication::wire;
 use crate::replication::wire::AppendFlags;
 use super::harness::*;
@@ -18,117 +18,117 @@ use super::helpers::*;
 use quorate_common::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use quorate_net::transport::Lane;
 
-/// Longer than a leader may be silent that does not rest: a lease and the longest election timeout.
+/// Longer than an awake leader may be silent: a lease plus the longest election timeout.
 const WHILE: Duration = Duration::from_millis(900);
 
-/// Has every one of `nodes` look at its replica, and vouch for it if it leads it at rest.
-fn look(rig: &Rig, nodes: &[NodeId]) {
-    let living: BTreeSet<NodeId> = nodes.iter().copied().collect();
+/// Runs the quiescence check on each of `nodes`, and delivers the resulting keepalives.
+fn run_checks(rig: &TestGroup, nodes: &[NodeId]) {
+    let alive: BTreeSet<NodeId> = nodes.iter().copied().collect();
     for &node in nodes {
-        let Some(resting) = rig.at(node).look(&living, false) else { continue };
-        for &other in resting.with.iter() {
-            if !rig.at(other).keepalive(node, resting.term) {
-                rig.at(node).disturb();
+        let Some(quiesced) = rig.at(node).check_quiescence(&alive, false) else { continue };
+        for &other in quiesced.with.iter() {
+            if !rig.at(other).keepalive(node, quiesced.term) {
+                rig.at(node).wake();
             }
         }
     }
 }
 
-/// Looks until the group rests at all `nodes`.
-async fn rest(rig: &Rig, nodes: &[NodeId]) {
-    let rests = || {
-        look(rig, nodes);
-        nodes.iter().all(|&node| rig.at(node).rests())
+/// Runs checks until the group is quiesced on all `nodes`.
+async fn quiesce(rig: &TestGroup, nodes: &[NodeId]) {
+    let is_quiesced = || {
+        run_checks(rig, nodes);
+        nodes.iter().all(|&node| rig.at(node).is_quiesced())
     };
-    until("the group rests", rests).await;
+    until("the group is quiesced", is_quiesced).await;
 }
 
-/// Goes on looking for a time.
-async fn rest_for(rig: &Rig, nodes: &[NodeId], time: Duration) {
-    let looking = async {
+/// Keeps running checks for `time`.
+async fn run_checks_for(rig: &TestGroup, nodes: &[NodeId], time: Duration) {
+    let checking = async {
         loop {
-            look(rig, nodes);
+            run_checks(rig, nodes);
             pass(POLL).await;
         }
     };
-    let _ = tokio::time::timeout(time, looking).await;
+    let _ = tokio::time::timeout(time, checking).await;
 }
 
-fn appends(rig: &Rig) -> usize {
-    VOTERS.iter().map(|&node| rig.gate(node).seen(wire::APPEND).len()).sum()
+fn appends(rig: &TestGroup) -> usize {
+    VOTERS.iter().map(|&node| rig.filter(node).seen(wire::APPEND).len()).sum()
 }
 
-fn term(rig: &Rig, node: NodeId) -> u64 {
+fn term(rig: &TestGroup, node: NodeId) -> u64 {
     rig.at(node).metrics().current_term
 }
 
-/// Three voters that have written something and rest, and their leader.
-async fn rested() -> (Rig, NodeId) {
-    let rig = Rig::three().await;
+/// Returns a quiesced group of three voters with one write, and its leader.
+async fn quiesced_group() -> (TestGroup, NodeId) {
+    let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", "old")).await;
-    rest(&rig, &VOTERS).await;
+    quiesce(&rig, &VOTERS).await;
     (rig, leader)
 }
 
-/// Who asks may have missed what was committed before, and hears of it only from a leader that does not rest.
+/// The follower may have missed earlier commits, and learns of them only from an awake leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_read_that_a_follower_sends_on_wakes_the_group() {
-    let (rig, leader) = rested().await;
+async fn forwarded_read_wakes_the_group() {
+    let (rig, leader) = quiesced_group().await;
     let follower = rig.at(rig.others(&[leader])[0]).follows(leader).await.expect("it follows");
-    soon(rig.at(leader).read(&one_key("key"), Proof::Follower(follower))).await.unwrap();
-    assert!(!rig.at(leader).rests());
+    soon(rig.at(leader).read(&one_key("key"), LeadershipProof::Follower(follower))).await.unwrap();
+    assert!(!rig.at(leader).is_quiesced());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_group_at_rest_sends_nothing_and_keeps_its_leader() {
-    let (rig, leader) = rested().await;
+async fn quiesced_group_sends_nothing_and_keeps_its_leader() {
+    let (rig, leader) = quiesced_group().await;
     let (sent, in_term) = (appends(&rig), term(&rig, leader));
-    rest_for(&rig, &VOTERS, WHILE).await;
+    run_checks_for(&rig, &VOTERS, WHILE).await;
     assert_eq!(appends(&rig), sent);
     assert_eq!(VOTERS.map(|node| (term(&rig, node), rig.at(node).leader())), [(in_term, Some(leader)); 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_request_wakes_it_everywhere_and_finds_its_leader_confirmed() {
-    let (rig, leader) = rested().await;
-    rest_for(&rig, &VOTERS, VOTER_ACKED_WITHIN).await;
-    let healthy = || rig.at(leader).standing().unwrap().healthy;
-    assert_eq!(healthy(), 3, "time at rest is no silence");
+async fn request_wakes_all_replicas_with_a_healthy_leader() {
+    let (rig, leader) = quiesced_group().await;
+    run_checks_for(&rig, &VOTERS, VOTER_ACKED_WITHIN).await;
+    let healthy = || rig.at(leader).replication_status().unwrap().healthy;
+    assert_eq!(healthy(), 3, "quiesced time must not count as silence");
     propose(&rig.at(leader), set("key", "new")).await.unwrap();
     assert_eq!(healthy(), 3, "nor is it once the group woke");
-    until("all are awake", || VOTERS.iter().all(|&node| !rig.at(node).rests())).await;
+    until("all are awake", || VOTERS.iter().all(|&node| !rig.at(node).is_quiesced())).await;
     read(&rig.at(leader), "key", true).await.unwrap();
-    rest(&rig, &VOTERS).await;
+    quiesce(&rig, &VOTERS).await;
     read(&rig.at(leader), "key", false).await.unwrap();
-    assert!(!rig.at(leader).rests());
+    assert!(!rig.at(leader).is_quiesced());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_missed_that_the_group_rests_deposes_nobody() {
-    let (rig, leader) = rested().await;
+async fn awake_follower_does_not_depose_a_quiesced_leader() {
+    let (rig, leader) = quiesced_group().await;
     let in_term = term(&rig, leader);
     let [awake, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
-    rig.at(awake).leadership.rest.wake(&rig.at(awake).raft);
-    let asked = || !rig.gate(other).seen(wire::PRE_VOTE).is_empty();
-    let looked = || {
+    rig.at(awake).leadership.quiescence.wake(&rig.at(awake).raft);
+    let sent_pre_vote = || !rig.filter(other).seen(wire::PRE_VOTE).is_empty();
+    let step = || {
         rig.at(other).keepalive(leader, in_term);
-        asked()
+        sent_pre_vote()
     };
-    until("it asks for votes", looked).await;
-    until("its leader hears of it and wakes the group", || !rig.at(leader).rests()).await;
-    rest(&rig, &VOTERS).await;
+    until("it sends pre-votes", step).await;
+    until("the leader wakes the group", || !rig.at(leader).is_quiesced()).await;
+    quiesce(&rig, &VOTERS).await;
     assert_eq!(VOTERS.map(|node| term(&rig, node)), [in_term; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_for_whom_nobody_vouches_any_more_is_succeeded() {
-    let (rig, old) = rested().await;
+async fn leader_is_replaced_when_keepalives_stop() {
+    let (rig, old) = quiesced_group().await;
     let others = rig.others(&[old]);
-    // Its node lives and is heard, but it leads nothing any more, as after a quick restart.
-    rig.gate(old).refuse(|_| true);
+    // Its node is alive but no longer leads, as after a quick restart.
+    rig.filter(old).drop_if(|_| true);
     let succeeded = || {
-        others.iter().for_each(|&node| drop(rig.at(node).look(&others.iter().copied().collect(), false)));
+        others.iter().for_each(|&node| drop(rig.at(node).check_quiescence(&others.iter().copied().collect(), false)));
         others.iter().any(|&node| rig.at(node).leads())
     };
     until("another one leads", succeeded).await;
@@ -136,42 +136,42 @@ async fn a_leader_for_whom_nobody_vouches_any_more_is_succeeded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn it_rests_without_a_node_that_is_away_and_wakes_when_that_returns() {
-    let rig = Rig::three().await;
+async fn quiesces_without_an_offline_node_and_wakes_on_its_return() {
+    let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     let others = rig.others(&[leader]);
     rig.isolate(others[0]);
     let here = [leader, others[1]];
     rig.write(&here, set("key", "new")).await;
-    rest(&rig, &here).await;
-    rest_for(&rig, &here, WHILE).await;
-    assert!(rig.at(leader).rests() && !rig.at(others[0]).rests());
-    assert_eq!(rig.at(leader).standing().unwrap().healthy, 2);
+    quiesce(&rig, &here).await;
+    run_checks_for(&rig, &here, WHILE).await;
+    assert!(rig.at(leader).is_quiesced() && !rig.at(others[0]).is_quiesced());
+    assert_eq!(rig.at(leader).replication_status().unwrap().healthy, 2);
     rig.heal();
-    look(&rig, &VOTERS);
-    assert!(!rig.at(leader).rests());
+    run_checks(&rig, &VOTERS);
+    assert!(!rig.at(leader).is_quiesced());
     rig.converged(&VOTERS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_without_a_majority_does_not_rest() {
-    let rig = Rig::three().await;
+async fn leader_without_a_majority_does_not_quiesce() {
+    let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
-    rest_for(&rig, &[leader], WHILE).await;
-    assert!(!rig.at(leader).rests());
+    run_checks_for(&rig, &[leader], WHILE).await;
+    assert!(!rig.at(leader).is_quiesced());
 }
 
-/// Found by `cluster-tests nemesis`: the old leader's last heartbeats waited in a connection that lost packets, and came
-/// when the group rested under the new one.
+/// Found by `cluster-tests nemesis`: the old leader's last heartbeats were delayed by packet loss, and
+/// arrived after the group had quiesced under the new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_late_heartbeat_of_a_deposed_leader_hides_the_one_there_is_from_nobody() {
-    let rig = Rig::three().await;
+async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
+    let rig = TestGroup::three().await;
     let old = rig.leader().await;
     let [leader, other] = rig.others(&[old])[..] else { panic!("three nodes") };
     let vote: Vote = rig.at(old).metrics().vote;
     rig.at(old).transfer_to(leader, Instant::now() + LONG).await.unwrap();
-    rest(&rig, &VOTERS).await;
+    quiesce(&rig, &VOTERS).await;
     let late: AppendEntriesRequest<TypeConfig> =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let body = wire::body(GROUP, |out| {
@@ -179,40 +179,40 @@ async fn a_late_heartbeat_of_a_deposed_leader_hides_the_one_there_is_from_nobody
         messages::put_append(out, &late);
     });
     rig.transport(old).call(other, Lane::Control, wire::APPEND, body, LONG).await.unwrap();
-    rest_for(&rig, &VOTERS, WHILE).await;
+    run_checks_for(&rig, &VOTERS, WHILE).await;
     assert_eq!(rig.at(other).leader(), Some(leader));
     assert!(rig.at(other).caught_up_within(0));
 }
 
-/// Its election timer is over after a long rest, so that it would stand against the heir.
+/// Its election timer has expired after a long quiescence, so it would campaign against the transferee.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_hears_of_a_hand_over_to_another_voter_rests_on() {
-    let (rig, leader) = rested().await;
-    let [heir, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
+async fn transfer_to_another_voter_does_not_wake_a_follower() {
+    let (rig, leader) = quiesced_group().await;
+    let [transferee, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     let vote: Vote = rig.at(leader).metrics().vote;
     let last = rig.last_log(leader).await;
-    let hand_over = wire::body(GROUP, |out| {
+    let transfer = wire::body(GROUP, |out| {
         messages::put_vote(out, &vote);
-        put_u64(out, heir);
+        put_u64(out, transferee);
         put_option(out, last.as_ref(), messages::put_log_id);
     });
-    rig.transport(leader).call(other, Lane::Control, wire::TRANSFER, hand_over, LONG).await.unwrap();
-    assert!(rig.at(other).rests());
+    rig.transport(leader).call(other, Lane::Control, wire::TRANSFER, transfer, LONG).await.unwrap();
+    assert!(rig.at(other).is_quiesced());
 }
 
-/// Acknowledgements of an earlier rest, leader or configuration say nothing about this one.
+/// Acknowledgements from an earlier quiescence, leader or configuration say nothing about the current one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn it_has_a_leader_at_rest_after_every_change() {
-    let (rig, old) = rested().await;
+async fn quiesced_group_knows_its_leader_after_every_change() {
+    let (rig, old) = quiesced_group().await;
     let others = rig.others(&[old]);
     let new = others[0];
-    rest_for(&rig, &VOTERS, HEALTHY_WITHIN).await;
+    run_checks_for(&rig, &VOTERS, HEALTHY_WITHIN).await;
     rig.at(old).transfer_to(new, Instant::now() + LONG).await.unwrap();
-    rest(&rig, &VOTERS).await;
-    rest_for(&rig, &VOTERS, HEALTHY_WITHIN + POLL).await;
+    quiesce(&rig, &VOTERS).await;
+    run_checks_for(&rig, &VOTERS, HEALTHY_WITHIN + POLL).await;
     assert_eq!(VOTERS.map(|node| rig.at(node).leader()), [Some(new); 3]);
     rig.at(new).remove_voter(old).await.unwrap();
-    rest(&rig, &others).await;
-    rest_for(&rig, &others, HEALTHY_WITHIN + POLL).await;
+    quiesce(&rig, &others).await;
+    run_checks_for(&rig, &others, HEALTHY_WITHIN + POLL).await;
     assert_eq!([rig.at(new).leader(), rig.at(others[1]).leader()], [Some(new); 2]);
 }

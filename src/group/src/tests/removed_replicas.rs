@@ -1,4 +1,5 @@
-//! Who left a group gives its space back, votes as if it had not, and begins anew when it is added again.
+//! Tests of replica removal: a removed node frees its disk space, votes as if it still had its log, and
+//! starts afresh when it is added again.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use quorate_base::NodeId;
 use quorate_wal::EntryId;
 use tokio::time::Instant;
 
-use crate::Floor;
+use crate::LogFloor;
 use crate::replication::wire;
 use super::harness::*;
 use super::helpers::*;
@@ -15,8 +16,9 @@ const FOURTH: NodeId = 4;
 const FIFTH: NodeId = 5;
 
 /// Gives nodes a vote.
-async fn promote(rig: &Rig, nodes: &[NodeId]) {
-    // What the leader began with is committed by then: it makes one change at a time.
+async fn promote(rig: &TestGroup, nodes: &[NodeId]) {
+    // Ensures that the leader's initial configuration is committed, since only one membership change may be
+    // pending.
     rig.write(&VOTERS, set("key", "first")).await;
     for &node in nodes {
         let group = rig.at(rig.leader().await);
@@ -25,8 +27,8 @@ async fn promote(rig: &Rig, nodes: &[NodeId]) {
     }
 }
 
-/// Takes a snapshot at each node and lets go of the log behind it.
-async fn purge(rig: &Rig, nodes: &[NodeId]) {
+/// Takes a snapshot on each node and purges the log that it covers.
+async fn purge(rig: &TestGroup, nodes: &[NodeId]) {
     rig.converged(nodes).await;
     for &node in nodes {
         let group = rig.at(node);
@@ -36,14 +38,14 @@ async fn purge(rig: &Rig, nodes: &[NodeId]) {
     }
 }
 
-fn bounds(rig: &Rig, node: NodeId) -> (bool, bool) {
+fn bounds(rig: &TestGroup, node: NodeId) -> (bool, bool) {
     let (purged, last) = rig.log(node).bounds(GROUP).unwrap();
     (purged.is_some(), last.is_some())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_voter_that_left_keeps_nothing_but_its_vote_and_comes_back_by_a_snapshot() {
-    let mut rig = Rig::start(4, with_lease(400)).await;
+async fn removed_voter_keeps_only_its_vote_and_rejoins_by_snapshot() {
+    let mut rig = TestGroup::start(4, with_lease(400)).await;
     promote(&rig, &[FOURTH]).await;
     rig.write(&VOTERS, set("key", "old")).await;
     let all = rig.others(&[]);
@@ -58,24 +60,25 @@ async fn a_voter_that_left_keeps_nothing_but_its_vote_and_comes_back_by_a_snapsh
     assert!(rig.snapshots(FOURTH).current(GROUP).is_none());
     assert_eq!((vote.is_some(), rig.log(FOURTH).vote(GROUP).unwrap()), (true, vote.clone()));
 
-    rig.begin_anew(FOURTH, Some(floor)).await;
+    rig.reopen_cleared(FOURTH, Some(floor)).await;
     assert_eq!(bounds(&rig, FOURTH), (false, false));
     assert!(rig.log(FOURTH).vote(GROUP).unwrap() >= vote, "a vote is not forgotten");
     promote(&rig, &[FOURTH]).await;
     rig.write(&VOTERS, set("key", "new")).await;
     rig.converged(&all).await;
-    assert_eq!(value(&rig.at(FOURTH).answer(&one_key("key"))).as_deref(), Some("new"));
+    assert_eq!(value(&rig.at(FOURTH).read_stale(&one_key("key"))).as_deref(), Some("new"));
     assert!(rig.snapshots(FOURTH).current(GROUP).is_some(), "its log alone cannot hold everything");
-    // It is a whole voter again, that may lead.
+    // It is a full voter again, and may lead.
     let leader = rig.at(rig.leader().await);
     soon(leader.transfer_to(FOURTH, Instant::now() + LONG)).await.unwrap();
     rig.restart(FOURTH).await;
 }
 
-/// Voters 4 and 5 leave one after the other while 3 is away, which still takes them for voters. Their logs would keep
-/// them from electing it; so must what they remember of them.
-async fn elected_by_those_who_left(remembered: impl Fn(Floor) -> Option<Floor>) -> bool {
-    let mut rig = Rig::start(5, with_lease(400)).await;
+/// Voters 4 and 5 are removed in sequence while node 3, which still considers them voters, is partitioned.
+/// Their logs would prevent them from electing it, and so must their log floors. Returns whether it was
+/// elected.
+async fn is_elected_by_removed_voters(remembered: impl Fn(LogFloor) -> Option<LogFloor>) -> bool {
+    let mut rig = TestGroup::start(5, with_lease(400)).await;
     promote(&rig, &[FOURTH, FIFTH]).await;
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&rig.others(&[])).await;
@@ -90,7 +93,7 @@ async fn elected_by_those_who_left(remembered: impl Fn(Floor) -> Option<Floor>) 
     assert_eq!(rig.at(1).voters(), BTreeSet::from(VOTERS));
     for gone in [FOURTH, FIFTH] {
         let floor = rig.clear(gone).await;
-        rig.begin_anew(gone, remembered(floor)).await;
+        rig.reopen_cleared(gone, remembered(floor)).await;
     }
     rig.isolate(1);
     rig.isolate(2);
@@ -109,24 +112,24 @@ async fn elected_by_those_who_left(remembered: impl Fn(Floor) -> Option<Floor>) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn those_who_left_elect_nobody_who_missed_it() {
-    assert!(!elected_by_those_who_left(Some).await);
+async fn removed_voters_do_not_elect_a_stale_node() {
+    assert!(!is_elected_by_removed_voters(Some).await);
 }
 
-/// Otherwise the test above would show nothing.
+/// Control for the previous test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn without_what_they_remember_they_would() {
-    assert!(elected_by_those_who_left(|_| None).await);
+async fn removed_voters_elect_a_stale_node_without_the_log_floor() {
+    assert!(is_elected_by_removed_voters(|_| None).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn only_a_committed_removal_seen_by_a_confirmed_leader_counts() {
-    let rig = Rig::start(4, with_lease(400)).await;
+async fn removal_must_be_committed_and_confirmed_by_the_leader() {
+    let rig = TestGroup::start(4, with_lease(400)).await;
     promote(&rig, &[FOURTH]).await;
     let led_by = rig.leader_of(&VOTERS).await;
     let leader = rig.at(led_by);
     assert!(!soon(leader.excludes(FOURTH)).await.unwrap());
-    assert!(soon(rig.at(rig.others(&[led_by])[0]).excludes(FIFTH)).await.is_err(), "a follower cannot tell");
+    assert!(soon(rig.at(rig.others(&[led_by])[0]).excludes(FIFTH)).await.is_err(), "a follower cannot confirm a removal");
     soon(leader.remove_voter(FOURTH)).await.unwrap();
     assert!(soon(leader.excludes(FOURTH)).await.unwrap());
     rig.isolate(led_by);
@@ -135,21 +138,21 @@ async fn only_a_committed_removal_seen_by_a_confirmed_leader_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_is_not_back_where_it_was_does_not_stand() {
-    let mut rig = Rig::three().await;
+async fn replica_below_its_log_floor_does_not_campaign() {
+    let mut rig = TestGroup::three().await;
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     let leader = rig.leader().await;
     let [short, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.at(short).shutdown().await;
-    let far = Floor::from(EntryId { term: u64::MAX, node: 1, index: 1 });
-    rig.begin_anew(short, Some(far)).await;
+    let far = LogFloor::from(EntryId { term: u64::MAX, node: 1, index: 1 });
+    rig.reopen_cleared(short, Some(far)).await;
     rig.isolate(leader);
-    // Nobody stands in its way.
+    // No other node prevents it from campaigning.
     rig.isolate(other);
     rig.join(short, other);
-    rig.gate(short).refuse(|_| true);
+    rig.filter(short).drop_if(|_| true);
     pass(6 * rig.lease()).await;
-    let stood = [wire::PRE_VOTE, wire::VOTE].map(|service| rig.gate(other).seen(service)).concat();
-    assert!(stood.iter().all(|seen| seen.from != short), "{stood:?}");
+    let vote_requests = [wire::PRE_VOTE, wire::VOTE].map(|service| rig.filter(other).seen(service)).concat();
+    assert!(vote_requests.iter().all(|seen| seen.from != short), "{vote_requests:?}");
 }

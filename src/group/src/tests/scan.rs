@@ -1,13 +1,13 @@
-//! Pages of a walk are as linearizable as reads of single keys.
+//! Tests that scan pages are linearizable, like single-key reads.
 
 use std::time::Duration;
 
 use quorate_state::command::{Expiry, Reply, Written};
-use quorate_state::map::{Position, SlotSpan, Walk};
+use quorate_state::map::{Position, SlotSpan, ScanRequest};
 use quorate_base::slot::SLOTS;
 use tokio::time::Instant;
 
-use crate::{Findings, Group, GroupQuery, ReadIndexError, Reading};
+use crate::{QueryOutput, Group, GroupQuery, ReadIndexError, QueryResult};
 use super::harness::*;
 use super::helpers::*;
 
@@ -15,23 +15,23 @@ const ALL: SlotSpan = (0, SLOTS - 1);
 
 fn page() -> GroupQuery {
     let (slots, from, bytes) = (vec![ALL], Position::default(), 1 << 20);
-    GroupQuery::Page(Walk { namespace: 0, slots, from, prefix: Vec::new(), limit: 10, bytes, values: true })
+    GroupQuery::Page(ScanRequest { namespace: 0, slots, from, prefix: Vec::new(), limit: 10, bytes, values: true })
 }
 
-async fn seek(group: &Group, query: &GroupQuery, lease: bool) -> Result<Reading, ReadIndexError> {
+async fn seek(group: &Group, query: &GroupQuery, lease: bool) -> Result<QueryResult, ReadIndexError> {
     soon(group.read(query, proof(lease))).await
 }
 
 /// The values of a page.
-fn values(answer: &Reading) -> Vec<String> {
-    let Findings::Page(page) = &answer.findings else { panic!("no page: {answer:?}") };
+fn values(result: &QueryResult) -> Vec<String> {
+    let QueryOutput::Page(page) = &result.output else { panic!("no page: {result:?}") };
     let text = |entry: &quorate_state::map::Entry| String::from_utf8_lossy(&entry.value).into_owned();
-    page.found.iter().map(|(_, entry)| entry.as_ref().map(text).expect("values were asked for")).collect()
+    page.found.iter().map(|(_, entry)| entry.as_ref().map(text).expect("values were requested")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_cut_off_shows_no_page_and_no_count() {
-    let rig = Rig::three().await;
+async fn partitioned_leader_serves_no_scan_or_count() {
+    let rig = TestGroup::three().await;
     let old = rig.leader().await;
     rig.write(&VOTERS, set("key", "old")).await;
     rig.isolate(old);
@@ -40,17 +40,17 @@ async fn a_leader_cut_off_shows_no_page_and_no_count() {
     rig.write(&others, set("key", "new")).await;
     for query in [page(), GroupQuery::Count(vec![ALL])] {
         for lease in [true, false] {
-            let unanswered = seek(&rig.at(old), &query, lease).await;
-            assert!(unanswered.is_err(), "lease {lease}: {unanswered:?}");
+            let result = seek(&rig.at(old), &query, lease).await;
+            assert!(result.is_err(), "lease {lease}: {result:?}");
         }
     }
     assert_eq!(values(&seek(&rig.at(new), &page(), false).await.unwrap()), ["new"]);
-    assert_eq!(values(&rig.at(old).answer(&page())), ["old"], "it holds the old value all the while");
+    assert_eq!(values(&rig.at(old).read_stale(&page())), ["old"], "it holds the old value all the while");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_page_waits_until_its_index_is_applied() {
-    let rig = Rig::three().await;
+    let rig = TestGroup::three().await;
     let leader = rig.at(rig.leader().await);
     rig.write(&VOTERS, set("key", "old")).await;
     let paused = Paused::at(&leader);
@@ -62,16 +62,16 @@ async fn a_page_waits_until_its_index_is_applied() {
     let early = tokio::time::timeout(Duration::from_millis(250), &mut seeking).await;
     assert!(early.is_err(), "shown before its index was applied: {early:?}");
     drop(paused);
-    if let Ok(answer) = soon(seeking).await.unwrap() {
-        assert_eq!(values(&answer), ["new"]);
+    if let Ok(result) = soon(seeking).await.unwrap() {
+        assert_eq!(values(&result), ["new"]);
     }
     soon(write).await.unwrap().ok();
 }
 
-/// As for reads of single keys: a page shows a key just as long as the time it carries is before its deadline.
+/// As with single-key reads, a page contains a key if and only if the page's time is before its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_page_is_true_to_the_time_it_carries() {
-    let rig = Rig::three().await;
+async fn page_is_consistent_with_its_time() {
+    let rig = TestGroup::three().await;
     let replies = rig.write(&VOTERS, set_for("key", "v", Expiry::AfterMs(200))).await;
     let [Reply::Written(Written { deadline: Some(deadline), .. })] = &replies.replies[..] else {
         panic!("a key was to be written, and this came: {replies:?}")
@@ -80,9 +80,9 @@ async fn a_page_is_true_to_the_time_it_carries() {
     let (mut alive, mut expired) = (0, 0);
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
-        let Ok(answer) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
-        let shown = values(&answer).len();
-        assert_eq!(shown == 1, answer.time_ms < *deadline, "deadline {deadline}: {answer:?}");
+        let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
+        let shown = values(&result).len();
+        assert_eq!(shown == 1, result.time_ms < *deadline, "deadline {deadline}: {result:?}");
         (alive, expired) = (alive + shown, expired + 1 - shown);
         assert!(expired == 0 || shown == 0, "it came back");
     }

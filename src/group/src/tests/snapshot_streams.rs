@@ -1,4 +1,4 @@
-//! Broken snapshot streams: they go on where they broke off, and never mix.
+//! Tests of interrupted snapshot streams: they resume where they stopped, and never mix chunks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,10 +21,10 @@ use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
 use super::helpers::*;
 use quorate_net::transport::{CallError, Lane, Service};
 
-/// Lets `let_in` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
-fn let_chunks_in(rig: &Rig, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
+/// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let in.
+fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
     let (passed, mut left) = (passed.clone(), let_in);
-    rig.gate(node).refuse(move |seen| match seen.service {
+    rig.filter(node).drop_if(move |seen| match seen.service {
         wire::SNAPSHOT_CHUNK if left > 0 => {
             left -= 1;
             passed.fetch_add(1, Ordering::Relaxed);
@@ -38,13 +38,13 @@ fn let_chunks_in(rig: &Rig, node: NodeId, let_in: usize, passed: &Arc<AtomicUsiz
 }
 
 /// Returns the snapshot that a follower received. It becomes current a moment after its state is in use.
-async fn received(rig: &Rig, follower: NodeId) -> StoredSnapshot {
+async fn received(rig: &TestGroup, follower: NodeId) -> StoredSnapshot {
     until("its snapshot is current", || rig.snapshots(follower).current(GROUP).is_some()).await;
     rig.snapshots(follower).current(GROUP).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_stream_goes_on_behind_every_cut_however_often_snapshots_are_taken() {
+async fn stream_resumes_after_each_partition_despite_new_snapshots() {
     let (rig, behind, ahead) = with_one_left_behind().await;
     let passed = Arc::new(AtomicUsize::new(0));
     for round in 1..=3 {
@@ -59,7 +59,7 @@ async fn a_stream_goes_on_behind_every_cut_however_often_snapshots_are_taken() {
         }
     }
     let counted = passed.clone();
-    rig.gate(behind).refuse(move |seen| {
+    rig.filter(behind).drop_if(move |seen| {
         counted.fetch_add(usize::from(seen.service == wire::SNAPSHOT_CHUNK), Ordering::Relaxed);
         false
     });
@@ -69,17 +69,17 @@ async fn a_stream_goes_on_behind_every_cut_however_often_snapshots_are_taken() {
     assert!(received.chunks() as usize > CHUNKS);
     assert_eq!(passed.load(Ordering::Relaxed), received.chunks() as usize, "each chunk travelled once");
     let newest = rig.snapshots(ahead[0]).current(GROUP).unwrap();
-    assert!(received.covers().last < newest.covers().last, "the first one was sent to its end");
-    until("nothing is held any more", || {
-        ahead.iter().all(|&node| rig.at(node).snapshot_under_way(0).is_none())
+    assert!(received.metadata().last < newest.metadata().last, "the first one was sent to its end");
+    until("the snapshot is released", || {
+        ahead.iter().all(|&node| rig.at(node).pinned_snapshot_index(0).is_none())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_follower_that_is_away_holds_neither_snapshots_nor_log() {
+async fn offline_follower_pins_neither_snapshot_nor_log() {
     let (rig, behind, ahead) = with_one_left_behind().await;
-    // The leader has begun to offer it a snapshot by now, in vain.
+    // By now the leader has tried and failed to offer it a snapshot.
     for number in 0..3 {
         rig.write(&ahead, set("key", format!("newer {number}"))).await;
     }
@@ -91,20 +91,20 @@ async fn a_follower_that_is_away_holds_neither_snapshots_nor_log() {
         leader.view(false).log_first.is_none_or(|first| Some(first) > covered)
     })
     .await;
-    assert_eq!(leader.snapshot_under_way(0), None);
+    assert_eq!(leader.pinned_snapshot_index(0), None);
     rig.heal();
     assert_same_state(&rig).await;
     let received = received(&rig, behind).await;
-    assert!(received.covers().last.map(|last| last.index) >= covered, "it got the newest");
+    assert!(received.metadata().last.map(|last| last.index) >= covered, "it got the newest");
 }
 
 /// A follower that got its snapshot, and has yet to catch up with what was written meanwhile, needs no second one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_log_behind_a_snapshot_waits_for_the_follower_that_got_it() {
+async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let (rig, behind, ahead) = with_one_left_behind().await;
     let installed = Arc::new(AtomicBool::new(false));
     let (ended, mut ending) = (installed.clone(), false);
-    rig.gate(behind).refuse(move |seen| {
+    rig.filter(behind).drop_if(move |seen| {
         ending |= seen.service == wire::SNAPSHOT_END;
         ended.store(ending, Ordering::Relaxed);
         ending && seen.service != wire::SNAPSHOT_END
@@ -126,17 +126,17 @@ async fn the_log_behind_a_snapshot_waits_for_the_follower_that_got_it() {
     }
     leader.snapshot(Instant::now() + LONG).await.unwrap();
     leader.purge_up_to_snapshot(0).await;
-    assert_eq!(leader.snapshot_under_way(0), covered, "the log behind it stays");
-    let offered = rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).len();
-    rig.gate(behind).refuse(|_| false);
+    assert_eq!(leader.pinned_snapshot_index(0), covered, "the log behind it stays");
+    let offered = rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
+    rig.filter(behind).drop_if(|_| false);
     assert_same_state(&rig).await;
-    assert_eq!(rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).len(), offered, "it went on by entries");
-    until("nothing is held any more", || leader.snapshot_under_way(0).is_none()).await;
+    assert_eq!(rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len(), offered, "it caught up from the log");
+    until("the snapshot is released", || leader.pinned_snapshot_index(0).is_none()).await;
 }
 
 /// Speaks to a node's receiver as a sender would.
 struct Peer<'r> {
-    rig: &'r Rig,
+    rig: &'r TestGroup,
     from: NodeId,
     to: NodeId,
     snapshot: StoredSnapshot,
@@ -144,7 +144,7 @@ struct Peer<'r> {
 
 impl<'r> Peer<'r> {
     /// Has a snapshot of more than two chunks at `from`; `to` is a follower.
-    async fn of(rig: &'r Rig) -> Self {
+    async fn of(rig: &'r TestGroup) -> Self {
         let from = rig.leader().await;
         let to = rig.others(&[from])[0];
         for number in 0..4 {
@@ -167,8 +167,8 @@ impl<'r> Peer<'r> {
 
     /// The stream's number and the chunk that is due.
     async fn begin(&self, offer: &Offer) -> (u32, u32) {
-        let answer = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out)).await.unwrap();
-        wire::decode(answer, |input: &mut Decoder| Ok((input.u32()?, input.u32()?))).unwrap()
+        let response = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out)).await.unwrap();
+        wire::decode(response, |input: &mut Decoder| Ok((input.u32()?, input.u32()?))).unwrap()
     }
 
     async fn chunk(&self, stream: u32, index: u32) -> Result<(), CallError> {
@@ -191,14 +191,14 @@ impl<'r> Peer<'r> {
             put_u32(out, stream);
             messages::put_vote(out, &vote);
         };
-        let answer = self.call(wire::SNAPSHOT_END, put).await?;
-        Ok(wire::decode(answer, messages::vote).unwrap())
+        let response = self.call(wire::SNAPSHOT_END, put).await?;
+        Ok(wire::decode(response, messages::vote).unwrap())
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn only_the_very_same_offer_resumes_a_stream() {
-    let rig = Rig::three().await;
+async fn only_an_identical_offer_resumes_a_stream() {
+    let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
     let same = peer.offer();
     let mut meta = same.meta.clone();
@@ -221,8 +221,8 @@ async fn only_the_very_same_offer_resumes_a_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn stray_messages_harm_nothing_and_damaged_chunks_end_the_stream() {
-    let rig = Rig::three().await;
+async fn stray_messages_are_rejected_and_corrupt_chunks_end_the_stream() {
+    let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
     let (old, _) = peer.begin(&peer.offer()).await;
     peer.chunk(old, 0).await.unwrap();
@@ -242,8 +242,8 @@ async fn stray_messages_harm_nothing_and_damaged_chunks_end_the_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_stream_whose_last_answer_was_lost_is_not_sent_again() {
-    let rig = Rig::three().await;
+async fn stream_is_not_resent_after_a_lost_final_response() {
+    let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
     let (stream, _) = peer.begin(&peer.offer()).await;
     for index in 0..peer.snapshot.chunks() {
@@ -258,18 +258,18 @@ async fn a_stream_whose_last_answer_was_lost_is_not_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_stream_of_which_nothing_more_comes_is_dropped_in_time() {
-    let rig = Rig::three().await;
+async fn stalled_stream_is_dropped() {
+    let rig = TestGroup::three().await;
     let peer = Peer::of(&rig).await;
     let (raft, store) = (rig.at(peer.to).raft.clone(), rig.snapshots(peer.to).clone());
     let kept_for = Duration::from_millis(500);
     let receiver = SnapshotReceiver::spawn_with(
         GROUP,
         store,
-        Destination::Replica { raft, turn: Arc::new(Semaphore::new(1)) },
+        Destination::Replica { raft, install_permit: Arc::new(Semaphore::new(1)) },
         kept_for,
     );
-    *rig.gate(peer.to).receiver.lock() = Some(receiver);
+    *rig.filter(peer.to).receiver.lock() = Some(receiver);
     let (stream, _) = peer.begin(&peer.offer()).await;
     peer.chunk(stream, 0).await.unwrap();
     pass(3 * kept_for).await;
@@ -279,25 +279,25 @@ async fn a_stream_of_which_nothing_more_comes_is_dropped_in_time() {
 
 /// The chunks are gone under the stream, as if a disk had lost them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_that_cannot_be_read_is_noted_and_a_new_one_takes_its_place() {
+async fn unreadable_snapshot_is_replaced_by_a_new_one() {
     let (rig, behind, ahead) = with_one_left_behind().await;
     let led_by = rig.leader_of(&ahead).await;
     let leader = rig.at(led_by);
-    let begun = move |rig: &Rig| rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).len();
-    rig.gate(behind).refuse(|seen| seen.service == wire::SNAPSHOT_CHUNK);
+    let streams_started = move |rig: &TestGroup| rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
+    rig.filter(behind).drop_if(|seen| seen.service == wire::SNAPSHOT_CHUNK);
     rig.heal();
-    until("the stream has begun", || leader.snapshot_under_way(0).is_some() && begun(&rig) > 0).await;
-    // The next attempt gets no answer, so nothing is read while the chunks go and another is taken.
-    let before = begun(&rig);
-    rig.gate(behind).refuse(|seen| [wire::SNAPSHOT_BEGIN, wire::SNAPSHOT_CHUNK].contains(&seen.service));
-    until("the stream begins again", || begun(&rig) > before).await;
+    until("the stream has begun", || leader.pinned_snapshot_index(0).is_some() && streams_started(&rig) > 0).await;
+    // The next attempt gets no response, so nothing is read while the snapshot is replaced.
+    let before = streams_started(&rig);
+    rig.filter(behind).drop_if(|seen| [wire::SNAPSHOT_BEGIN, wire::SNAPSHOT_CHUNK].contains(&seen.service));
+    until("the stream begins again", || streams_started(&rig) > before).await;
     let store = rig.snapshots(led_by).clone();
     assert!(store.remove(GROUP).unwrap());
     soon(leader.snapshot(Instant::now() + LONG)).await.unwrap();
     until("there is another", || store.current(GROUP).is_some()).await;
-    rig.gate(behind).refuse(|_| false);
+    rig.filter(behind).drop_if(|_| false);
     let replica = rig.at(behind);
-    until("it holds the new state", || value(&replica.answer(&one_key("key"))).as_deref() == Some("new"))
+    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
         .await;
     assert_same_state(&rig).await;
 }

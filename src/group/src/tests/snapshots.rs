@@ -1,11 +1,11 @@
-//! Snapshots to followers: whole or not at all.
+//! Tests of snapshot transfer to followers, which is atomic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_base::NodeId;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use quorate_snapshots::{CoveredEntry, Covers, SnapshotStore};
+use quorate_snapshots::{LastIncluded, SnapshotMetadata, SnapshotStore};
 use quorate_wal::{EntryId, SharedLog, WalOptions};
 use tokio::time::Instant;
 
@@ -31,8 +31,8 @@ pub(super) fn bulk(number: usize) -> String {
 }
 
 /// One follower has missed everything but `key = old`, which is more than the others' logs hold in memory.
-async fn with_one_away() -> (Rig, NodeId, Vec<NodeId>) {
-    let rig = Rig::three().await;
+async fn with_one_away() -> (TestGroup, NodeId, Vec<NodeId>) {
+    let rig = TestGroup::three().await;
     let behind = rig.others(&[rig.leader().await])[0];
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&VOTERS).await;
@@ -47,10 +47,10 @@ async fn with_one_away() -> (Rig, NodeId, Vec<NodeId>) {
 }
 
 /// One follower has missed as much, and the log no longer has it.
-pub(super) async fn with_one_left_behind() -> (Rig, NodeId, Vec<NodeId>) {
+pub(super) async fn with_one_left_behind() -> (TestGroup, NodeId, Vec<NodeId>) {
     let (rig, behind, ahead) = with_one_away().await;
     for &node in &ahead {
-        // Both, so that it does not matter who leads in the end.
+        // On both nodes, so that it does not matter which one ends up as the leader.
         let covered = rig.at(node).snapshot(Instant::now() + LONG).await.unwrap();
         assert!(covered.is_some());
         rig.at(node).purge_up_to_snapshot(0).await;
@@ -61,7 +61,7 @@ pub(super) async fn with_one_left_behind() -> (Rig, NodeId, Vec<NodeId>) {
     (rig, behind, ahead)
 }
 
-pub(super) async fn assert_same_state(rig: &Rig) {
+pub(super) async fn assert_same_state(rig: &TestGroup) {
     rig.converged(&VOTERS).await;
     until("all hold the same", || {
         let views = VOTERS.map(|node| rig.at(node).view(true));
@@ -77,7 +77,7 @@ pub(super) async fn assert_same_state(rig: &Rig) {
 }
 
 /// Waits until a node's log holds no more in memory than it may.
-async fn only_on_disk(rig: &Rig, node: NodeId) {
+async fn only_on_disk(rig: &TestGroup, node: NodeId) {
     until("most of the log is on disk only", || rig.log(node).stats().cached_bytes <= LOG_CACHE_BYTES).await;
 }
 
@@ -87,11 +87,11 @@ async fn a_follower_gets_entries_that_are_no_longer_in_memory() {
     only_on_disk(&rig, rig.leader_of(&ahead).await).await;
     rig.heal();
     assert_same_state(&rig).await;
-    assert!(rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).is_empty(), "the log was enough");
+    assert!(rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).is_empty(), "the log was enough");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_cannot_read_its_log_leaves_the_lead_to_one_that_can() {
+async fn leader_with_an_unreadable_log_is_replaced() {
     let (rig, behind, ahead) = with_one_away().await;
     let leader = rig.leader_of(&ahead).await;
     only_on_disk(&rig, leader).await;
@@ -101,7 +101,7 @@ async fn a_leader_that_cannot_read_its_log_leaves_the_lead_to_one_that_can() {
     let others = rig.others(&[leader]);
     rig.leader_of(&others).await;
     rig.converged(&others).await;
-    assert_eq!(value(&rig.at(behind).answer(&one_key("key"))).as_deref(), Some("new"));
+    assert_eq!(value(&rig.at(behind).read_stale(&one_key("key"))).as_deref(), Some("new"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -109,97 +109,97 @@ async fn a_follower_behind_the_purged_log_catches_up_by_snapshot() {
     let (rig, behind, _) = with_one_left_behind().await;
     rig.heal();
     let replica = rig.at(behind);
-    until("it holds the new state", || value(&replica.answer(&one_key("key"))).as_deref() == Some("new"))
+    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
         .await;
     until("openraft knows of the snapshot", || replica.metrics().snapshot.is_some()).await;
-    assert!(rig.gate(behind).seen(wire::SNAPSHOT_CHUNK).len() >= CHUNKS);
+    assert!(rig.filter(behind).seen(wire::SNAPSHOT_CHUNK).len() >= CHUNKS);
     assert_same_state(&rig).await;
     rig.write(&VOTERS, set("key", "newer")).await;
     assert_same_state(&rig).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_broken_stream_leaves_the_old_state_and_the_next_one_succeeds() {
+async fn interrupted_stream_keeps_old_state_until_a_retry_succeeds() {
     let (rig, behind, _) = with_one_left_behind().await;
     let broken = Arc::new(AtomicUsize::new(0));
     let chunks = AtomicUsize::new(0);
     let count = broken.clone();
-    rig.gate(behind).refuse(move |seen| {
+    rig.filter(behind).drop_if(move |seen| {
         if seen.service == wire::SNAPSHOT_BEGIN {
             chunks.store(0, Ordering::Relaxed);
         }
         let half_way =
             seen.service == wire::SNAPSHOT_CHUNK && chunks.fetch_add(1, Ordering::Relaxed) >= CHUNKS / 2;
         count.fetch_add(usize::from(half_way), Ordering::Relaxed);
-        // The next stream goes on where this one ended, so it is the end that must not come.
+        // The next stream resumes where this one stopped, so the end message must be dropped too.
         half_way || seen.service == wire::SNAPSHOT_END
     });
     let replica = rig.at(behind);
     let before = replica.view(true);
     rig.heal();
-    let begun = || rig.gate(behind).seen(wire::SNAPSHOT_BEGIN).len();
-    until("a stream broke off and another began", || broken.load(Ordering::Relaxed) > 0 && begun() > 1).await;
+    let streams_started = || rig.filter(behind).seen(wire::SNAPSHOT_BEGIN).len();
+    until("a stream broke off and another began", || broken.load(Ordering::Relaxed) > 0 && streams_started() > 1).await;
     let after = replica.view(true);
     assert_eq!(
         (after.applied, &after.digest, after.snapshot),
         (before.applied, &before.digest, before.snapshot)
     );
-    assert_eq!(value(&replica.answer(&one_key("key"))).as_deref(), Some("old"));
-    rig.gate(behind).refuse(|_| false);
-    until("it holds the new state", || value(&replica.answer(&one_key("key"))).as_deref() == Some("new"))
+    assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("old"));
+    rig.filter(behind).drop_if(|_| false);
+    until("it holds the new state", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
         .await;
     assert_same_state(&rig).await;
 }
 
-/// openraft may purge later than it was asked to, and then past a snapshot that has been on its way since.
+/// openraft may purge later than requested, and so past a snapshot that was pinned in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_on_its_way_is_let_go_of_when_the_log_is_purged_to_its_end() {
-    let rig = Rig::three().await;
+async fn pinned_snapshot_is_released_when_the_log_is_fully_purged() {
+    let rig = TestGroup::three().await;
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     let leader = rig.leader().await;
     let (group, follower) = (rig.at(leader), rig.others(&[leader])[0]);
     let covered = group.snapshot(Instant::now() + LONG).await.unwrap().unwrap();
     group.outgoing.begin(follower, &rig.snapshots(leader).current(GROUP).unwrap());
-    assert_eq!(group.snapshot_under_way(0), Some(covered));
+    assert_eq!(group.pinned_snapshot_index(0), Some(covered));
     rig.write(&VOTERS, set("key", 2)).await;
     rig.converged(&VOTERS).await;
     let last = group.snapshot(Instant::now() + LONG).await.unwrap().unwrap();
     group.raft.trigger().purge_log(last).await.unwrap();
     let is_gone = || group.view(false).log_first.is_none_or(|first| first > covered + 1);
     until("the log behind it is gone", is_gone).await;
-    assert_eq!(group.snapshot_under_way(0), None);
+    assert_eq!(group.pinned_snapshot_index(0), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn snapshots_asked_for_at_once_cover_all_that_was_applied() {
-    let rig = Rig::three().await;
+async fn concurrent_snapshot_requests_cover_all_applied_entries() {
+    let rig = TestGroup::three().await;
     let group = rig.at(rig.leader().await);
-    let mut asked = tokio::task::JoinSet::new();
+    let mut requests = tokio::task::JoinSet::new();
     for number in 0..20 {
         rig.write(&VOTERS, set(&format!("bulk-{number}"), bulk(number))).await;
         let (group, applied) = (group.clone(), group.leadership.progress.index());
-        asked.spawn(async move { (group.snapshot(Instant::now() + LONG).await.unwrap(), applied) });
+        requests.spawn(async move { (group.snapshot(Instant::now() + LONG).await.unwrap(), applied) });
     }
-    while let Some(covered) = asked.join_next().await {
+    while let Some(covered) = requests.join_next().await {
         let (covered, applied) = covered.unwrap();
         assert!(covered >= applied, "{covered:?} of {applied:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_that_is_not_there_in_time_is_late_and_no_failure() {
-    let rig = Rig::three().await;
+async fn slow_snapshot_reports_a_timeout() {
+    let rig = TestGroup::three().await;
     for number in 0..2 * CHUNKS {
         rig.write(&VOTERS, set(&format!("bulk-{number}"), bulk(number))).await;
     }
     let late = rig.at(rig.leader().await).snapshot(Instant::now()).await;
-    assert!(matches!(late, Err(ChangeError::Late(_))), "{late:?}");
+    assert!(matches!(late, Err(ChangeError::TimedOut(_))), "{late:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn changes_behind_the_snapshot_are_counted_over_a_restart() {
-    let mut rig = Rig::three().await;
+async fn changes_since_snapshot_survive_a_restart() {
+    let mut rig = TestGroup::three().await;
     let node = rig.others(&[rig.leader().await])[0];
     for number in 0..5 {
         rig.write(&VOTERS, set(&format!("covered-{number}"), "1")).await;
@@ -223,28 +223,28 @@ async fn an_installed_snapshot_survives_a_restart() {
     let (mut rig, behind, _) = with_one_left_behind().await;
     rig.heal();
     until("it holds the new state", || {
-        value(&rig.at(behind).answer(&one_key("key"))).as_deref() == Some("new")
+        value(&rig.at(behind).read_stale(&one_key("key"))).as_deref() == Some("new")
     })
     .await;
     rig.isolate(behind);
     rig.restart(behind).await;
     let replica = rig.at(behind);
-    until("it holds the state again", || value(&replica.answer(&one_key("key"))).as_deref() == Some("new"))
+    until("it holds the state again", || value(&replica.read_stale(&one_key("key"))).as_deref() == Some("new"))
         .await;
     rig.heal();
     assert_same_state(&rig).await;
 }
 
 #[tokio::test]
-async fn a_log_that_begins_behind_its_snapshot_is_refused() {
+async fn gap_between_snapshot_and_log_is_rejected() {
     const GROUP: u32 = 3;
     let dir = tempfile::tempdir().unwrap();
     let log = SharedLog::open(&dir.path().join("log"), WalOptions::default()).unwrap();
     let snapshots = SnapshotStore::open(dir.path().join("snapshots")).unwrap();
     let covering = |index| {
-        let last = Some(CoveredEntry { term: 1, node: 1, index });
+        let last = Some(LastIncluded { term: 1, node: 1, index });
         let writer = snapshots.begin(GROUP).unwrap();
-        let snapshot = writer.finish(Covers { last, ..Covers::default() }).unwrap();
+        let snapshot = writer.finish(SnapshotMetadata { last, ..SnapshotMetadata::default() }).unwrap();
         assert!(snapshots.commit(&snapshot).unwrap());
     };
     let check = || {
@@ -253,7 +253,7 @@ async fn a_log_that_begins_behind_its_snapshot_is_refused() {
     };
     assert_eq!(check(), Ok(()), "a new group has neither");
     log.purge(GROUP, EntryId { term: 1, node: 1, index: 7 }).await.unwrap();
-    assert!(check().unwrap_err().contains("behind entry 7 and there is no snapshot"));
+    assert!(check().unwrap_err().contains("after entry 7 and there is no snapshot"));
     covering(6);
     assert!(check().unwrap_err().contains("the snapshot ends at 6"));
     covering(7);
@@ -262,31 +262,32 @@ async fn a_log_that_begins_behind_its_snapshot_is_refused() {
     assert_eq!(check(), Ok(()));
 }
 
-/// What it knows to be committed itself it has applied; what it waits for it knows from its leader only.
+/// It has applied everything that it knows to be committed; only the leader's commit index shows that it
+/// lags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_follower_that_waits_for_a_snapshot_has_not_caught_up() {
     const LAG: u64 = 5;
     let (rig, behind, ahead) = with_one_left_behind().await;
     let of_snapshots = |service| (wire::SNAPSHOT_BEGIN..=wire::SNAPSHOT_END).contains(&service);
-    rig.gate(behind).refuse(move |seen| of_snapshots(seen.service));
+    rig.filter(behind).drop_if(move |seen| of_snapshots(seen.service));
     rig.heal();
     let replica = rig.at(behind);
-    // Until it hears of more, what it heard before it was cut off counts, for a while.
-    until("it hears what it misses", || replica.leader().is_some() && !replica.caught_up_within(LAG)).await;
+    // Until it receives a newer commit index, the one from before the partition counts.
+    until("it learns that it lags", || replica.leader().is_some() && !replica.caught_up_within(LAG)).await;
     until("the others have caught up", || ahead.iter().all(|&node| rig.at(node).caught_up_within(LAG))).await;
     pass(rig.lease()).await;
     assert!(!replica.caught_up_within(LAG), "{:?}", replica.metrics());
-    rig.gate(behind).refuse(|_| false);
+    rig.filter(behind).drop_if(|_| false);
     until("it has caught up", || replica.caught_up_within(LAG)).await;
-    assert_eq!(value(&replica.answer(&one_key("key"))).as_deref(), Some("new"));
+    assert_eq!(value(&replica.read_stale(&one_key("key"))).as_deref(), Some("new"));
 }
 
-/// What it still builds must not become current under the next instance.
+/// A snapshot that it is still building must not become current under the next instance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_replica_that_was_shut_down_makes_no_snapshot_current() {
-    let rig = Rig::three().await;
+async fn shutdown_closes_the_snapshot_commit_guard() {
+    let rig = TestGroup::three().await;
     let group = rig.at(1);
-    assert!(!group.gate.is_closed());
+    assert!(!group.commit_guard.is_closed());
     group.shutdown().await;
-    assert!(group.gate.is_closed());
+    assert!(group.commit_guard.is_closed());
 }

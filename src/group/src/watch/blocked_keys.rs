@@ -1,10 +1,11 @@
-//! Clients that wait until a key holds something to take, such as those of `BLPOP`.
+//! Blocked keys: clients that wait for a key to have an element, as with `BLPOP`.
 //!
-//! Only the leader keeps them. When a key has parts, the client that has waited for longest gets a hint, and then tries to take
-//! one, as any other client does. The next one gets its hint once the key has changed, or after [`HINT_USED_WITHIN`] if it does
-//! not. So nothing depends on a hint: one that is lost or comes in vain costs some time, and no part.
+//! Only the leader tracks waiters. When a key has elements, the longest-waiting client is woken and tries to
+//! pop one like any other client. The next waiter is woken once the key has changed, or after
+//! [`WAKEUP_TIMEOUT`] if it has not. Wake-ups are only hints: a lost or spurious one costs time but never
+//! loses an element.
 //!
-//! Reading from a stream takes nothing away. So all its clients get a hint as soon as it has changed.
+//! Reading a stream consumes nothing, so all of its waiters are woken whenever it changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,177 +20,179 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::Group;
-use quorate_common::limits::HINT_USED_WITHIN;
+use quorate_common::limits::WAKEUP_TIMEOUT;
 
-/// The place of a client: who came first, waits in front.
-type WaitingPlace = (Instant, u64);
+/// A waiter's position in the FIFO queue: its arrival time and a tie-breaking id.
+type QueuePosition = (Instant, u64);
 
-/// What is known about the time of a client that waits.
+/// Timestamps of a blocked client.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitingTime {
-    /// When it began to wait.
+    /// When it first blocked.
     pub since: Instant,
-    /// When it last tried to take a part.
-    pub tried: Instant,
+    /// When it last tried to pop an element.
+    pub last_attempt: Instant,
 }
 
-/// The keys for which clients wait.
+/// The keys on which clients are blocked.
 #[derive(Debug, Default)]
-pub(crate) struct AwaitedKeys {
-    keys: Mutex<BTreeMap<Key, AwaitedKey>>,
-    /// Whether there are any.
-    are_any: AtomicBool,
+pub(crate) struct BlockedKeys {
+    keys: Mutex<BTreeMap<Key, BlockedKey>>,
+    /// Whether `keys` is non-empty.
+    has_keys: AtomicBool,
     /// Notified when one of them may have changed.
     changed: Notify,
-    /// The number of the last client.
-    last: AtomicU64,
+    /// The last waiter id assigned.
+    last_id: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct AwaitedKey {
-    clients: BTreeMap<WaitingPlace, HintedClient>,
-    /// The version of the key when a client last got a hint, and when that was.
-    hinted: Option<(u64, Instant)>,
-    /// Whether the key held a stream then.
+struct BlockedKey {
+    clients: BTreeMap<QueuePosition, KeyWaiter>,
+    /// The key's version and the time at the last wake-up.
+    last_wakeup: Option<(u64, Instant)>,
+    /// Whether the key was a stream at the last check.
     was_stream: bool,
 }
 
 #[derive(Debug)]
-struct HintedClient {
-    woken: Arc<Notify>,
-    tried: Instant,
+struct KeyWaiter {
+    wakeup: Arc<Notify>,
+    last_attempt: Instant,
 }
 
-/// A key that holds a collection.
+/// The state of a key that holds a collection.
 #[derive(Debug, Clone, Copy)]
-struct HeldParts {
+struct CollectionState {
     version: u64,
     is_stream: bool,
 }
 
-impl AwaitedKeys {
-    /// Notes that an entry was applied.
-    pub(crate) fn look_again(&self) {
-        if self.are_any.load(Ordering::Acquire) {
+impl BlockedKeys {
+    /// Signals that an entry was applied, so the blocked keys must be checked again.
+    pub(crate) fn on_applied(&self) {
+        if self.has_keys.load(Ordering::Acquire) {
             self.changed.notify_one();
         }
     }
 
-    /// Gives hints for keys that have parts. Returns whether clients are left.
-    fn give_hints(&self, map: &TtlMap) -> bool {
+    /// Wakes waiters of keys that have elements. Returns whether any blocked keys remain.
+    fn wake_ready(&self, map: &TtlMap) -> bool {
         let mut keys = self.keys.lock();
-        keys.retain(|key, awaited| {
+        keys.retain(|key, blocked| {
             if !map.owned().1.contains(key.slot()) {
-                awaited.give_up();
+                blocked.wake_all();
                 return false;
             }
-            awaited.give_hints(held_parts(map, key));
-            // A client that finds nothing comes back at once, and must not get the same hint again.
-            !awaited.clients.is_empty()
-                || awaited.hinted.is_some_and(|(_, at)| at.elapsed() < HINT_USED_WITHIN)
+            blocked.wake_ready(collection_state(map, key));
+            // Keep the key for a while: a client that finds nothing returns at once, and must not be woken
+            // again for the same version.
+            !blocked.clients.is_empty()
+                || blocked.last_wakeup.is_some_and(|(_, at)| at.elapsed() < WAKEUP_TIMEOUT)
         });
-        self.are_any.store(!keys.is_empty(), Ordering::Release);
+        self.has_keys.store(!keys.is_empty(), Ordering::Release);
         !keys.is_empty()
     }
 
-    /// Wakes all clients, to ask another leader.
-    fn give_up(&self) {
+    /// Wakes all waiters so that they retry at the new leader.
+    fn wake_all(&self) {
         let mut all = self.keys.lock();
         let mut keys = std::mem::take(&mut *all);
-        self.are_any.store(false, Ordering::Release);
+        self.has_keys.store(false, Ordering::Release);
         drop(all);
-        keys.values_mut().for_each(AwaitedKey::give_up);
+        keys.values_mut().for_each(BlockedKey::wake_all);
     }
 }
 
-impl AwaitedKey {
-    /// Wakes all clients, to ask another leader or group.
-    fn give_up(&mut self) {
-        std::mem::take(&mut self.clients).into_values().for_each(|client| client.woken.notify_one());
+impl BlockedKey {
+    /// Wakes all waiters so that they retry at another leader or group.
+    fn wake_all(&mut self) {
+        std::mem::take(&mut self.clients).into_values().for_each(|client| client.wakeup.notify_one());
     }
 
-    fn give_hints(&mut self, held: Option<HeldParts>) {
-        let Some(held) = held else {
-            // Consumers of a group are told that their stream is gone.
+    fn wake_ready(&mut self, collection: Option<CollectionState>) {
+        let Some(collection) = collection else {
+            // Consumer group clients must learn that their stream was deleted.
             if std::mem::take(&mut self.was_stream) {
-                self.give_up();
+                self.wake_all();
             }
             return;
         };
-        self.was_stream = held.is_stream;
-        let last = self.hinted.filter(|(version, _)| *version == held.version);
-        if held.is_stream {
-            let (_, changed) = *self.hinted.insert(last.unwrap_or_else(|| (held.version, Instant::now())));
-            let behind = self.clients.extract_if(.., |_, client| client.tried < changed);
-            behind.for_each(|(_, client)| client.woken.notify_one());
-        } else if last.is_none_or(|(_, at)| at.elapsed() >= HINT_USED_WITHIN)
+        self.was_stream = collection.is_stream;
+        let last = self.last_wakeup.filter(|(version, _)| *version == collection.version);
+        if collection.is_stream {
+            let (_, changed) = *self.last_wakeup.insert(last.unwrap_or_else(|| (collection.version, Instant::now())));
+            let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
+            behind.for_each(|(_, client)| client.wakeup.notify_one());
+        } else if last.is_none_or(|(_, at)| at.elapsed() >= WAKEUP_TIMEOUT)
             && let Some((_, client)) = self.clients.pop_first()
         {
-            client.woken.notify_one();
-            self.hinted = Some((held.version, Instant::now()));
+            client.wakeup.notify_one();
+            self.last_wakeup = Some((collection.version, Instant::now()));
         }
     }
 }
 
-/// Looks whether a key holds a collection, which always has parts.
-fn held_parts(map: &TtlMap, key: &Key) -> Option<HeldParts> {
-    let Lookup::Hit(entry) = map.get_part(key, &ValuePart::Head) else { return None };
+/// Returns the state of a key if it holds a collection, which is never empty.
+fn collection_state(map: &TtlMap, key: &Key) -> Option<CollectionState> {
+    let Lookup::Hit(entry) = map.get_part(key, &ValuePart::Metadata) else { return None };
     let Content::Collection(collection) = &entry.content else { return None };
-    Some(HeldParts { version: entry.version, is_stream: collection.kind() == CollectionKind::Stream })
+    Some(CollectionState { version: entry.version, is_stream: collection.kind() == CollectionKind::Stream })
 }
 
 /// A client that waits for some keys. Dropping it ends the wait.
 struct WaitingClient<'a> {
-    awaited: &'a AwaitedKeys,
+    blocked: &'a BlockedKeys,
     keys: &'a [Key],
-    place: WaitingPlace,
+    position: QueuePosition,
 }
 
 impl Drop for WaitingClient<'_> {
     fn drop(&mut self) {
-        let mut keys = self.awaited.keys.lock();
+        let mut keys = self.blocked.keys.lock();
         for key in self.keys {
-            keys.get_mut(key).into_iter().for_each(|awaited| drop(awaited.clients.remove(&self.place)));
+            keys.get_mut(key).into_iter().for_each(|blocked| drop(blocked.clients.remove(&self.position)));
         }
     }
 }
 
 impl Group {
-    /// Waits until one of the keys probably has a part for this client. Returns at once if this replica does not lead.
-    pub async fn await_parts(self: &Arc<Self>, keys: &[Key], time: WaitingTime) {
+    /// Waits until one of the keys probably has an element for this client. Returns at once if this replica
+    /// is not the leader.
+    pub async fn await_elements(self: &Arc<Self>, keys: &[Key], time: WaitingTime) {
         if !self.leads() {
             return;
         }
-        let awaited = &self.leadership.applied.awaited;
-        let (woken, number) = (Arc::new(Notify::new()), awaited.last.fetch_add(1, Ordering::Relaxed));
-        let client = WaitingClient { awaited, keys, place: (time.since, number) };
+        let blocked = &self.leadership.applied.blocked_keys;
+        let (wakeup, number) = (Arc::new(Notify::new()), blocked.last_id.fetch_add(1, Ordering::Relaxed));
+        let client = WaitingClient { blocked, keys, position: (time.since, number) };
         let is_first = {
-            let mut all = awaited.keys.lock();
+            let mut all = blocked.keys.lock();
             for key in keys {
-                let hinted = HintedClient { woken: woken.clone(), tried: time.tried };
-                all.entry(key.clone()).or_default().clients.insert(client.place, hinted);
+                let waiter = KeyWaiter { wakeup: wakeup.clone(), last_attempt: time.last_attempt };
+                all.entry(key.clone()).or_default().clients.insert(client.position, waiter);
             }
-            !awaited.are_any.swap(true, Ordering::AcqRel)
+            !blocked.has_keys.swap(true, Ordering::AcqRel)
         };
         if is_first {
-            tokio::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_awaited()));
+            tokio::spawn(self.task_monitor.essential("blocked clients", self.clone().serve_blocked_keys()));
         }
-        // Parts may have come before this client.
-        awaited.changed.notify_one();
-        woken.notified().await;
+        // Elements may have arrived before this client registered.
+        blocked.changed.notify_one();
+        wakeup.notified().await;
         drop(client);
     }
 
-    /// Gives hints until no client waits.
-    async fn serve_awaited(self: Arc<Self>) {
-        let awaited = &self.leadership.applied.awaited;
+    /// Wakes waiters as their keys become ready, until none is left.
+    async fn serve_blocked_keys(self: Arc<Self>) {
+        let blocked = &self.leadership.applied.blocked_keys;
         loop {
-            // The time is for hints that nobody has used.
-            let _ = timeout(HINT_USED_WITHIN, awaited.changed.notified()).await;
+            // The timeout handles wake-ups that no client acted on.
+            let _ = timeout(WAKEUP_TIMEOUT, blocked.changed.notified()).await;
             if !self.leads() {
-                return awaited.give_up();
+                return blocked.wake_all();
             }
-            if !awaited.give_hints(&self.map.read()) {
+            if !blocked.wake_ready(&self.map.read()) {
                 return;
             }
         }
@@ -200,51 +203,51 @@ impl Group {
 mod tests {
     use super::*;
 
-    /// Returns a key for which clients wait that have tried just now, and their bells.
-    fn awaited(numbers: [u64; 3]) -> (AwaitedKey, [Arc<Notify>; 3]) {
-        let (mut awaited, tried) = (AwaitedKey::default(), Instant::now());
-        let bells = numbers.map(|number| {
-            let woken = Arc::new(Notify::new());
-            awaited.clients.insert((tried, number), HintedClient { woken: woken.clone(), tried });
-            woken
+    /// Returns a key with three waiters that have just tried to pop, and their notifiers.
+    fn blocked_key(numbers: [u64; 3]) -> (BlockedKey, [Arc<Notify>; 3]) {
+        let (mut blocked, last_attempt) = (BlockedKey::default(), Instant::now());
+        let wakeups = numbers.map(|number| {
+            let wakeup = Arc::new(Notify::new());
+            blocked.clients.insert((last_attempt, number), KeyWaiter { wakeup: wakeup.clone(), last_attempt });
+            wakeup
         });
-        (awaited, bells)
+        (blocked, wakeups)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_came_first_gets_the_first_hint_and_the_next_one_waits_for_a_change() {
-        let list = |version| Some(HeldParts { version, is_stream: false });
-        let (mut awaited, [_, first, second]) = awaited([2, 0, 1]);
+    async fn waiters_wake_in_fifo_order_one_per_change() {
+        let list = |version| Some(CollectionState { version, is_stream: false });
+        let (mut blocked, [_, first, second]) = blocked_key([2, 0, 1]);
         for _ in 0..3 {
-            awaited.give_hints(list(7));
+            blocked.wake_ready(list(7));
         }
         first.notified().await;
-        assert_eq!(awaited.clients.len(), 2);
-        awaited.give_hints(list(8));
+        assert_eq!(blocked.clients.len(), 2);
+        blocked.wake_ready(list(8));
         second.notified().await;
-        tokio::time::advance(HINT_USED_WITHIN).await;
-        awaited.give_hints(list(8));
-        assert!(awaited.clients.is_empty(), "the second hint was not used");
+        tokio::time::advance(WAKEUP_TIMEOUT).await;
+        blocked.wake_ready(list(8));
+        assert!(blocked.clients.is_empty(), "the second hint was not used");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_clients_of_a_stream_get_a_hint_once_for_each_change() {
-        let stream = |version| Some(HeldParts { version, is_stream: true });
-        let (mut awaited, bells) = awaited([0, 1, 2]);
-        tokio::time::advance(HINT_USED_WITHIN).await;
-        awaited.give_hints(stream(7));
-        for bell in &bells {
+    async fn all_stream_waiters_wake_once_per_change() {
+        let stream = |version| Some(CollectionState { version, is_stream: true });
+        let (mut blocked, wakeups) = blocked_key([0, 1, 2]);
+        tokio::time::advance(WAKEUP_TIMEOUT).await;
+        blocked.wake_ready(stream(7));
+        for bell in &wakeups {
             bell.notified().await;
         }
-        // One has looked after the change. Another one had looked before it, and comes only now.
-        let (now, woken) = (Instant::now(), Arc::new(Notify::new()));
-        for (number, tried) in [(3, now), (4, now - HINT_USED_WITHIN)] {
-            awaited.clients.insert((now, number), HintedClient { woken: woken.clone(), tried });
+        // One waiter tried after the change. The other tried before it, but registers only now.
+        let (now, wakeup) = (Instant::now(), Arc::new(Notify::new()));
+        for (number, last_attempt) in [(3, now), (4, now - WAKEUP_TIMEOUT)] {
+            blocked.clients.insert((now, number), KeyWaiter { wakeup: wakeup.clone(), last_attempt });
         }
-        awaited.give_hints(stream(7));
-        assert_eq!(awaited.clients.keys().map(|(_, number)| *number).collect::<Vec<_>>(), [3]);
-        awaited.give_hints(None);
-        awaited.give_hints(None);
-        assert!(awaited.clients.is_empty(), "the stream is gone");
+        blocked.wake_ready(stream(7));
+        assert_eq!(blocked.clients.keys().map(|(_, number)| *number).collect::<Vec<_>>(), [3]);
+        blocked.wake_ready(None);
+        blocked.wake_ready(None);
+        assert!(blocked.clients.is_empty(), "the stream is gone");
     }
 }

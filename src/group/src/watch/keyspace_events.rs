@@ -1,4 +1,4 @@
-//! What happens to the keys of this node's groups, for those who tell subscribers of it.
+//! Keyspace events of this node's groups, queued for delivery to subscribers.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -12,23 +12,23 @@ use quorate_common::limits::KEY_EVENTS_WAITING_MAX;
 /// Events of one group, in the order of its log.
 pub(crate) type GroupEvents = (GroupId, Vec<KeyEvent>);
 
-/// The events that nobody has taken yet. If there are too many, later ones are lost.
+/// A queue of undelivered keyspace events. When it is full, new events are dropped.
 #[derive(Debug, Default)]
 pub struct KeyEventFeed {
-    is_wanted: AtomicBool,
+    is_enabled: AtomicBool,
     waiting: Mutex<Vec<GroupEvents>>,
     count: AtomicUsize,
-    come: Notify,
+    arrived: Notify,
 }
 
 impl KeyEventFeed {
-    /// Says whether anybody wants to know of events.
-    pub fn want(&self, is_wanted: bool) {
-        self.is_wanted.store(is_wanted, Relaxed);
+    /// Enables or disables the collection of events.
+    pub fn set_enabled(&self, is_enabled: bool) {
+        self.is_enabled.store(is_enabled, Relaxed);
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.is_wanted.load(Relaxed)
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Relaxed)
     }
 
     /// Adds what one log entry did.
@@ -39,10 +39,10 @@ impl KeyEventFeed {
             return;
         }
         if before + events.len() > KEY_EVENTS_WAITING_MAX {
-            tracing::warn!(group, "more key events than subscribers can be told of; some are lost");
+            tracing::warn!(group, "the keyspace event queue is full; dropping events");
         }
         self.waiting.lock().push((group, events));
-        self.come.notify_one();
+        self.arrived.notify_one();
     }
 
     /// Waits for events, and takes them.
@@ -53,7 +53,7 @@ impl KeyEventFeed {
                 self.count.fetch_sub(taken.iter().map(|(_, events)| events.len()).sum(), Relaxed);
                 return taken;
             }
-            self.come.notified().await;
+            self.arrived.notified().await;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! `POST /v1/backup`: all keys as they were at one moment. `POST /v1/import/{ns}`: takes over entries from a backup or from another
-//! store. `quorate backup`, `import` and `export` stand on these two.
+//! Backup and import endpoints, used by `quorate backup`, `import` and `export`. `POST /v1/backup` streams a
+//! consistent copy of all keys. `POST /v1/import/{ns}` stores entries from a backup or from another store.
 
 use crate::problem::ApiResult;
 use axum::body::Body;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::response::json;
 use crate::query::Query;
-use crate::{App, body};
+use crate::{AppState, body};
 use super::mirror;
 use quorate_net::auth::Verb;
 use quorate_node::backup::repository::{BackupHead, BackupSchedule};
@@ -24,20 +24,20 @@ use quorate_common::limits::IMPORT_BODY_BYTES_MAX;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// What became of entries from elsewhere. Those that had expired are not counted.
+/// The result of an import. Expired entries are not counted.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ImportedView {
     /// Keys that were written or removed.
     written: u64,
-    /// Keys that were there already and stayed.
+    /// Keys that already existed and were left unchanged.
     kept: u64,
     /// The size limit for string values on this node, in bytes.
     value_bytes_max: u64,
 }
 
-/// Sends a backup. The body may be the head of a whole one; then only what differs from that is sent.
-pub(crate) async fn backup(State(app): State<App>, request: Request) -> ApiResult {
+/// Streams a backup. If the request body is the header of a full backup, the backup is incremental.
+pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
@@ -49,16 +49,16 @@ pub(crate) async fn backup(State(app): State<App>, request: Request) -> ApiResul
     Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response())
 }
 
-/// Shows when the cluster takes backups by itself.
-pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
+/// Returns the backup schedule.
+pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     let schedule = app.node.backup_schedule();
     let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
     Ok(json(&schedule.ok_or_else(none)?)?.into_response())
 }
 
-/// Sets when the cluster takes backups by itself.
-pub(crate) async fn set(State(app): State<App>, request: Request) -> ApiResult {
+/// Sets the backup schedule.
+pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
@@ -67,43 +67,43 @@ pub(crate) async fn set(State(app): State<App>, request: Request) -> ApiResult {
     Ok(json(&schedule)?.into_response())
 }
 
-/// Lets the cluster take no more backups by itself.
-pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
+/// Disables scheduled backups.
+pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     Query::parse(request.uri().query(), &["timeout"])?.deadline()?;
     app.node.schedule_backups(None).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Stores entries in a namespace.
-pub(crate) async fn import(State(app): State<App>, request: Request) -> ApiResult {
-    let (name, query, deadline) = mirror::call(&app, &request, Verb::Write, &["replace", "timeout"])?;
+/// Imports entries into a namespace.
+pub(crate) async fn import(State(app): State<AppState>, request: Request) -> ApiResult {
+    let (name, query, deadline) = mirror::parse_namespace_request(&app, &request, Verb::Write, &["replace", "timeout"])?;
     let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
     let (replaces, values_max) = (query.flag("replace")?, app.node.config().value_max);
     let body = body::read(request.into_body(), IMPORT_BODY_BYTES_MAX, deadline).await?;
     let keys = read_keys(Decoder::new(body))
-        .map_err(|error| refused(ErrorKind::BadRequest, format!("these are no entries: {error}")))?;
-    let moved = |copied: CopiedKey| {
-        // Collections have a bound of their own.
+        .map_err(|error| not_applied(ErrorKind::BadRequest, format!("invalid import data: {error}")))?;
+    let into_namespace = |copied: CopiedKey| {
+        // Collections have a separate size limit.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
             Content::Collection(_) => 0,
-            _ => entry.plain_bytes(),
+            _ => entry.uncompressed_bytes(),
         });
         if len > values_max {
             let detail = format!(
-                "{} has {len} bytes, and values have at most {values_max}",
+                "the value of {} is {len} bytes; the limit is {values_max}",
                 copied.key.user_key().escape_ascii()
             );
-            return Err(refused(ErrorKind::TooLarge, detail));
+            return Err(not_applied(ErrorKind::TooLarge, detail));
         }
         if copied.key.namespace() == namespace {
             return Ok(copied);
         }
         let key = Key::new(namespace, copied.key.user_key());
-        Ok(CopiedKey { key: key.map_err(|error| refused(ErrorKind::BadKey, error.to_string()))?, ..copied })
+        Ok(CopiedKey { key: key.map_err(|error| not_applied(ErrorKind::BadKey, error.to_string()))?, ..copied })
     };
-    let keys: Vec<CopiedKey> = keys.into_iter().map(moved).collect::<Result<_>>()?;
-    let done = app.node.import(keys, replaces, deadline).await?;
-    Ok(json(&ImportedView { written: done.written, kept: done.kept, value_bytes_max: values_max as u64 })?
+    let keys: Vec<CopiedKey> = keys.into_iter().map(into_namespace).collect::<Result<_>>()?;
+    let result = app.node.import(keys, replaces, deadline).await?;
+    Ok(json(&ImportedView { written: result.written, kept: result.kept, value_bytes_max: values_max as u64 })?
         .into_response())
 }
 
@@ -113,7 +113,7 @@ fn read_keys(mut input: Decoder) -> Result<Vec<CopiedKey>, DecodeError> {
     input.finish().map(|()| keys)
 }
 
-fn refused(kind: ErrorKind, detail: String) -> Error {
+fn not_applied(kind: ErrorKind, detail: String) -> Error {
     Error::not_applied(kind, detail)
 }
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collection_that_no_snapshot_may_hold_is_refused() {
+    fn empty_collection_is_rejected() {
         for (elements, is_read) in [(&["one"][..], true), (&[], false)] {
             let (value, content) =
                 (Default::default(), Content::Collection(Collection::List(elements.iter().collect())));

@@ -9,8 +9,8 @@ use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::response::json;
-use super::operations::{Admin, group, member};
-use crate::{App, body};
+use super::operations::{AdminRequest, group, member};
+use crate::{AppState, body};
 use quorate_common::error::Result;
 use quorate_node::GroupChange;
 use quorate_common::api_types::GroupView;
@@ -18,12 +18,12 @@ use quorate_common::api_types::GroupView;
 /// The position of the node's id in `/v1/cluster/groups/{group}/voters/{node}`.
 const NODE_SEGMENT: usize = 5;
 
-/// A body that names a node.
+/// A request body that identifies a node.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeBody {
-    /// Its id.
+    /// The node id.
     #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
     node: NodeId,
 }
@@ -51,10 +51,10 @@ pub(crate) struct MoveSlotsBody {
     /// The first slot.
     #[cfg_attr(test, schema(value_type = u16, maximum = 16383))]
     first: Slot,
-    /// The last slot, which moves too.
+    /// The last slot (inclusive).
     #[cfg_attr(test, schema(value_type = u16, maximum = 16383))]
     last: Slot,
-    /// The group that gets them.
+    /// The destination group.
     to: GroupId,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Groups {
 /// A group and its new leader.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Led {
+pub(crate) struct LeaderTransferred {
     group: GroupId,
     leader: NodeId,
 }
@@ -82,104 +82,104 @@ pub(crate) struct SnapshotTaken {
 }
 
 /// `GET /v1/cluster/groups`.
-pub(crate) async fn list(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
-    Ok(json(&Groups { groups: admin.within(app.node.groups()).await? })?.into_response())
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    Ok(json(&Groups { groups: admin.with_deadline(app.node.groups()).await? })?.into_response())
 }
 
-/// `POST /v1/cluster/groups`; the body may be left out.
-pub(crate) async fn add_groups(State(app): State<App>, request: Request) -> ApiResult {
+/// `POST /v1/cluster/groups`. The body is optional.
+pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = Admin::parse(&parts.uri, &["wait"])?;
+    let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let AddGroupsBody { count } =
         if text.is_empty() { AddGroupsBody { count: one() } } else { body::object(&text)? };
-    let operation = admin.within(app.node.add_groups(count)).await?;
-    admin.follow(&app.node, operation).await
+    let operation = admin.with_deadline(app.node.add_groups(count)).await?;
+    admin.operation_response(&app.node, operation).await
 }
 
 /// `DELETE /v1/cluster/groups/{group}`.
-pub(crate) async fn remove_group(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &["wait"])?;
-    let operation = admin.within(app.node.remove_group(group(request.uri())?)).await?;
-    admin.follow(&app.node, operation).await
+pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
+    let operation = admin.with_deadline(app.node.remove_group(group(request.uri())?)).await?;
+    admin.operation_response(&app.node, operation).await
 }
 
 /// `POST /v1/cluster/slots`.
-pub(crate) async fn move_slots(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = Admin::parse(&parts.uri, &["wait"])?;
+    let admin = AdminRequest::parse(&parts.uri, &["wait"])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let MoveSlotsBody { first, last, to } = body::object(&text)?;
-    let operation = admin.within(app.node.move_slots((first, last), to)).await?;
-    admin.follow(&app.node, operation).await
+    let operation = admin.with_deadline(app.node.move_slots((first, last), to)).await?;
+    admin.operation_response(&app.node, operation).await
 }
 
 /// `GET /v1/cluster/groups/{group}?local=&digest=`.
-pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &["local", "digest"])?;
+pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["local", "digest"])?;
     let (local, digest) = (admin.query.flag("local")?, admin.query.flag("digest")?);
     let group = group(request.uri())?;
-    Ok(json(&admin.within(app.node.group(group, local, digest)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.group(group, local, digest)).await?)?.into_response())
 }
 
 /// `POST …/voters`.
-pub(crate) async fn add_voter(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn add_voter(State(app): State<AppState>, request: Request) -> ApiResult {
     add(&app, request, GroupChange::AddVoter).await
 }
 
 /// `POST …/learners`.
-pub(crate) async fn add_learner(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn add_learner(State(app): State<AppState>, request: Request) -> ApiResult {
     add(&app, request, GroupChange::AddLearner).await
 }
 
 /// `DELETE …/voters/{node}`.
-pub(crate) async fn remove_voter(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn remove_voter(State(app): State<AppState>, request: Request) -> ApiResult {
     remove(&app, request, GroupChange::RemoveVoter).await
 }
 
 /// `DELETE …/learners/{node}`.
-pub(crate) async fn remove_learner(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request) -> ApiResult {
     remove(&app, request, GroupChange::RemoveLearner).await
 }
 
-/// `PUT …/leader`: moves the leadership and waits until the new leader leads.
-pub(crate) async fn transfer_leader(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
+/// `PUT …/leader`: transfers leadership and waits until the transfer completes.
+pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
-    let leader = named_node(&app, &admin, request).await?;
+    let leader = node_from_body(&app, &admin, request).await?;
     app.node.transfer_leader(group, leader, admin.deadline).await?;
-    Ok(Json(Led { group, leader }).into_response())
+    Ok(Json(LeaderTransferred { group, leader }).into_response())
 }
 
 /// `POST …/snapshot`: takes a snapshot now.
-pub(crate) async fn snapshot(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
+pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
     let group = group(request.uri())?;
     let last_index = app.node.snapshot(group, admin.deadline).await?;
     Ok(Json(SnapshotTaken { group, last_index }).into_response())
 }
 
-async fn add(app: &App, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &["wait"])?;
+async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let group = group(request.uri())?;
-    let node = named_node(app, &admin, request).await?;
+    let node = node_from_body(app, &admin, request).await?;
     start(app, &admin, group, change(node)).await
 }
 
-async fn remove(app: &App, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &["wait"])?;
+async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &["wait"])?;
     let group = group(request.uri())?;
     let node = member(request.uri(), NODE_SEGMENT)?;
     start(app, &admin, group, change(node)).await
 }
 
-async fn start(app: &App, admin: &Admin, group: GroupId, change: GroupChange) -> ApiResult {
-    let operation = admin.within(app.node.change_group(group, change)).await?;
-    admin.follow(&app.node, operation).await
+async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
+    let operation = admin.with_deadline(app.node.change_group(group, change)).await?;
+    admin.operation_response(&app.node, operation).await
 }
 
-async fn named_node(app: &App, admin: &Admin, request: Request) -> Result<NodeId> {
+async fn node_from_body(app: &AppState, admin: &AdminRequest, request: Request) -> Result<NodeId> {
     let (parts, body) = request.into_parts();
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     Ok(body::object::<NodeBody>(&text)?.node)

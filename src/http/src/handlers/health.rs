@@ -1,4 +1,5 @@
-//! `/livez` and `/readyz`, for load balancers and supervisors. The node answers both without a quorum.
+//! Liveness (`/livez`) and readiness (`/readyz`) probes for load balancers and supervisors. Neither needs a
+//! quorum to respond.
 
 use crate::problem::{ApiError, ApiResult};
 use axum::extract::{Request, State};
@@ -7,21 +8,21 @@ use axum::response::IntoResponse;
 
 use crate::response::json;
 use crate::query::Query;
-use crate::{App, Before};
+use crate::{AppState, StartupState};
 use crate::middleware::auth;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 
-/// `GET /livez`: answers as long as the runtime works.
+/// `GET /livez`: succeeds as long as the runtime is responsive.
 pub(crate) async fn livez() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], "ok\n")
 }
 
-/// `GET /readyz`: answers 200 or 503, and with `?verbose` every check.
-pub(crate) async fn readyz(State(app): State<App>, request: Request) -> ApiResult {
+/// `GET /readyz`: returns 200 or 503, and with `?verbose` the result of every check.
+pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> ApiResult {
     let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
-    let may_see = auth::may_see_health(&app.node, request.extensions());
+    let may_see = auth::authorize_health_details(&app.node, request.extensions());
     match (verbose, may_see) {
         (true, Err(error)) => Err(error.into()),
         (false, Err(_)) => readiness(false, &without_details(app.node.ready())),
@@ -29,22 +30,22 @@ pub(crate) async fn readyz(State(app): State<App>, request: Request) -> ApiResul
     }
 }
 
-/// Removes the details for callers without a token. They learn whether the node is ready, but not why.
+/// Hides the individual checks from unauthorised callers, which learn only whether the node is ready.
 fn without_details(view: ReadyView) -> ReadyView {
-    let detail = || "details need a token".to_owned();
+    let detail = || "details require a token".to_owned();
     let check = |ready| ReadyCheck { name: "ready".to_owned(), ok: ready, detail: detail() };
     ReadyView { ready: view.ready, checks: vec![check(view.ready)] }
 }
 
-/// `GET /readyz` while the node starts: answers 503 and the progress of the start.
-pub(crate) async fn readyz_before(State(before): State<Before>, request: Request) -> ApiResult {
+/// `GET /readyz` during startup: returns 503 and the startup progress.
+pub(crate) async fn readyz_starting(State(state): State<StartupState>, request: Request) -> ApiResult {
     let verbose = Query::parse(request.uri().query(), &["verbose"])?.flag("verbose")?;
-    readiness(verbose, &before.starting.ready())
+    readiness(verbose, &state.starting.ready())
 }
 
-/// Refuses all other requests while the node starts.
-pub(crate) async fn starting(State(before): State<Before>) -> ApiError {
-    let view = before.starting.ready();
+/// Rejects all other requests during startup.
+pub(crate) async fn starting(State(state): State<StartupState>) -> ApiError {
+    let view = state.starting.ready();
     Error { outcome: Some(Outcome::NotApplied), ..not_ready(&view) }.into()
 }
 
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_problem_names_what_failed() {
+    fn not_ready_error_lists_failed_checks() {
         let check = |name: &str, ok| ReadyCheck { name: name.into(), ok, detail: format!("{name} detail") };
         let checks = vec![check("member", true), check("leaders", false), check("disk", false)];
         let error = not_ready(&ReadyView { ready: false, checks });

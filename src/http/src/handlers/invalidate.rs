@@ -1,4 +1,4 @@
-//! `POST /v1/invalidate`: everything under a prefix or with one of these tags disappears at once.
+//! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
 
 use crate::problem::ApiResult;
 use axum::extract::{Request, State};
@@ -9,9 +9,9 @@ use quorate_base::limits::KEY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::response::json;
-use crate::fields::given;
+use crate::fields::non_null;
 use crate::query::Query;
-use crate::{App, body};
+use crate::{AppState, body};
 use crate::middleware::auth;
 use quorate_net::auth::Verb;
 use quorate_common::error::{Error, ErrorKind};
@@ -23,11 +23,11 @@ struct InvalidateBody {
     /// The namespace.
     #[serde(default = "default_namespace")]
     ns: String,
-    /// The values with one of these tags disappear.
+    /// Invalidate the values that have any of these tags.
     #[serde(default)]
     tags: Vec<String>,
-    /// The keys that begin so disappear. An empty prefix is that of the whole namespace.
-    #[serde(default, deserialize_with = "given")]
+    /// Invalidate the keys with this prefix. An empty prefix matches the whole namespace.
+    #[serde(default, deserialize_with = "non_null")]
     prefix: Option<String>,
 }
 
@@ -35,16 +35,16 @@ fn default_namespace() -> String {
     "default".to_owned()
 }
 
-/// The answer.
+/// The result of an invalidation.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct InvalidatedBody {
-    /// Always true: nobody reads what was there any more.
+    /// Always true: the invalidated values can no longer be read.
     invalidated: bool,
 }
 
-/// Carries it out.
-pub(crate) async fn post(State(app): State<App>, request: Request) -> ApiResult {
+/// `POST /v1/invalidate`.
+pub(crate) async fn post(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
     let deadline = Query::parse(parts.uri.query(), &["timeout"])?.deadline()?;
     let caller = auth::caller(&app.node, &parts.extensions)?;
@@ -52,15 +52,15 @@ pub(crate) async fn post(State(app): State<App>, request: Request) -> ApiResult 
     let InvalidateBody { ns, tags, prefix } = body::object(&text)?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
-        let detail = "name tags, or a prefix; an empty prefix is that of the whole namespace";
+        let detail = "tags or prefix is required; an empty prefix matches the whole namespace";
         return Err(Error::not_applied(ErrorKind::BadRequest, detail).into());
     }
     if prefix.as_ref().is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
-        return Err(invalid(format!("no key is longer than {KEY_BYTES_MAX} bytes")).into());
+        return Err(invalid(format!("prefix too long: the limit is {KEY_BYTES_MAX} bytes")).into());
     }
-    // Any key may have the tag.
+    // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
-    caller.keys(Verb::Write, namespace, covered.as_bytes())?;
+    caller.check_prefix(Verb::Write, namespace, covered.as_bytes())?;
     let tags = Tags::of(&tags).map_err(|error| invalid(error.to_string()))?;
     let tags = tags.iter().map(|tag| Invalidation::Tag(namespace, Bytes::copy_from_slice(tag)));
     let prefix = prefix.map(|prefix| Invalidation::Prefix(namespace, prefix.into()));

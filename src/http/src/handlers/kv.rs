@@ -1,74 +1,73 @@
-//! `/v1/kv/{ns}/{key}`: the JSON view of an entry. It also passes `/v1/kv/{ns}`, the keys of a namespace, on
-//! to `scan`.
+//! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON. Also routes `/v1/kv/{ns}` to the key scan.
 
 use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 
 use crate::response;
-use crate::response::{Meta, hit_headers, json_with};
-use crate::key_request::{FoundKey, HttpCall, find};
-use crate::fields::{FieldEdit, Fields};
-use crate::{App, body, etag, path};
+use crate::response::{ResponseMeta, hit_headers, json_with};
+use crate::key_request::{ReadOutcome, KeyRequest, read_key};
+use crate::fields::{WriteOperation, OperationFields};
+use crate::{AppState, body, etag, path};
 use super::scan;
 
-/// `GET` of a namespace: answers a page of its keys.
-pub(crate) async fn scan(State(app): State<App>, request: Request) -> ApiResult {
+/// `GET /v1/kv/{ns}`: returns a page of keys.
+pub(crate) async fn scan(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let namespace = path::collection(parts.uri.path())?;
+    let namespace = path::parse_namespace(parts.uri.path())?;
     scan::scan(&app, &namespace, &parts).await
 }
 
 /// `GET` and `HEAD`: read an entry.
-pub(crate) async fn get(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let (at, found, turn) = match find(&app, &parts).await? {
-        FoundKey::Entry(at, found, turn) => (at, found, turn),
-        FoundKey::Answered(response) => return Ok(response),
+    let (target, found, lease) = match read_key(&app, &parts).await? {
+        ReadOutcome::Entry(target, found, lease) => (target, found, lease),
+        ReadOutcome::Response(response) => return Ok(response),
     };
-    let answer = response::of_read(&at, &Meta::of_read(&found), found.entry.as_ref())?;
-    let headers = found.entry.as_ref().map(|entry| hit_headers(&found, entry, turn));
-    json_with(StatusCode::OK, headers.unwrap_or_default(), &answer.body)
+    let response = response::from_read(&target, &ResponseMeta::from_read(&found), found.entry.as_ref())?;
+    let headers = found.entry.as_ref().map(|entry| hit_headers(&found, entry, lease));
+    json_with(StatusCode::OK, headers.unwrap_or_default(), &response.body)
 }
 
 /// `PUT`: set.
-pub(crate) async fn put(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let call = HttpCall::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
     let condition = etag::put_condition(&parts.headers)?;
-    if let Some(redirect) = call.redirect(&app.node, &parts)? {
+    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), call.deadline).await?;
-    let fields = Fields::parse(&text)?;
+    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+    let fields = OperationFields::parse(&text)?;
     if let Some(ttl_ms) = fields.absent()? {
-        return call.absent(&app, ttl_ms, condition).await;
+        return key_request.write_absent(&app, ttl_ms, condition).await;
     }
-    fields.permit(&["value", "value_b64", "ttl_ms", "tags"])?;
-    let edit = fields.set(app.value_bytes_max())?;
-    call.change(&app, edit, condition).await
+    fields.allow_only(&["value", "value_b64", "ttl_ms", "tags"])?;
+    let operation = fields.set(app.value_bytes_max())?;
+    key_request.write(&app, operation, condition).await
 }
 
 /// `PATCH`: incr, append, touch, persist.
-pub(crate) async fn patch(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let call = HttpCall::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
     let condition = etag::match_condition(&parts.headers)?;
-    if let Some(redirect) = call.redirect(&app.node, &parts)? {
+    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), call.deadline).await?;
-    let edit = Fields::parse(&text)?.patch(app.value_bytes_max())?;
-    call.change(&app, edit, condition).await
+    let text = body::read_json(&parts.headers, body, app.body_bytes_max(), key_request.deadline).await?;
+    let operation = OperationFields::parse(&text)?.patch(app.value_bytes_max())?;
+    key_request.write(&app, operation, condition).await
 }
 
-/// `DELETE` in both views.
-pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
+/// `DELETE`, for both the JSON and the raw endpoints.
+pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let call = HttpCall::parse(&app.node, &parts, &[])?;
+    let key_request = KeyRequest::parse(&app.node, &parts, &[])?;
     let condition = etag::match_condition(&parts.headers)?;
-    match call.redirect(&app.node, &parts)? {
+    match key_request.redirect(&app.node, &parts)? {
         Some(redirect) => Ok(redirect),
-        None => call.change(&app, FieldEdit::Delete, condition).await,
+        None => key_request.write(&app, WriteOperation::Delete, condition).await,
     }
 }

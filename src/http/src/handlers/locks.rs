@@ -1,4 +1,4 @@
-//! `/v1/locks/{ns}/{name}`: locks with fences, and the header of writes that are made under one.
+//! `/v1/locks/{ns}/{name}`: distributed locks with fencing tokens, and the header for fenced writes.
 
 use crate::problem::ApiResult;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use tokio::time::Instant;
 use crate::response::json;
 use super::operations::segment;
 use crate::query::Query;
-use crate::{App, body, path};
+use crate::{AppState, body, path};
 use crate::middleware::auth;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::LOCK_OWNER_BYTES_MAX;
-use quorate_node::{Fence, HeldLock, LockAnswer, Node, WantedLock, lock_key};
+use quorate_node::{Fence, LockInfo, LockResult, Node, LockAcquisition, lock_key};
 
-/// The header of a write that counts only under a lock.
+/// The header that makes a write conditional on holding a lock.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
-/// The positions of the parts of the path.
+/// Indices of the path segments.
 const NAMESPACE_SEGMENT: usize = 2;
 const NAME_SEGMENT: usize = 3;
 
@@ -32,29 +32,29 @@ const NAME_SEGMENT: usize = 3;
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LockBody {
-    /// Who wants the lock. Its present owner prolongs it.
+    /// The owner that requests the lock. If it is the current owner, the lock is renewed.
     #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
     owner: String,
-    /// For how long, ms.
+    /// The lock's TTL, in milliseconds.
     #[cfg_attr(test, schema(minimum = 1, maximum = 3_153_600_000_000_u64))]
     ttl_ms: u64,
 }
 
-/// A lock that is held.
+/// An acquired lock.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct LockView {
-    /// Its name.
+    /// The lock name.
     name: String,
-    /// Who holds it.
+    /// The current owner.
     owner: String,
-    /// The number for `X-Quorate-Fence`. It grows with each owner.
+    /// The fencing token, for `X-Quorate-Fence`. It increases with each new owner.
     fence: u64,
-    /// How long it is still held, ms.
+    /// Milliseconds until the lock expires.
     expires_in_ms: u64,
 }
 
-/// The answer to `DELETE`.
+/// The result of releasing a lock.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Released {
@@ -62,18 +62,18 @@ pub(crate) struct Released {
     released: bool,
 }
 
-/// What all calls about a lock have.
-struct LockCall {
+/// A parsed and authorised lock request.
+struct LockRequest {
     key: Key,
     name: String,
     query: Query,
 }
 
-impl LockCall {
+impl LockRequest {
     fn parse(node: &Node, parts: &Parts, known: &[&str]) -> Result<Self> {
         let query = Query::parse(parts.uri.query(), &[&["timeout"], known].concat())?;
-        let text = |place| {
-            let decoded = path::decode(segment(&parts.uri, place));
+        let text = |index| {
+            let decoded = path::decode(segment(&parts.uri, index));
             decoded.and_then(|bytes| String::from_utf8(bytes).ok())
         };
         let unknown = || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not valid UTF-8");
@@ -82,65 +82,65 @@ impl LockCall {
         let name =
             name.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "the name is not valid UTF-8"))?;
         let key = lock_key(namespace, name.as_bytes())?;
-        auth::caller(node, &parts.extensions)?.key(auth::verb(&parts.method), &key)?;
+        auth::caller(node, &parts.extensions)?.check_key(auth::verb(&parts.method), &key)?;
         Ok(Self { key, name, query })
     }
 
-    fn view(self, held: HeldLock) -> ApiResult {
-        let HeldLock { owner, fence, expires_in_ms, .. } = held;
+    fn respond(self, lock: LockInfo) -> ApiResult {
+        let LockInfo { owner, fence, expires_in_ms, .. } = lock;
         Ok(json(&LockView { name: self.name, owner, fence, expires_in_ms })?.into_response())
     }
 }
 
-/// `GET` and `HEAD`: who holds it.
-pub(crate) async fn get(State(app): State<App>, request: Request) -> ApiResult {
+/// `GET` and `HEAD`: returns the lock's current owner.
+pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let call = LockCall::parse(&app.node, &parts, &[]).map_err(Error::without_outcome)?;
-    let deadline = call.query.deadline().map_err(Error::without_outcome)?;
-    let free = || Error::of_read(ErrorKind::Miss, "nobody holds this lock");
-    let held = app.node.lock(&call.key, deadline).await?.ok_or_else(free)?;
-    call.view(held)
+    let lock_request = LockRequest::parse(&app.node, &parts, &[]).map_err(Error::without_outcome)?;
+    let deadline = lock_request.query.deadline().map_err(Error::without_outcome)?;
+    let free = || Error::of_read(ErrorKind::Miss, "the lock is not held");
+    let lock = app.node.lock(&lock_request.key, deadline).await?.ok_or_else(free)?;
+    lock_request.respond(lock)
 }
 
-/// `PUT`: take it, or prolong it.
-pub(crate) async fn put(State(app): State<App>, request: Request) -> ApiResult {
+/// `PUT`: acquires or renews the lock.
+pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let call = LockCall::parse(&app.node, &parts, &["wait"])?;
-    let deadline = call.query.deadline()?;
-    let wait = call.query.wait("wait")?.unwrap_or(Duration::ZERO);
+    let lock_request = LockRequest::parse(&app.node, &parts, &["wait"])?;
+    let deadline = lock_request.query.deadline()?;
+    let wait = lock_request.query.wait("wait")?.unwrap_or(Duration::ZERO);
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
     let LockBody { owner, ttl_ms } = body::object(&text)?;
     if owner.is_empty() || owner.len() > LOCK_OWNER_BYTES_MAX {
-        return Err(invalid(format!("an owner has 1 to {LOCK_OWNER_BYTES_MAX} bytes")).into());
+        return Err(invalid(format!("owner must be 1 to {LOCK_OWNER_BYTES_MAX} bytes long")).into());
     }
     if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
-        return Err(invalid(format!("ttl_ms is from 1 to {TTL_MS_MAX}")).into());
+        return Err(invalid(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
     }
     let wait_until = Instant::now() + wait;
-    let wanted = WantedLock { key: call.key.clone(), owner, ttl_ms, wait_until };
-    match app.node.take_lock(&wanted, deadline + wait).await? {
-        LockAnswer::Yours(held) => call.view(held),
-        LockAnswer::Others(HeldLock { owner, expires_in_ms, .. }) => {
-            let detail = format!("{owner:?} holds it for {expires_in_ms} ms, unless it prolongs that");
+    let acquire = LockAcquisition { key: lock_request.key.clone(), owner, ttl_ms, wait_until };
+    match app.node.acquire_lock(&acquire, deadline + wait).await? {
+        LockResult::Acquired(lock) => lock_request.respond(lock),
+        LockResult::Busy(LockInfo { owner, expires_in_ms, .. }) => {
+            let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
             Err(Error::not_applied(ErrorKind::Locked, detail).into())
         }
     }
 }
 
-/// `DELETE`: give it back.
-pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
+/// `DELETE`: releases the lock.
+pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    let call = LockCall::parse(&app.node, &parts, &["owner"])?;
-    let needed = || Error::not_applied(ErrorKind::BadRequest, "owner= says who gives the lock back");
-    let owner = call.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
-    let released = app.node.release_lock(&call.key, owner, call.query.deadline()?).await?;
+    let lock_request = LockRequest::parse(&app.node, &parts, &["owner"])?;
+    let needed = || Error::not_applied(ErrorKind::BadRequest, "the owner parameter is required to release a lock");
+    let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
+    let released = app.node.release_lock(&lock_request.key, owner, lock_request.query.deadline()?).await?;
     Ok(json(&Released { released })?.into_response())
 }
 
-/// Returns the lock under which a write is made: `X-Quorate-Fence: <name>=<fence>`, with the name percent-encoded.
+/// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.
 pub(crate) fn fence(headers: &HeaderMap, namespace: NamespaceId) -> Result<Option<Fence>> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let wrong = || Error::not_applied(ErrorKind::BadRequest, "X-Quorate-Fence is <lock>=<fence>");
+    let wrong = || Error::not_applied(ErrorKind::BadRequest, "X-Quorate-Fence must have the form <lock>=<fence>");
     let (name, number) = value.to_str().ok().and_then(|text| text.rsplit_once('=')).ok_or_else(wrong)?;
     let lock = lock_key(namespace, &path::decode(name).ok_or_else(wrong)?)?;
     Ok(Some(Fence { lock, number: number.parse().map_err(|_| wrong())? }))

@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode, header};
 use axum::response::IntoResponse;
 
-use crate::App;
+use crate::AppState;
 
 /// The operations that are counted separately.
 const OPERATIONS: [&str; 8] = ["read", "write", "delete", "batch", "cluster", "health", "metrics", "other"];
@@ -27,7 +27,7 @@ pub(crate) struct MeasuredOperation(usize);
 
 impl MeasuredOperation {
     /// Returns the operation for a method and a path.
-    pub(crate) fn of(method: &Method, path: &str) -> Self {
+    pub(crate) fn classify(method: &Method, path: &str) -> Self {
         let data = path.starts_with("/v1/kv/") || path.starts_with("/v1/raw/");
         let name = match path {
             _ if data && matches!(*method, Method::GET | Method::HEAD) => "read",
@@ -50,10 +50,9 @@ impl MeasuredOperation {
 
 /// The counters of one operation.
 #[derive(Debug, Default)]
-struct RouteRow {
+struct OperationCounters {
     classes: [AtomicU64; CLASSES],
-    /// The number of requests by the first bucket they fit in. The last one counts those that fit in no
-    /// bucket.
+    /// Request counts per latency bucket (not cumulative). The last is the overflow bucket.
     buckets: [AtomicU64; BUCKETS_US.len() + 1],
     total_us: AtomicU64,
 }
@@ -61,12 +60,12 @@ struct RouteRow {
 /// The metrics of the HTTP layer.
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
-    rows: [RouteRow; OPERATIONS.len()],
+    rows: [OperationCounters; OPERATIONS.len()],
 }
 
 impl Default for HttpMetrics {
     fn default() -> Self {
-        Self { rows: array::from_fn(|_| RouteRow::default()) }
+        Self { rows: array::from_fn(|_| OperationCounters::default()) }
     }
 }
 
@@ -101,7 +100,7 @@ impl HttpMetrics {
     }
 }
 
-impl RouteRow {
+impl OperationCounters {
     fn histogram(&self, name: &str, text: &mut String) {
         let mut below = 0;
         let bounds = BUCKETS_US.iter().map(|us| seconds(*us).to_string()).chain(["+Inf".to_owned()]);
@@ -126,7 +125,7 @@ fn seconds(us: u64) -> f64 {
 }
 
 /// `GET /metrics`.
-pub(crate) async fn show(State(app): State<App>) -> impl IntoResponse {
+pub(crate) async fn show(State(app): State<AppState>) -> impl IntoResponse {
     let mut text = app.node.metrics();
     text.push_str(&app.metrics.text());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
@@ -137,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_told_apart() {
+    fn requests_are_classified_by_method_and_path() {
         let cases = [
             (Method::GET, "/v1/kv/default/a", "read"),
             (Method::HEAD, "/v1/raw/default/a", "read"),
@@ -147,14 +146,14 @@ mod tests {
             (Method::GET, "/", "other"),
         ];
         for (method, path, name) in cases {
-            assert_eq!(OPERATIONS[MeasuredOperation::of(&method, path).0], name, "{method} {path}");
+            assert_eq!(OPERATIONS[MeasuredOperation::classify(&method, path).0], name, "{method} {path}");
         }
     }
 
     #[test]
     fn requests_are_counted_by_class_and_bucket() {
         let metrics = HttpMetrics::default();
-        let read = MeasuredOperation::of(&Method::GET, "/v1/kv/default/a");
+        let read = MeasuredOperation::classify(&Method::GET, "/v1/kv/default/a");
         metrics.record(read, StatusCode::OK, Duration::from_micros(250));
         metrics.record(read, StatusCode::NOT_FOUND, Duration::from_secs(60));
         let text = metrics.text();

@@ -1,4 +1,5 @@
-//! `/v1/operations`, and what all calls about the cluster share: parsing the path and the query, and waiting.
+//! `/v1/operations` (long-running operations), and the parsing and timeout handling shared by all admin
+//! endpoints.
 
 use crate::problem::ApiResult;
 use std::future::Future;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::response::{ascii, json};
 use crate::query::Query;
-use crate::{App, path};
+use crate::{AppState, path};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::Node;
 use quorate_common::api_types::{Operation, OperationState};
@@ -22,12 +23,12 @@ const GROUP_SEGMENT: usize = 3;
 /// The position of the id in `/v1/operations/{id}`.
 const OPERATION_SEGMENT: usize = 2;
 
-/// The query and deadline of a call about the cluster.
+/// The query and deadline of an admin request.
 #[derive(Debug)]
-pub(crate) struct Admin {
+pub(crate) struct AdminRequest {
     /// The query.
     pub(crate) query: Query,
-    /// When the call must be answered. Time spent waiting for an operation does not count.
+    /// The request deadline. It does not apply to waiting for a long-running operation.
     pub(crate) deadline: Instant,
 }
 
@@ -38,7 +39,7 @@ pub(crate) struct Operations {
     operations: Vec<Operation>,
 }
 
-impl Admin {
+impl AdminRequest {
     /// Parses the query. `known` lists the parameters that are allowed in addition to `timeout`.
     pub(crate) fn parse(uri: &Uri, known: &[&str]) -> Result<Self> {
         let query = Query::parse(uri.query(), &[&["timeout"], known].concat())?;
@@ -47,18 +48,18 @@ impl Admin {
         Ok(Self { query, deadline })
     }
 
-    /// Waits for a call until the deadline. After a timeout the outcome is unknown, because the work may go
-    /// on.
-    pub(crate) async fn within<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
-        let late = |_| Error::unknown(ErrorKind::Timeout, "the cluster did not answer in time");
+    /// Awaits `call` until the deadline. After a timeout the outcome is unknown, because the work may
+    /// continue.
+    pub(crate) async fn with_deadline<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
+        let late = |_| Error::unknown(ErrorKind::Timeout, "timed out waiting for the cluster");
         timeout_at(self.deadline, call).await.map_err(late)?
     }
 
-    /// Answers a call that has started an operation: with 202, or with `?wait=` with 200 if the operation is
-    /// done in time.
-    pub(crate) async fn follow(&self, node: &Node, operation: Operation) -> ApiResult {
+    /// Responds to a request that started an operation: 202, or 200 if `?wait=` was given and the operation
+    /// finished in time.
+    pub(crate) async fn operation_response(&self, node: &Node, operation: Operation) -> ApiResult {
         let operation = match self.query.wait("wait")? {
-            // Even if the waiting fails, the operation has begun.
+            // The operation has started even if waiting for it fails.
             Some(wait) => {
                 node.await_operation(&operation.id, Instant::now() + wait).await.unwrap_or(operation)
             }
@@ -75,8 +76,8 @@ impl Admin {
     }
 }
 
-/// Returns the error of a failed operation. If no error was kept, the outcome is unknown, because the
-/// operation may have done part of its work.
+/// Returns the error of a failed operation. If none was recorded, the outcome is unknown, because the
+/// operation may have partly completed.
 fn failed(operation: &Operation) -> Error {
     if let Some(error) = &operation.error {
         return error.clone();
@@ -87,22 +88,21 @@ fn failed(operation: &Operation) -> Error {
     error
 }
 
-/// Returns the group that a path names. The error is `unknown-group` if the name is not a number.
+/// Parses the group id in the path. Fails with `unknown-group` if it is not a number.
 pub(crate) fn group(uri: &Uri) -> Result<GroupId> {
     number(segment(uri, GROUP_SEGMENT))
-        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownGroup, "a group is named by its number"))
+        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownGroup, "the group id must be a number"))
 }
 
-/// Returns the node that a path names at a position. The error is `unknown-member` if the name is not a
-/// number.
-pub(crate) fn member(uri: &Uri, place: usize) -> Result<NodeId> {
-    number(segment(uri, place))
-        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownMember, "a node is named by its number"))
+/// Parses the node id in path segment `index`. Fails with `unknown-member` if it is not a number.
+pub(crate) fn member(uri: &Uri, index: usize) -> Result<NodeId> {
+    number(segment(uri, index))
+        .ok_or_else(|| Error::not_applied(ErrorKind::UnknownMember, "the node id must be a number"))
 }
 
-/// Returns the part of a path at a position, counted from 0.
-pub(crate) fn segment(uri: &Uri, place: usize) -> &str {
-    uri.path().split('/').skip(1).nth(place).unwrap_or_default()
+/// Returns the path segment at a zero-based index.
+pub(crate) fn segment(uri: &Uri, index: usize) -> &str {
+    uri.path().split('/').skip(1).nth(index).unwrap_or_default()
 }
 
 /// Parses a number in plain digits. `parse` alone would accept a sign.
@@ -111,28 +111,28 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 }
 
 /// `GET /v1/operations`.
-pub(crate) async fn list(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
-    Ok(json(&Operations { operations: admin.within(app.node.operations()).await? })?.into_response())
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    Ok(json(&Operations { operations: admin.with_deadline(app.node.operations()).await? })?.into_response())
 }
 
 /// `GET /v1/operations/{id}`.
-pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
+pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri()).map_err(Error::without_outcome)?;
-    Ok(json(&admin.within(app.node.operation(&id)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.operation(&id)).await?)?.into_response())
 }
 
 /// `DELETE /v1/operations/{id}`.
-pub(crate) async fn cancel(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
+pub(crate) async fn cancel(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
     let id = operation_id(request.uri())?;
-    Ok(json(&admin.within(app.node.cancel_operation(&id)).await?)?.into_response())
+    Ok(json(&admin.with_deadline(app.node.cancel_operation(&id)).await?)?.into_response())
 }
 
 fn operation_id(uri: &Uri) -> Result<String> {
     let id = path::decode(segment(uri, OPERATION_SEGMENT)).and_then(|id| String::from_utf8(id).ok());
-    id.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, "no operation has such an id"))
+    id.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, "unknown operation id"))
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_unknown() {
+    fn non_numeric_ids_are_unknown() {
         for bad in ["/v1/cluster/groups/x", "/v1/cluster/groups/+1", "/v1/cluster/groups/4294967296"] {
             assert_eq!(group(&uri(bad)).unwrap_err().kind, ErrorKind::UnknownGroup, "{bad}");
         }
@@ -168,13 +168,13 @@ mod tests {
             node: Some(4),
             by: Some(1),
             state: OperationState::Failed,
-            detail: "node 4 does not answer".into(),
+            detail: "node 4 is unreachable".into(),
             error: None,
             started_ms: 0,
             updated_ms: 0,
         };
         let error = failed(&operation);
         assert_eq!((error.kind, error.group), (ErrorKind::Conflict, Some(5)));
-        assert!(error.detail.contains("node 4 does not answer"));
+        assert!(error.detail.contains("node 4 is unreachable"));
     }
 }

@@ -8,77 +8,77 @@ use axum::response::{IntoResponse, Response};
 use quorate_state::command::{Condition, Content, Expiry, Tags};
 use quorate_state::map::{Entry, ValuePart};
 
-use crate::response::{ascii, hit_headers, left_ms};
-use crate::key_request::{FoundKey, HttpCall, find};
-use crate::fields::FieldEdit;
-use crate::collections::PartsView;
+use crate::response::{ascii, hit_headers, remaining_ms};
+use crate::key_request::{ReadOutcome, KeyRequest, read_key};
+use crate::fields::WriteOperation;
+use crate::collections::CollectionView;
 use crate::query::Query;
 use crate::value::{HttpValue, content_type};
-use crate::{App, body, etag, ttl};
+use crate::{AppState, body, etag, ttl};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_common::config::consistency::Consistency;
-use quorate_node::{FillTurn, Read, ReadOk};
+use quorate_node::{FillLease, Read, ReadOk};
 
-/// What the key holds, if it is a collection.
+/// The header that gives the type of a collection.
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
-/// The policy for a page or drawing that a client stored. Browsers may show it, but it cannot act for the
-/// user. This matters because the console of this origin may hold a token.
+/// The Content Security Policy for client-supplied content such as HTML or SVG. Browsers may display it but
+/// not run its scripts, which could steal the token of the console on the same origin.
 const SANDBOX: &str = "sandbox; default-src 'none'";
 
 /// `GET` and `HEAD`: read.
-pub(crate) async fn get(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn get(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, _) = request.into_parts();
-    match find(&app, &parts).await? {
-        FoundKey::Answered(response) => Ok(response),
-        FoundKey::Entry(_, found, turn) => Ok(show(found, turn)),
+    match read_key(&app, &parts).await? {
+        ReadOutcome::Response(response) => Ok(response),
+        ReadOutcome::Entry(_, found, lease) => Ok(hit_response(found, lease)),
     }
 }
 
 /// `PUT`: set.
-pub(crate) async fn put(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let call = HttpCall::parse(&app.node, &parts, &["ttl", "keep_tags"])?;
+    let key_request = KeyRequest::parse(&app.node, &parts, &["ttl", "keep_tags"])?;
     let condition = etag::put_condition(&parts.headers)?;
-    refuse_encoded(&parts.headers)?;
-    let expiry = expiry(&call.query, &parts.headers)?;
-    if let Some(redirect) = call.redirect(&app.node, &parts)? {
+    reject_content_encoding(&parts.headers)?;
+    let expiry = expiry(&key_request.query, &parts.headers)?;
+    if let Some(redirect) = key_request.redirect(&app.node, &parts)? {
         return Ok(redirect);
     }
-    let bytes = body::read(body, app.value_bytes_max(), call.deadline).await?;
+    let bytes = body::read(body, app.value_bytes_max(), key_request.deadline).await?;
     let mut value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
-    if call.query.flag("keep_tags")? {
-        value.content = value.content.tagged(current_tags(&app, &call, condition).await?);
+    if key_request.query.flag("keep_tags")? {
+        value.content = value.content.tagged(current_tags(&app, &key_request, condition).await?);
     }
-    call.change(&app, FieldEdit::Set(value, expiry), condition).await
+    key_request.write(&app, WriteOperation::Set(value, expiry), condition).await
 }
 
 /// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before the write.
-async fn current_tags(app: &App, call: &HttpCall, condition: Condition) -> Result<Tags> {
+async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condition) -> Result<Tags> {
     let Condition::Version(version) = condition else {
         let detail = "keep_tags requires If-Match with the version that is replaced";
         return Err(Error::not_applied(ErrorKind::VersionMismatch, detail));
     };
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
-    let read = Read { key: call.at.key.clone(), consistency, max_staleness: None, part };
-    let found = app.node.read(read, call.deadline).await;
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
+    let read = Read { key: key_request.target.key.clone(), consistency, max_staleness: None, part };
+    let found = app.node.read(read, key_request.deadline).await;
     let found = found.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })?;
     let entry = found.entry.filter(|entry| entry.version == version);
     Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }
 
-/// Refuses encoded bodies. The encoding is not stored, so the bytes would come back without their
-/// `Content-Encoding`.
-fn refuse_encoded(headers: &HeaderMap) -> Result<()> {
+/// Rejects bodies with a `Content-Encoding`. It is not stored, so reads would return the encoded bytes
+/// without it.
+fn reject_content_encoding(headers: &HeaderMap) -> Result<()> {
     let identity = |value: &HeaderValue| value.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(identity) {
         return Ok(());
     }
-    Err(Error::not_applied(ErrorKind::MediaType, "a raw value has no Content-Encoding but identity"))
+    Err(Error::not_applied(ErrorKind::MediaType, "Content-Encoding other than identity is not supported"))
 }
 
-/// Returns the expiry of a `PUT`. `?ttl=` takes precedence over `Cache-Control: max-age`. Without both, the
-/// namespace's default holds.
+/// Returns the expiry of a `PUT`. `?ttl=` overrides `Cache-Control: max-age`. With neither, the namespace's
+/// default applies.
 fn expiry(query: &Query, headers: &HeaderMap) -> Result<Expiry> {
     match query.get("ttl") {
         Some(text) => ttl::from_query(text),
@@ -86,31 +86,31 @@ fn expiry(query: &Query, headers: &HeaderMap) -> Result<Expiry> {
     }
 }
 
-fn show(found: ReadOk, turn: FillTurn) -> Response {
-    let headers = found.entry.as_ref().map(|entry| headers(&found, entry, turn)).unwrap_or_default();
+fn hit_response(found: ReadOk, lease: FillLease) -> Response {
+    let headers = found.entry.as_ref().map(|entry| headers(&found, entry, lease)).unwrap_or_default();
     let value = match found.entry {
         Some(Entry { content: Content::Collection(collection), .. }) => {
-            return (StatusCode::OK, headers, Json(PartsView::of(&collection))).into_response();
+            return (StatusCode::OK, headers, Json(CollectionView::new(&collection))).into_response();
         }
         entry => entry.map(|entry| entry.value).unwrap_or_default(),
     };
     (StatusCode::OK, headers, value).into_response()
 }
 
-fn headers(found: &ReadOk, entry: &Entry, turn: FillTurn) -> HeaderMap {
-    let mut headers = hit_headers(found, entry, turn);
+fn headers(found: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
+    let mut headers = hit_headers(found, entry, lease);
     headers.insert(header::CONTENT_TYPE, content_type(&entry.content));
     if let Content::Collection(collection) = &entry.content {
         headers.insert(TYPE, HeaderValue::from_static(collection.kind().name()));
     }
-    // The type is whatever a client sent, and a browser must not guess another.
+    // The content type is client-supplied, so browsers must not sniff a different one.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if matches!(entry.content.of_plain(), Content::Media(_)) {
+    if matches!(entry.content.base(), Content::Media(_)) {
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
     }
     headers.insert(header::AGE, HeaderValue::from(found.time_ms.saturating_sub(entry.modified_ms) / 1000));
-    if let Some(left_ms) = left_ms(entry.deadline, found.time_ms) {
-        headers.insert(header::CACHE_CONTROL, ascii(format!("max-age={}", left_ms / 1000)));
+    if let Some(ttl_ms) = remaining_ms(entry.deadline, found.time_ms) {
+        headers.insert(header::CACHE_CONTROL, ascii(format!("max-age={}", ttl_ms / 1000)));
     }
     headers
 }
@@ -124,7 +124,7 @@ mod tests {
         for name in names {
             headers.append(header::CONTENT_ENCODING, HeaderValue::from_static(name));
         }
-        refuse_encoded(&headers)
+        reject_content_encoding(&headers)
     }
 
     #[test]

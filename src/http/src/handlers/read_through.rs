@@ -1,5 +1,6 @@
-//! How clients take turns to fetch a missing key: `GET …?fill=2s&wait=1s`, then `PUT` with `X-Quorate-Fill`. With `refresh=5s` they
-//! begin in the last five seconds of its life.
+//! Fill leases over HTTP (cache stampede protection). A client requests a lease with `GET …?fill=2s&wait=1s`,
+//! fetches the value from the origin, and stores it with a `PUT` that has `X-Quorate-Fill`. With
+//! `refresh=5s`, a lease is also granted in the last five seconds before the key expires.
 
 use std::time::Duration;
 
@@ -8,29 +9,31 @@ use tokio::time::Instant;
 
 use crate::query::Query;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::{FillToken, WantedFill};
+use quorate_node::{FillToken, FillOptions};
 
-/// The header with the token of a turn, in the answer to a miss and in the write that follows it.
+/// The header that carries the fill token, both in the response that grants a lease and in the write that
+/// completes it.
 pub(crate) const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
 
-/// Returns how a reader wants to take part in fetching a missing key, and how long it waits for others. Returns `None` if it does not.
-pub(crate) fn wanted(query: &Query) -> Result<Option<(WantedFill, Duration)>> {
+/// Parses the fill lease options, and how long to wait for another client's fill. Returns `None` if no lease
+/// is requested.
+pub(crate) fn parse_options(query: &Query) -> Result<Option<(FillOptions, Duration)>> {
     let wait = query.wait("wait")?.unwrap_or_default();
     let refresh = query.duration("refresh")?.unwrap_or_default();
     let Some(within) = query.wait("fill")? else {
-        let is_alone = query.get("wait").or(query.get("refresh")).is_some();
-        return if is_alone { Err(refused("wait and refresh go with fill")) } else { Ok(None) };
+        let has_fill_options = query.get("wait").or(query.get("refresh")).is_some();
+        return if has_fill_options { Err(bad_request("wait and refresh require the fill parameter")) } else { Ok(None) };
     };
-    Ok(Some((WantedFill { within, wait_until: Instant::now() + wait, refresh }, wait)))
+    Ok(Some((FillOptions { lease_ttl: within, wait_until: Instant::now() + wait, refresh }, wait)))
 }
 
-/// Returns the token of the turn in which a value was fetched.
+/// Parses the fill token of a write, if any.
 pub(crate) fn token(headers: &HeaderMap) -> Result<Option<FillToken>> {
     let Some(value) = headers.get(FILL) else { return Ok(None) };
     let token = value.to_str().ok().and_then(|text| text.parse().ok());
-    token.map(Some).ok_or_else(|| refused("X-Quorate-Fill is what a GET with fill= has answered"))
+    token.map(Some).ok_or_else(|| bad_request("X-Quorate-Fill must be a token returned by a GET with fill="))
 }
 
-fn refused(detail: &str) -> Error {
+fn bad_request(detail: &str) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }

@@ -1,8 +1,7 @@
 //! `GET /v1/kv/{ns}`: lists the keys of a namespace, page by page.
 //!
-//! A cursor never expires and works on any node. A key that exists from the first page to the last is in
-//! exactly one of them. Each page is as fresh as the request asks, but different pages are read at different
-//! moments.
+//! A cursor never expires and works on any node. A key that exists throughout the scan appears in exactly one
+//! page. Each page is read at the requested consistency level, but the pages do not form a snapshot.
 
 use crate::problem::ApiResult;
 use axum::http::StatusCode;
@@ -12,19 +11,19 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
 use serde::Serialize;
 
-use crate::response::{Details, EntryRow, freshness_headers, json};
+use crate::response::{EntryDetails, EntryRow, freshness_headers, json};
 use crate::query::Query;
-use crate::App;
+use crate::AppState;
 use crate::middleware::auth;
 use quorate_net::auth::Verb;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
 use quorate_node::{Scan, Scope};
 
-/// The first byte of a cursor. It names the format of the other bytes.
+/// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
 
-/// The body of the answer.
+/// The response body.
 #[derive(Serialize)]
 struct ScanBody<'a> {
     ns: &'a str,
@@ -33,8 +32,8 @@ struct ScanBody<'a> {
     cursor: Option<String>,
 }
 
-/// Answers a page of a namespace's keys.
-pub(crate) async fn scan(app: &App, namespace: &str, parts: &Parts) -> ApiResult {
+/// Returns a page of a namespace's keys.
+pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiResult {
     let known = ["prefix", "limit", "cursor", "values", "consistency", "timeout"];
     let query = Query::parse(parts.uri.query(), &known)?;
     let deadline = query.deadline()?;
@@ -42,20 +41,20 @@ pub(crate) async fn scan(app: &App, namespace: &str, parts: &Parts) -> ApiResult
     let scan = Scan {
         namespace: app.node.namespace(namespace)?,
         scope: Scope::All,
-        cursor: query.get("cursor").map_or(Ok(0), read_cursor)?,
+        cursor: query.get("cursor").map_or(Ok(0), decode_cursor)?,
         limit: limit(&query)?,
         values: query.get("values").is_none() || query.flag("values")?,
         consistency,
     };
     let prefix = query.get("prefix").unwrap_or_default();
-    auth::caller(&app.node, &parts.extensions)?.keys(Verb::Read, scan.namespace, prefix.as_bytes())?;
+    auth::caller(&app.node, &parts.extensions)?.check_prefix(Verb::Read, scan.namespace, prefix.as_bytes())?;
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
     let rows = page.found.iter().zip(&page.times_ms).map(|((key, entry), &time_ms)| EntryRow {
         key: key.user_key(),
-        details: entry.as_ref().map(|entry| Details::of(entry, time_ms)),
+        details: entry.as_ref().map(|entry| EntryDetails::new(entry, time_ms)),
     });
-    let cursor = (page.next != 0).then(|| cursor(page.next));
+    let cursor = (page.next != 0).then(|| encode_cursor(page.next));
     let body = ScanBody { ns: namespace, entries: rows.collect(), cursor };
     Ok((StatusCode::OK, freshness_headers(consistency, page.staleness_ms), json(&body)?).into_response())
 }
@@ -63,17 +62,17 @@ pub(crate) async fn scan(app: &App, namespace: &str, parts: &Parts) -> ApiResult
 fn limit(query: &Query) -> Result<usize> {
     let Some(text) = query.get("limit") else { return Ok(SCAN_LIMIT_DEFAULT) };
     let limit = text.parse().ok().filter(|limit| (1..=SCAN_LIMIT_MAX).contains(limit));
-    limit.ok_or_else(|| refused(format!("limit is a number from 1 to {SCAN_LIMIT_MAX}")))
+    limit.ok_or_else(|| bad_request(format!("limit must be between 1 and {SCAN_LIMIT_MAX}")))
 }
 
-fn cursor(position: u64) -> String {
+fn encode_cursor(position: u64) -> String {
     let mut bytes = position.to_be_bytes();
     // A position has 46 bits, so the first byte is free.
     bytes[0] = CURSOR_FORMAT;
     BASE64_URL.encode(bytes)
 }
 
-fn read_cursor(text: &str) -> Result<u64> {
+fn decode_cursor(text: &str) -> Result<u64> {
     let bytes = BASE64_URL.decode(text).ok().and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
     match bytes {
         Some([CURSOR_FORMAT, position @ ..]) => {
@@ -82,10 +81,10 @@ fn read_cursor(text: &str) -> Result<u64> {
         }
         _ => None,
     }
-    .ok_or_else(|| refused("the cursor is none that a page ended with".to_owned()))
+    .ok_or_else(|| bad_request("invalid cursor: use the one returned with the previous page".to_owned()))
 }
 
-fn refused(detail: String) -> Error {
+fn bad_request(detail: String) -> Error {
     Error::not_applied(ErrorKind::BadRequest, detail)
 }
 
@@ -94,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_comes_back_and_nonsense_does_not() {
+    fn cursor_round_trips_and_garbage_is_rejected() {
         for position in [1, 0xff, 0x3fff_ffff_ffff] {
-            assert_eq!(read_cursor(&cursor(position)), Ok(position));
+            assert_eq!(decode_cursor(&encode_cursor(position)), Ok(position));
         }
         for bad in ["", "0", "AQ", "AQAAAAAAAAA", "AgAAAAAAAAE", "AQAAAAAAAAEA", "AQAAAAAAAAE=", "?"] {
-            assert_eq!(read_cursor(bad).unwrap_err().kind, ErrorKind::BadRequest, "{bad}");
+            assert_eq!(decode_cursor(bad).unwrap_err().kind, ErrorKind::BadRequest, "{bad}");
         }
     }
 }

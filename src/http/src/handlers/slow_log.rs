@@ -1,31 +1,32 @@
-//! `/v1/slow`: the slow operations that clients sent to this node.
+//! `/v1/slow`: this node's slow log.
 
 use crate::problem::ApiResult;
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use serde::Serialize;
 
-use crate::App;
+use crate::AppState;
 use crate::response::json;
-use super::operations::Admin;
-use quorate_common::trace::Slow;
+use super::operations::AdminRequest;
+use quorate_common::trace::SlowLogEntry;
 
-/// The answer.
+/// The slow log.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SlowView {
-    /// From how long on an operation is slow, ms; `null`: none is.
+    /// The duration in milliseconds from which an operation counts as slow, or `null` if the slow log is
+    /// disabled.
     from_ms: Option<f64>,
-    /// How many there were since the node started.
+    /// The number of slow operations since the node started.
     total: u64,
-    /// The last of them, newest first.
-    slow: Vec<Slow>,
+    /// The most recent slow operations, newest first.
+    slow: Vec<SlowLogEntry>,
 }
 
 /// `GET /v1/slow`.
-pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
-    Admin::parse(request.uri(), &[])?;
+pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
+    AdminRequest::parse(request.uri(), &[])?;
     let log = app.node.slow_log();
-    let from_ms = log.from().map(|from| from.as_micros() as f64 / 1e3);
+    let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
     Ok(json(&SlowView { from_ms, total: log.total(), slow: log.last(log.len()) })?.into_response())
 }

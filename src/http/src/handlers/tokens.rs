@@ -1,4 +1,4 @@
-//! `/v1/tokens`: the access tokens, and what each allows.
+//! `/v1/tokens`: management of access tokens and their permissions.
 
 use crate::problem::ApiResult;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use axum::response::IntoResponse;
 use serde::{Deserialize, Serialize};
 
 use crate::response::json;
-use super::operations::{Admin, segment};
-use crate::{App, body, path};
+use super::operations::{AdminRequest, segment};
+use crate::{AppState, body, path};
 use quorate_net::auth::Token;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::TokenRequest;
@@ -29,12 +29,13 @@ pub(crate) struct TokenBody {
     /// The rules, such as `read,write on default prefix user:`, `publish,subscribe on channels news.*`, `admin` or `metrics`.
     allow: Vec<String>,
     expires_in_ms: Option<u64>,
-    /// The most operations a second with it, through each node. Over HTTP, a request is one operation.
+    /// Rate limit in operations per second, enforced per node. Over HTTP, each request counts as one
+    /// operation.
     #[cfg_attr(test, schema(minimum = 1))]
     operations_per_second: Option<u64>,
 }
 
-/// Its answer: the only one that ever holds the secret.
+/// A newly created token. This is the only response that includes its secret.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TokenCreated<'a> {
@@ -50,7 +51,7 @@ pub(crate) struct Tokens {
     tokens: Vec<TokenView>,
 }
 
-/// What became of a token.
+/// The result of deleting a token.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TokenDeleted {
@@ -59,37 +60,37 @@ pub(crate) struct TokenDeleted {
 }
 
 /// `GET /v1/tokens`.
-pub(crate) async fn list(State(app): State<App>, request: Request) -> ApiResult {
-    let admin = Admin::parse(request.uri(), &[])?;
-    let tokens = admin.within(app.node.tokens()).await?;
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
+    let admin = AdminRequest::parse(request.uri(), &[])?;
+    let tokens = admin.with_deadline(app.node.tokens()).await?;
     Ok(json(&Tokens { tokens: tokens.iter().map(view).collect() })?.into_response())
 }
 
 /// `GET /v1/tokens/{id}`.
-pub(crate) async fn show(State(app): State<App>, request: Request) -> ApiResult {
-    let (admin, id) = (Admin::parse(request.uri(), &[])?, id(&request)?);
-    let tokens = admin.within(app.node.tokens()).await?;
+pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
+    let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
+    let tokens = admin.with_deadline(app.node.tokens()).await?;
     let token = tokens.iter().find(|token| token.id == id).ok_or_else(unknown)?;
     Ok(json(&view(token))?.into_response())
 }
 
 /// `POST /v1/tokens`.
-pub(crate) async fn create(State(app): State<App>, request: Request) -> ApiResult {
+pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
     let (parts, body) = request.into_parts();
-    let admin = Admin::parse(&parts.uri, &[])?;
+    let admin = AdminRequest::parse(&parts.uri, &[])?;
     let text = body::read_json(&parts.headers, body, app.body_bytes_max(), admin.deadline).await?;
     let TokenBody { name, user, allow, expires_in_ms, operations_per_second } = body::object(&text)?;
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, user, allow, expires_in, operations_per_second };
-    let (token, secret) = admin.within(app.node.create_token(request)).await?;
+    let (token, secret) = admin.with_deadline(app.node.create_token(request)).await?;
     let created = TokenCreated { view: view(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
 
 /// `DELETE /v1/tokens/{id}`.
-pub(crate) async fn delete(State(app): State<App>, request: Request) -> ApiResult {
-    let (admin, id) = (Admin::parse(request.uri(), &[])?, id(&request)?);
-    admin.within(app.node.delete_token(&id)).await?;
+pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
+    let (admin, id) = (AdminRequest::parse(request.uri(), &[])?, id(&request)?);
+    admin.with_deadline(app.node.delete_token(&id)).await?;
     Ok(json(&TokenDeleted { deleted: true, id })?.into_response())
 }
 
@@ -99,7 +100,7 @@ fn id(request: &Request) -> Result<String> {
 }
 
 fn unknown() -> Error {
-    Error::not_applied(ErrorKind::UnknownToken, "no token has this id")
+    Error::not_applied(ErrorKind::UnknownToken, "unknown token id")
 }
 
 fn view(token: &Token) -> TokenView {

@@ -1,10 +1,9 @@
-//! Checks what each caller may do. Every request must pass this check before its handler runs and before its
-//! body is read.
+//! Authentication and authorisation middleware. It runs before the handler, and before the request body is
+//! read.
 //!
-//! [`ENDPOINTS`] lists the right that each endpoint needs. A call that is not in the list needs `admin`. The
-//! handlers check the rights to keys, because only they know the keys: `call` and `scan` from the path,
-//! `batch` and `txn` from the operations. The guard is part of the router only if authentication is on, so it
-//! costs nothing otherwise.
+//! [`ENDPOINTS`] lists the permission that each endpoint requires; unlisted endpoints require `admin`.
+//! Per-key permissions are checked by the handlers, which extract the keys from the path or the body. The
+//! middleware is installed only if authentication is enabled.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,7 +12,7 @@ use axum::http::{Extensions, HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::App;
+use crate::AppState;
 use quorate_net::auth::{Caller, Denied, GuardedProtocol, Now, Verb};
 use quorate_util::clock;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -22,22 +21,22 @@ use quorate_node::Node;
 /// The scheme of the `Authorization` header (RFC 6750).
 const BEARER: &str = "bearer";
 
-/// The right that an endpoint needs.
+/// The permission that an endpoint requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouteAccess {
-    /// No right.
+    /// No permission.
     Open,
-    /// No right, except for `?verbose`, which needs `admin` or `metrics`.
+    /// No permission, except for `?verbose`, which requires `admin` or `metrics`.
     Health,
-    /// `metrics`, unless the node shows its metrics to everybody.
+    /// `metrics`, unless the node's metrics are configured to be public.
     Metrics,
     /// `admin`.
     Admin,
-    /// `read` or `write` for the keys that the path, query or body names.
+    /// `read` or `write` on the keys in the path, query or body.
     Keys,
 }
 
-/// An endpoint: its path as the router has it, its methods, and the right it needs.
+/// An endpoint: its route pattern, its methods, and the permission it requires.
 pub type Endpoint = (&'static str, &'static [&'static str], RouteAccess);
 
 /// Every endpoint.
@@ -92,37 +91,37 @@ pub const ENDPOINTS: &[Endpoint] = &[
     ("/metrics", &["GET", "HEAD"], RouteAccess::Metrics),
 ];
 
-/// The address a request comes from. The listener adds it only if authentication is on.
+/// The client's IP address. The listener adds it to a request only if authentication is enabled.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Remote(pub(crate) IpAddr);
+pub(crate) struct RemoteAddr(pub(crate) IpAddr);
 
-/// Passes an allowed request on, and answers any other with an error.
-pub(crate) async fn guard(State(app): State<App>, mut request: Request, next: Next) -> Response {
-    let gate = app.node.gate();
-    match admit(&app.node, &request) {
+/// Passes an authorised request to the next handler, and responds to any other with an error.
+pub(crate) async fn middleware(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
+    let authenticator = app.node.authenticator();
+    match authorize(&app.node, &request) {
         Ok(caller) => {
             caller.map(|caller| request.extensions_mut().insert(caller));
             let response = next.run(request).await;
-            gate.count(GuardedProtocol::Http, forbidden(&response).as_ref());
+            authenticator.count(GuardedProtocol::Http, forbidden(&response).as_ref());
             response
         }
         Err(denied) => {
-            gate.count(GuardedProtocol::Http, Some(&denied));
+            authenticator.count(GuardedProtocol::Http, Some(&denied));
             crate::problem::ApiError::from(denied).into_response()
         }
     }
 }
 
-/// Returns the denial if a handler refused the request because the caller lacks a right.
+/// Returns the denial if the handler rejected the request for lack of permission.
 fn forbidden(response: &Response) -> Option<Denied> {
     let error = response.extensions().get::<Error>()?;
     (error.kind == ErrorKind::Forbidden).then_some(Denied::Forbidden(""))
 }
 
-/// Returns the caller if it may call this endpoint. Returns `None` if the endpoint needs no token and the
-/// request has no valid one.
-fn admit(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
-    let access = access(request.uri().path(), request.method());
+/// Authenticates and authorises the caller. Returns `None` if the endpoint is public and the request has no
+/// valid token.
+fn authorize(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
+    let access = required_access(request.uri().path(), request.method());
     let open = match access {
         RouteAccess::Open | RouteAccess::Health => true,
         RouteAccess::Metrics => node.config().metrics_open,
@@ -131,59 +130,59 @@ fn admit(node: &Node, request: &Request) -> Result<Option<Caller>, Denied> {
     let Some(credential) = credential(request.headers()) else {
         return if open { Ok(None) } else { Err(Denied::Missing) };
     };
-    let from = request.extensions().get::<Remote>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
+    let from = request.extensions().get::<RemoteAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.0);
     let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
-    let gate = node.gate();
-    let entered = match access {
-        RouteAccess::Metrics => gate.enter_for_metrics(credential, from, now),
-        _ => gate.enter(credential, from, now),
+    let authenticator = node.authenticator();
+    let authenticated = match access {
+        RouteAccess::Metrics => authenticator.authenticate_for_metrics(credential, from, now),
+        _ => authenticator.authenticate(credential, from, now),
     };
-    let entered = entered.map(Caller::Granted);
+    let authenticated = authenticated.map(Caller::Granted);
     if open {
-        // A probe with a wrong token must not take the node for dead.
-        return Ok(entered.ok());
+        // A health probe with an invalid token must not consider the node dead.
+        return Ok(authenticated.ok());
     }
-    let caller = entered?;
+    let caller = authenticated?;
     match access {
-        RouteAccess::Admin => caller.cluster(Verb::Admin)?,
-        RouteAccess::Metrics => caller.cluster(Verb::Metrics)?,
+        RouteAccess::Admin => caller.check_cluster(Verb::Admin)?,
+        RouteAccess::Metrics => caller.check_cluster(Verb::Metrics)?,
         // `PUBLISH` needs no permission for any key.
         RouteAccess::Keys if request.uri().path().starts_with("/v1/redis") => {
-            caller.some_channels().or_else(|_| caller.some_keys())?;
+            caller.check_any_channel().or_else(|_| caller.check_any_key())?;
         }
-        RouteAccess::Keys => caller.some_keys()?,
+        RouteAccess::Keys => caller.check_any_key()?,
         RouteAccess::Open | RouteAccess::Health => {}
     }
     if let (RouteAccess::Keys, Caller::Granted(grant)) = (access, &caller) {
         let now_ns = clock::boot_ns();
-        gate.may_go_on(grant, now_ns)?;
-        gate.spend(grant, 1, now_ns);
+        authenticator.check_rate(grant, now_ns)?;
+        authenticator.spend(grant, 1, now_ns);
     }
     Ok(Some(caller))
 }
 
-/// Returns the right that a call needs. All calls that are not listed need `admin`, whether they are served
-/// or not, so nothing is open by mistake.
-fn access(path: &str, method: &Method) -> RouteAccess {
-    let known = |(pattern, methods, _): &&Endpoint| methods.contains(&method.as_str()) && fits(pattern, path);
+/// Returns the permission that a request requires. Unlisted endpoints require `admin`, so none is public by
+/// accident.
+fn required_access(path: &str, method: &Method) -> RouteAccess {
+    let known = |(pattern, methods, _): &&Endpoint| methods.contains(&method.as_str()) && matches_pattern(pattern, path);
     ENDPOINTS.iter().find(known).map_or(RouteAccess::Admin, |(.., access)| *access)
 }
 
 /// Returns whether a path matches a pattern of the router.
-fn fits(pattern: &str, path: &str) -> bool {
+fn matches_pattern(pattern: &str, path: &str) -> bool {
     let mut parts = path.split('/');
-    for wanted in pattern.split('/') {
+    for expected in pattern.split('/') {
         match parts.next() {
-            Some(rest) if wanted.starts_with("{*") => return !rest.is_empty() || parts.next().is_some(),
-            Some(part) if wanted.starts_with('{') && !part.is_empty() => {}
-            Some(part) if part == wanted => {}
+            Some(rest) if expected.starts_with("{*") => return !rest.is_empty() || parts.next().is_some(),
+            Some(part) if expected.starts_with('{') && !part.is_empty() => {}
+            Some(part) if part == expected => {}
             _ => return false,
         }
     }
     parts.next().is_none()
 }
 
-/// Returns the token of a request. A header with another scheme counts as no token.
+/// Returns the request's bearer token. Other authentication schemes are ignored.
 fn credential(headers: &HeaderMap) -> Option<&[u8]> {
     let value = headers.get(header::AUTHORIZATION)?.as_bytes();
     let (scheme, token) = value.split_at_checked(BEARER.len())?;
@@ -191,22 +190,22 @@ fn credential(headers: &HeaderMap) -> Option<&[u8]> {
     Some(token.trim_ascii())
 }
 
-/// Returns the caller of a request, for handlers. It is an error if authentication is on and the guard has
-/// set no caller.
+/// Returns the authenticated caller of a request. Fails if authentication is enabled and the middleware did
+/// not set one.
 pub(crate) fn caller(node: &Node, extensions: &Extensions) -> Result<Caller> {
-    if !node.gate().is_on() {
+    if !node.authenticator().is_enabled() {
         return Ok(Caller::Trusted);
     }
     extensions.get::<Caller>().cloned().ok_or_else(|| Denied::Missing.into())
 }
 
 /// Checks that the caller may see the details of the node's health.
-pub(crate) fn may_see_health(node: &Node, extensions: &Extensions) -> Result<()> {
+pub(crate) fn authorize_health_details(node: &Node, extensions: &Extensions) -> Result<()> {
     let caller = caller(node, extensions).map_err(Error::without_outcome)?;
-    Ok(caller.cluster(Verb::Admin).or_else(|_| caller.cluster(Verb::Metrics))?)
+    Ok(caller.check_cluster(Verb::Admin).or_else(|_| caller.check_cluster(Verb::Metrics))?)
 }
 
-/// Returns the verb for a method.
+/// Returns the key permission that an HTTP method requires.
 pub(crate) fn verb(method: &Method) -> Verb {
     if matches!(*method, Method::GET | Method::HEAD) { Verb::Read } else { Verb::Write }
 }

@@ -1,5 +1,5 @@
-//! Charges the buffers of an HTTP connection to the node's limit for client memory: the read buffer, the request body
-//! until the response is ready, and each chunk of the response until hyper has sent it.
+//! Memory accounting for HTTP connections. The read buffer, the request body (until the response is ready)
+//! and each response chunk (until hyper has sent it) count towards the node's client memory limit.
 
 use std::io;
 use std::pin::Pin;
@@ -89,7 +89,7 @@ pub(crate) struct ChargedStream {
 }
 
 impl ChargedStream {
-    /// Wraps the connection of the client with this account.
+    /// Wraps a connection whose read buffer is charged to `account`.
     pub(crate) fn new(stream: Stream, account: &Arc<ClientAccount>) -> Self {
         Self { stream, received: 0, charge: account.buffer() }
     }

@@ -1,14 +1,14 @@
-//! Refuses requests that a browser sends for pages of other sites. The authors of such pages may have no
-//! other way to reach this node.
+//! Protection against cross-site request forgery (CSRF) and DNS rebinding, by which a web page could use a
+//! browser to reach a node on a private network.
 //!
-//! Any page can make a browser send changes, although the page does not see the answers. `Sec-Fetch-Site` or
-//! `Origin` name the site of the page. Some older browsers send only `Origin`, and so do all browsers if the
-//! address has no TLS and is not on this machine.
+//! Any page can make a browser send a write, although it cannot read the response. `Sec-Fetch-Site` or
+//! `Origin` identifies the page's site. Older browsers send only `Origin`, as do all browsers for a remote
+//! address without TLS.
 //!
-//! With DNS rebinding, the name of a foreign site resolves to this node's address. The browser then takes the
-//! foreign page for a page of this node, and lets it see the answers. But the foreign name is in the `Host`
-//! header. Clients other than browsers send neither `Sec-Fetch-Site` nor `Origin`, and their `Host` is the
-//! address they were given.
+//! With DNS rebinding, the attacker's hostname resolves to this node, so the browser treats the page as
+//! same-origin and lets it read responses. However, the attacker's hostname appears in the `Host` header.
+//! Non-browser clients send neither `Sec-Fetch-Site` nor `Origin`, and their `Host` is the address they were
+//! configured with.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -18,26 +18,25 @@ use axum::http::{HeaderName, HeaderValue, header};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 
-/// The header that names the site a browser sends a request for (Fetch Metadata Request Headers, W3C).
+/// The header that relates the requesting page's site to this one (Fetch Metadata Request Headers, W3C).
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// Why a change is refused.
-const FOREIGN: &str = "a browser sends this change for a page of another site";
-/// Why a name is refused.
-const MISDIRECTED: &str = "the Host header has a name this node does not know as its own: use an address, or start the node \
-                           with --allowed-hosts";
-/// The paths that are served under any host name. A probe that uses an unknown name must not take the node
-/// for dead.
+/// Error detail for a cross-site write.
+const CROSS_SITE: &str = "cross-site write requests from browsers are not allowed";
+/// Error detail for an unknown host.
+const MISDIRECTED: &str = "unknown hostname in the Host header: use an IP address, or add the name to --allowed-hosts";
+/// Paths served for any hostname, so that a health probe that uses an unknown name does not consider the node
+/// dead.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
-/// The host names this node answers to, in addition to IP addresses and `localhost`.
+/// The hostnames that this node accepts, in addition to IP addresses and `localhost`.
 #[derive(Debug)]
-pub(crate) struct Names(Vec<String>);
+pub(crate) struct AllowedHosts(Vec<String>);
 
-impl Names {
-    /// Returns the names of a node: those it advertises and those in `allowed_hosts`. Returns `None` if the
-    /// node answers to any name. This is safe, because a page under a foreign name fails: with TLS there is
-    /// no certificate for that name, and with authentication the page has no token.
-    pub(crate) fn of(config: &Config) -> Option<Self> {
+impl AllowedHosts {
+    /// Returns the advertised hostnames and those in `allowed_hosts`, or `None` if any name is accepted. That
+    /// is safe with TLS, because there is no certificate for the attacker's name, and with authentication,
+    /// because the attacker's page has no token.
+    pub(crate) fn from_config(config: &Config) -> Option<Self> {
         if config.auth || config.client_tls().is_some() {
             return None;
         }
@@ -51,8 +50,8 @@ impl Names {
         Some(Self(own.chain(config.allowed_hosts.iter().cloned()).collect()))
     }
 
-    fn have(&self, asked: &str) -> bool {
-        let name = host(asked);
+    fn allows(&self, host_header: &str) -> bool {
+        let name = host(host_header);
         if name.parse::<Ipv4Addr>().is_ok() || name.parse::<Ipv6Addr>().is_ok() {
             return true;
         }
@@ -71,41 +70,40 @@ fn host(address: &str) -> &str {
     bracketed.unwrap_or_else(|| address.split(':').next().unwrap_or_default())
 }
 
-/// Refuses unknown host names, and changes that a browser sends for a page of another site. `reads` is true
-/// if the request changes nothing.
-pub(crate) fn check(request: &Request, reads: bool, names: Option<&Names>) -> Result<()> {
-    let asked = request.headers().get(header::HOST);
+/// Rejects unknown hostnames and cross-site writes. `is_read` is true if the request changes nothing.
+pub(crate) fn check(request: &Request, is_read: bool, allowed: Option<&AllowedHosts>) -> Result<()> {
+    let host_header = request.headers().get(header::HOST);
     let has_name =
-        |names: &Names| asked.is_none_or(|asked| asked.to_str().is_ok_and(|asked| names.have(asked)));
-    if !names.is_none_or(has_name) && !PROBES.contains(&request.uri().path()) {
+        |allowed: &AllowedHosts| host_header.is_none_or(|host_header| host_header.to_str().is_ok_and(|host_header| allowed.allows(host_header)));
+    if !allowed.is_none_or(has_name) && !PROBES.contains(&request.uri().path()) {
         return Err(Error::not_applied(ErrorKind::Misdirected, MISDIRECTED));
     }
-    if !reads && is_foreign(request, asked) {
-        return Err(Error::not_applied(ErrorKind::Forbidden, FOREIGN));
+    if !is_read && is_cross_site(request, host_header) {
+        return Err(Error::not_applied(ErrorKind::Forbidden, CROSS_SITE));
     }
     Ok(())
 }
 
-fn is_foreign(request: &Request, asked: Option<&HeaderValue>) -> bool {
-    let said = |name| request.headers().get(name).map(HeaderValue::as_bytes);
-    if let Some(site) = said(SEC_FETCH_SITE) {
+fn is_cross_site(request: &Request, host_header: Option<&HeaderValue>) -> bool {
+    let header_bytes = |name| request.headers().get(name).map(HeaderValue::as_bytes);
+    if let Some(site) = header_bytes(SEC_FETCH_SITE) {
         return !matches!(site, b"same-origin" | b"none");
     }
-    let Some(origin) = said(header::ORIGIN) else { return false };
+    let Some(origin) = header_bytes(header::ORIGIN) else { return false };
     let site = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
-    site.is_none() || site != asked.map(HeaderValue::as_bytes)
+    site.is_none() || site != host_header.map(HeaderValue::as_bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(config: Config) -> Names {
-        Names::of(&config).unwrap()
+    fn names(config: Config) -> AllowedHosts {
+        AllowedHosts::from_config(&config).unwrap()
     }
 
     #[test]
-    fn a_node_is_asked_by_address_as_localhost_or_by_a_name_of_its_own() {
+    fn addresses_localhost_and_configured_names_are_allowed() {
         let advertised = |name: &str| Some(name.to_owned());
         let config = Config {
             advertise_http: advertised("Node-1.example:7070"),
@@ -129,7 +127,7 @@ mod tests {
             "cache:80",
             "a.b.corp.example:7070",
         ] {
-            assert!(names.have(good), "{good}");
+            assert!(names.allows(good), "{good}");
         }
         for bad in [
             "evil.example",
@@ -143,16 +141,16 @@ mod tests {
             "",
             "[evil.example]",
         ] {
-            assert!(!names.have(bad), "{bad}");
+            assert!(!names.allows(bad), "{bad}");
         }
     }
 
     #[test]
-    fn any_name_will_do_where_it_is_allowed_or_a_page_has_no_use_of_it() {
+    fn any_host_is_allowed_with_wildcard_auth_or_tls() {
         let all = names(Config { allowed_hosts: vec!["*".into()], ..Config::default() });
-        assert!(all.have("any.example"));
-        assert!(Names::of(&Config { auth: true, ..Config::default() }).is_none());
+        assert!(all.allows("any.example"));
+        assert!(AllowedHosts::from_config(&Config { auth: true, ..Config::default() }).is_none());
         let (tls_cert, tls_key) = (Some("c".into()), Some("k".into()));
-        assert!(Names::of(&Config { tls_cert, tls_key, ..Config::default() }).is_none());
+        assert!(AllowedHosts::from_config(&Config { tls_cert, tls_key, ..Config::default() }).is_none());
     }
 }

@@ -1,9 +1,9 @@
-//! A request body that is read to its end even if the handler drops it early.
+//! Lingering close: drains a request body that the handler dropped early.
 //!
-//! If a server answers and closes the connection while the client still sends, the kernel resets the
-//! connection. The client may then lose the answer (RFC 9112 section 9.6). So the rest of a dropped body is
-//! read in the background, within `HTTP_LINGER_BYTES_MAX` and `HTTP_LINGER_TIMEOUT`. A body that exceeds
-//! these limits does close the connection.
+//! If a server responds and closes the connection while the client is still sending, the kernel resets the
+//! connection and the client may lose the response (RFC 9112 section 9.6). The rest of a dropped body is
+//! therefore read in the background, limited by `HTTP_LINGER_BYTES_MAX` and `HTTP_LINGER_TIMEOUT`. Beyond
+//! those limits the connection is closed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,15 +20,15 @@ use quorate_common::limits::{HTTP_LINGER_BYTES_MAX, HTTP_LINGER_TIMEOUT};
 /// A body that reads and discards its remaining bytes when it is dropped.
 pub(crate) struct Linger {
     body: Body,
-    /// Whether the client still waits for `100 Continue`. It sends nothing before that, and the first read
-    /// asks for the body.
-    waits: bool,
+    /// Whether the client is still waiting for `100 Continue`, which the first read triggers. Until then it
+    /// sends no body, so there is nothing to drain.
+    awaits_continue: bool,
 }
 
 impl Linger {
     /// Wraps the body of a request with these headers.
     pub(crate) fn new(body: Body, headers: &HeaderMap) -> Self {
-        Self { body, waits: headers.contains_key(header::EXPECT) }
+        Self { body, awaits_continue: headers.contains_key(header::EXPECT) }
     }
 }
 
@@ -40,7 +40,7 @@ impl HttpBody for Linger {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        self.waits = false;
+        self.awaits_continue = false;
         Pin::new(&mut self.body).poll_frame(cx)
     }
 
@@ -55,7 +55,7 @@ impl HttpBody for Linger {
 
 impl Drop for Linger {
     fn drop(&mut self) {
-        if self.waits || self.body.is_end_stream() {
+        if self.awaits_continue || self.body.is_end_stream() {
             return;
         }
         let body = std::mem::take(&mut self.body);

@@ -1,11 +1,11 @@
-//! The id that ties a request to its answer and its log lines. It is the client's id if that is valid, or
-//! else a new one.
+//! Request ids, which correlate a request with its response and its log lines. The client's id is used if it
+//! is valid; otherwise one is generated.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
-use quorate_common::trace::is_sane_id;
+use quorate_common::trace::is_valid_request_id;
 
-/// The header of the request id, in requests and answers.
+/// The request id header, in both requests and responses.
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
 /// A request id: 1 to `REQUEST_ID_BYTES_MAX` letters, digits and `-_.:/+=`.
@@ -14,8 +14,8 @@ pub(crate) struct RequestId(String);
 
 impl RequestId {
     /// Returns the client's id if it is valid, or else a random one.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let given = headers.get(HEADER).and_then(|id| id.to_str().ok()).filter(|id| is_sane_id(id));
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        let given = headers.get(HEADER).and_then(|id| id.to_str().ok()).filter(|id| is_valid_request_id(id));
         Self(given.map_or_else(|| format!("{:016x}", quorate_util::random::bits64()), str::to_owned))
     }
 
@@ -26,7 +26,7 @@ impl RequestId {
 
     /// Returns the id as the value of a header.
     pub(crate) fn header(&self) -> HeaderValue {
-        HeaderValue::from_str(&self.0).expect("a request id holds only letters, digits and a few signs")
+        HeaderValue::from_str(&self.0).expect("a request id is a valid header value")
     }
 }
 
@@ -38,16 +38,16 @@ mod tests {
     fn of(given: &str) -> RequestId {
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, HeaderValue::from_str(given).unwrap());
-        RequestId::of(&headers)
+        RequestId::from_headers(&headers)
     }
 
     #[test]
-    fn a_sane_id_is_kept() {
+    fn valid_id_is_kept() {
         assert_eq!(of("trace-1.2:3").as_str(), "trace-1.2:3");
     }
 
     #[test]
-    fn an_odd_id_is_replaced() {
+    fn invalid_id_is_replaced() {
         for odd in ["", "a b", "\"x\"", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
             let id = of(odd);
             assert_ne!(id.as_str(), odd);

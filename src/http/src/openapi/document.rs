@@ -1,23 +1,23 @@
-//! Builds the description: the paths, and the components they refer to, each written once.
+//! Assembles the OpenAPI document from its paths and their shared components.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-use super::operation::DescribedCall;
+use super::operation::OperationSpec;
 use super::{headers, parameters, paths, problems, schemas};
 use quorate_common::error::ErrorKind;
 use quorate_node::version::VERSION;
 
-/// The introduction to the API for readers of the description.
-const ABOUT: &str = "A strongly consistent, Raft-replicated, sharded cache.\n\n\
-    Any node answers any request: it forwards to the leader of the key's group. Every failed write says its `outcome`: \
-    `not_applied` (it never happened and never will) or `unknown` (it may have happened, or may still happen, once). \
-    HEAD is served wherever GET is. Unknown query parameters and unknown fields are refused. Keys are percent-encoded, \
-    may contain `/` and are never normalised.";
+/// The introduction of the OpenAPI document.
+const ABOUT: &str = "A strongly consistent, Raft-replicated, sharded cache.\n\nAny node accepts any request and forwards \
+     it to the leader of the key's group. Every failed write reports an `outcome`: `not_applied` (it did \
+     not take effect and never will) or `unknown` (it may have taken effect, or still may, at most once). \
+     HEAD is supported wherever GET is. Unknown query parameters and fields are rejected. Keys are \
+     percent-encoded, may contain `/` and are never normalised.";
 
-/// The description while it is being built.
+/// An OpenAPI document under construction.
 #[derive(Debug, Default)]
 pub(super) struct Document {
     paths: BTreeMap<&'static str, Map<String, Value>>,
@@ -31,8 +31,8 @@ impl Document {
     ///
     /// # Panics
     /// Panics if this method of the path is already described.
-    pub(super) fn add(&mut self, method: &str, path: &'static str, call: DescribedCall) {
-        let described = call.describe(self, path);
+    pub(super) fn add(&mut self, method: &str, path: &'static str, operation: OperationSpec) {
+        let described = operation.describe(self, path);
         let known = self.paths.entry(path).or_default().insert(method.to_owned(), described);
         assert!(known.is_none(), "{method} {path} is described twice");
     }
@@ -57,14 +57,14 @@ impl Document {
     }
 
     /// Adds examples of these problems.
-    pub(super) fn exemplify(&mut self, kinds: &[ErrorKind]) {
+    pub(super) fn add_examples(&mut self, kinds: &[ErrorKind]) {
         self.examples.extend(kinds.iter().map(|kind| problems::example(*kind)));
     }
 
-    /// Returns the whole description.
+    /// Returns the complete document.
     pub(super) fn finish(mut self) -> Value {
         self.schema::<crate::problem::Problem<'static>>();
-        for (name, schema) in schemas::written() {
+        for (name, schema) in schemas::hand_written() {
             self.schemas.insert(name.to_owned(), schema);
         }
         json!({

@@ -1,61 +1,62 @@
-//! The headers of answers.
+//! OpenAPI definitions of response headers.
 
 use serde_json::{Map, Value, json};
 
-/// A header of an answer.
+/// A response header.
 #[derive(Debug)]
-pub(super) struct DescribedHeader {
+pub(super) struct HeaderSpec {
     name: &'static str,
     text: &'static str,
-    /// Whether the header is in every answer that lists it.
+    /// Whether the header is present in every response that lists it.
     always: bool,
     /// The JSON type of the header's value.
     kind: &'static str,
 }
 
-const fn always(name: &'static str, kind: &'static str, text: &'static str) -> DescribedHeader {
-    DescribedHeader { name, text, always: true, kind }
+const fn always(name: &'static str, kind: &'static str, text: &'static str) -> HeaderSpec {
+    HeaderSpec { name, text, always: true, kind }
 }
 
-const fn sometimes(name: &'static str, kind: &'static str, text: &'static str) -> DescribedHeader {
-    DescribedHeader { name, text, always: false, kind }
+const fn sometimes(name: &'static str, kind: &'static str, text: &'static str) -> HeaderSpec {
+    HeaderSpec { name, text, always: false, kind }
 }
 
-const REQUEST_ID: DescribedHeader =
-    always("X-Request-Id", "string", "The request's id: the client's, when it is sane, or a new one");
-pub(super) const GROUP: DescribedHeader = always("X-Quorate-Group", "integer", "The group that owns the key");
-pub(super) const TIME: DescribedHeader =
-    always("X-Quorate-Time-Ms", "integer", "Group time of the answer, ms; deadlines are of this clock");
-pub(super) const CONSISTENCY: DescribedHeader =
-    always("X-Quorate-Consistency", "string", "How the answer was read: linearizable, lease or local");
-pub(super) const STALENESS: DescribedHeader = sometimes(
+const REQUEST_ID: HeaderSpec =
+    always("X-Request-Id", "string", "The request id: the client's if it is valid, otherwise a generated one");
+pub(super) const GROUP: HeaderSpec = always("X-Quorate-Group", "integer", "The group that owns the key");
+pub(super) const TIME: HeaderSpec =
+    always("X-Quorate-Time-Ms", "integer", "Group time of the response, in milliseconds. Deadlines use this clock");
+pub(super) const CONSISTENCY: HeaderSpec =
+    always("X-Quorate-Consistency", "string", "The consistency level used: linearizable, lease or local");
+pub(super) const STALENESS: HeaderSpec = sometimes(
     "X-Quorate-Staleness-Ms",
     "integer",
-    "How old a read that is not linearizable may be, ms; absent while nothing has confirmed the replica",
+    "Maximum staleness of a non-linearizable read, in milliseconds. Absent if the replica's freshness has \
+     not been confirmed yet",
 );
-pub(super) const ETAG: DescribedHeader = always("ETag", "string", "The entry's version in double quotes");
-pub(super) const FILL: DescribedHeader =
-    sometimes("X-Quorate-Fill", "integer", "The token of the turn to fetch the key, with `fill=`");
-pub(super) const CURRENT_ETAG: DescribedHeader =
-    sometimes("ETag", "string", "The version the key has, in double quotes");
-pub(super) const CACHE_STATUS: DescribedHeader =
-    always("Cache-Status", "string", "Hit or miss, and the seconds left (RFC 9211)");
-pub(super) const CACHE_CONTROL: DescribedHeader = sometimes(
+pub(super) const ETAG: HeaderSpec = always("ETag", "string", "The entry's version in double quotes");
+pub(super) const FILL: HeaderSpec =
+    sometimes("X-Quorate-Fill", "integer", "The fill token, if `fill=` was given and the client was granted the lease to fetch the key");
+pub(super) const CURRENT_ETAG: HeaderSpec =
+    sometimes("ETag", "string", "The key's current version in double quotes");
+pub(super) const CACHE_STATUS: HeaderSpec =
+    always("Cache-Status", "string", "Hit or miss, and the remaining TTL in seconds (RFC 9211)");
+pub(super) const CACHE_CONTROL: HeaderSpec = sometimes(
     "Cache-Control",
     "string",
-    "`max-age` with the seconds left; absent when the entry never expires",
+    "`max-age` with the remaining TTL in seconds. Absent if the entry never expires",
 );
-pub(super) const AGE: DescribedHeader = always("Age", "integer", "Seconds since the entry was written");
-pub(super) const NOSNIFF: DescribedHeader = always("X-Content-Type-Options", "string", "`nosniff`");
-pub(super) const TYPE: DescribedHeader = sometimes(
+pub(super) const AGE: HeaderSpec = always("Age", "integer", "Seconds since the entry was written");
+pub(super) const NOSNIFF: HeaderSpec = always("X-Content-Type-Options", "string", "`nosniff`");
+pub(super) const TYPE: HeaderSpec = sometimes(
     "X-Quorate-Type",
     "string",
-    "`hash`, `list`, `set`, `zset` or `stream`; absent when the key holds none of these",
+    "`hash`, `list`, `set`, `zset` or `stream`. Absent if the value is not a collection",
 );
-pub(super) const LOCATION: DescribedHeader = always("Location", "string", "Where to go on");
-const RETRY_AFTER: DescribedHeader = always("Retry-After", "integer", "Seconds to wait before trying again");
+pub(super) const LOCATION: HeaderSpec = always("Location", "string", "The URL to request next");
+const RETRY_AFTER: HeaderSpec = always("Retry-After", "integer", "Seconds to wait before trying again");
 
-const ALL: [&DescribedHeader; 15] = [
+const ALL: [&HeaderSpec; 15] = [
     &REQUEST_ID,
     &GROUP,
     &TIME,
@@ -73,8 +74,8 @@ const ALL: [&DescribedHeader; 15] = [
     &RETRY_AFTER,
 ];
 
-impl DescribedHeader {
-    /// Returns the header's name among the components. A header may have two forms.
+impl HeaderSpec {
+    /// Returns the header's component name. A header can have both a required and an optional variant.
     fn component(&self) -> String {
         match self.always {
             true => self.name.to_owned(),
@@ -83,15 +84,15 @@ impl DescribedHeader {
     }
 }
 
-/// Returns every header, by its name among the components.
+/// Returns all headers, keyed by component name.
 pub(super) fn all() -> Map<String, Value> {
-    let described = |header: &DescribedHeader| json!({ "description": header.text, "required": header.always, "schema": { "type": header.kind } });
+    let described = |header: &HeaderSpec| json!({ "description": header.text, "required": header.always, "schema": { "type": header.kind } });
     ALL.iter().map(|header| (header.component(), described(header))).collect()
 }
 
-/// Returns references to these headers, and to the one that every answer has.
-pub(super) fn references(headers: &[&DescribedHeader]) -> Value {
-    let reference = |header: &&DescribedHeader| {
+/// Returns references to these headers and to `X-Request-Id`, which every response has.
+pub(super) fn references(headers: &[&HeaderSpec]) -> Value {
+    let reference = |header: &&HeaderSpec| {
         let reference = format!("#/components/headers/{}", header.component());
         (header.name.to_owned(), json!({ "$ref": reference }))
     };
@@ -99,7 +100,7 @@ pub(super) fn references(headers: &[&DescribedHeader]) -> Value {
 }
 
 /// Returns the headers of problems with this status.
-pub(super) fn of_problem(status: u16) -> &'static [&'static DescribedHeader] {
+pub(super) fn for_error_status(status: u16) -> &'static [&'static HeaderSpec] {
     match status {
         404 => &[&FILL],
         412 => &[&CURRENT_ETAG],

@@ -1,12 +1,11 @@
-//! `GET /v1/openapi.json`: the description of this API (OpenAPI 3.1).
+//! `GET /v1/openapi.json`: the OpenAPI 3.1 document for this API.
 //!
-//! The description is the file `docs/openapi.json`. The tests of this module generate it from the code: from
-//! the table of problems (`problem`), the limits, and the types that the handlers read and write, whose
-//! schemas are derived. So the program itself needs none of that code. Guarantees: `routes` refuses to serve
-//! a path without a description, and a test checks that every described path is served. The contract test
-//! (`cluster-tests/contract`) checks that answers match the description.
+//! The binary embeds `docs/openapi.json`. This module's tests generate that file from the error table, the
+//! limits, and the schemas derived from the handlers' types, so the generator is test-only code. The router
+//! refuses to serve an undocumented path, a test checks that every documented path is served, and the
+//! contract test (`cluster-tests/contract`) checks responses against the document.
 //!
-//! To add an endpoint, add a `document.add(…)` in `paths`, next to its siblings.
+//! To document a new endpoint, add a `document.add(…)` call next to those of related endpoints.
 
 #[cfg(test)]
 mod operation;
@@ -34,22 +33,22 @@ use serde_json::Value;
 const TEXT: &str = include_str!("../../../../docs/openapi.json");
 
 static DESCRIPTION: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(TEXT).expect("a test has written it as JSON"));
+    LazyLock::new(|| serde_json::from_str(TEXT).expect("the generated OpenAPI document is valid JSON"));
 
-/// Returns the description of the whole API, as JSON.
+/// Returns the OpenAPI document as JSON.
 pub fn openapi() -> &'static str {
     TEXT
 }
 
-/// Returns whether a path of the router is described. The path of an empty key counts as the path of any key,
-/// and the rest of a path counts as one parameter.
+/// Returns whether a route is documented. The empty-key route counts as the `{key}` route, and a wildcard
+/// counts as one parameter.
 pub(crate) fn describes(route: &str) -> bool {
     let path = route.replace("{*", "{");
     let path = if path.ends_with('/') { path + "{key}" } else { path };
     DESCRIPTION["paths"].get(&path).is_some()
 }
 
-/// `GET /v1/openapi.json`; needs no cluster.
+/// `GET /v1/openapi.json`. Works before the node has joined a cluster.
 pub(crate) async fn show() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], openapi())
 }

@@ -1,11 +1,11 @@
-//! One operation of the description: its parameters, its answers and its problems.
+//! A builder for one OpenAPI operation: its parameters, request body, responses and errors.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
 use super::document::Document;
-use super::headers::{self, DescribedHeader};
+use super::headers::{self, HeaderSpec};
 use super::parameters::{self, Parameter};
 use super::problems;
 use quorate_common::error::ErrorKind;
@@ -13,75 +13,75 @@ use crate::problem;
 
 /// The description of one method of one path.
 #[derive(Debug, Clone)]
-pub(super) struct DescribedCall {
+pub(super) struct OperationSpec {
     tag: &'static str,
     id: &'static str,
     summary: &'static str,
-    text: &'static str,
+    description: &'static str,
     parameters: Vec<&'static Parameter>,
     body: Option<Value>,
     responses: BTreeMap<u16, Value>,
     kinds: Vec<ErrorKind>,
-    /// Whether the call needs a token if authentication is on.
-    guarded: bool,
+    /// Whether the operation requires a token when authentication is enabled.
+    requires_auth: bool,
 }
 
-impl DescribedCall {
-    /// Creates a call from its tag, its unique id and a short summary.
+impl OperationSpec {
+    /// Creates an operation from its tag, its unique id and a short summary.
     pub(super) fn new(tag: &'static str, id: &'static str, summary: &'static str) -> Self {
         let (parameters, kinds, responses) = (Vec::new(), Vec::new(), BTreeMap::new());
-        Self { tag, id, summary, text: "", parameters, body: None, responses, kinds, guarded: true }
+        Self { tag, id, summary, description: "", parameters, body: None, responses, kinds, requires_auth: true }
     }
 
     /// Adds a longer description.
-    pub(super) fn text(self, text: &'static str) -> Self {
-        Self { text, ..self }
+    pub(super) fn description(self, description: &'static str) -> Self {
+        Self { description, ..self }
     }
 
-    /// Marks a call that never needs a token.
-    pub(super) fn open(self) -> Self {
-        Self { guarded: false, ..self }
+    /// Marks the operation as never requiring a token.
+    pub(super) fn public(self) -> Self {
+        Self { requires_auth: false, ..self }
     }
 
-    /// Adds parameters of the query and the headers.
-    pub(super) fn with(mut self, parameters: &[&'static Parameter]) -> Self {
+    /// Adds query and header parameters.
+    pub(super) fn params(mut self, parameters: &[&'static Parameter]) -> Self {
         self.parameters.extend(parameters);
         self
     }
 
-    /// Sets a JSON body, which is required.
-    pub(super) fn takes(self, schema: Value, example: Value) -> Self {
+    /// Sets a required JSON request body.
+    pub(super) fn json_body(self, schema: Value, example: Value) -> Self {
         let content = json!({ "application/json": { "schema": schema, "example": example } });
-        self.takes_any(content)
+        self.required_body(content)
     }
 
-    /// Sets a required body by its media types.
-    fn takes_any(self, content: Value) -> Self {
+    /// Sets a required request body, given as a map of media types.
+    fn required_body(self, content: Value) -> Self {
         Self { body: Some(json!({ "required": true, "content": content })), ..self }
     }
 
-    /// Sets an optional body by its media types.
-    pub(super) fn may_take(self, content: Value) -> Self {
+    /// Sets an optional request body, given as a map of media types.
+    pub(super) fn optional_body(self, content: Value) -> Self {
         Self { body: Some(json!({ "content": content })), ..self }
     }
 
-    /// Adds a successful answer with a JSON body.
-    pub(super) fn gives(
+    /// Adds a response with a JSON body.
+    pub(super) fn json_response(
         self,
         status: u16,
         text: &str,
-        headers: &[&'static DescribedHeader],
+        headers: &[&'static HeaderSpec],
         schema: Value,
     ) -> Self {
-        self.answers(status, text, headers, json!({ "application/json": { "schema": schema } }))
+        self.response(status, text, headers, json!({ "application/json": { "schema": schema } }))
     }
 
-    /// Adds an answer by its media types. `null` means that it has no body.
-    pub(super) fn answers(
+    /// Adds a response, given as a map of media types, or `null` if it has no body.
+    pub(super) fn response(
         mut self,
         status: u16,
         text: &str,
-        headers: &[&'static DescribedHeader],
+        headers: &[&'static HeaderSpec],
         content: Value,
     ) -> Self {
         let mut response = json!({ "description": text, "headers": headers::references(headers) });
@@ -92,8 +92,8 @@ impl DescribedCall {
         self
     }
 
-    /// Adds a link from an answer to a call that may follow it: that call's id, and where its parameters come
-    /// from.
+    /// Adds an OpenAPI link from a response to the follow-up operation `to`, with the sources of its
+    /// parameters.
     pub(super) fn link(mut self, status: u16, to: &str, parameters: Value) -> Self {
         if let Some(response) = self.responses.get_mut(&status) {
             response["links"][to] = json!({ "operationId": to, "parameters": parameters });
@@ -101,37 +101,37 @@ impl DescribedCall {
         self
     }
 
-    /// Adds problems that the call may answer.
-    pub(super) fn fails(mut self, kinds: &[ErrorKind]) -> Self {
+    /// Adds errors that the operation can return.
+    pub(super) fn errors(mut self, kinds: &[ErrorKind]) -> Self {
         self.kinds.extend(kinds);
         self
     }
 
-    /// Converts a `GET` to its `HEAD`, whose answers have no body.
+    /// Derives the `HEAD` operation from a `GET` by removing the response bodies.
     pub(super) fn head(mut self, id: &'static str, summary: &'static str) -> Self {
         for response in self.responses.values_mut() {
             response.as_object_mut().map(|fields| fields.remove("content"));
         }
         for (status, kinds) in by_status(&self.all_kinds()) {
-            let headers = headers::references(headers::of_problem(status));
+            let headers = headers::references(headers::for_error_status(status));
             let text = format!("As for GET: {}", kinds.iter().map(name).collect::<Vec<_>>().join(", "));
             self.responses.insert(status, json!({ "description": text, "headers": headers }));
         }
-        Self { id, summary, kinds: Vec::new(), guarded: false, ..self }
+        Self { id, summary, kinds: Vec::new(), requires_auth: false, ..self }
     }
 
-    /// Returns the kinds of problems, including those of the guard.
+    /// Returns all error kinds, including those of the authentication middleware.
     fn all_kinds(&self) -> Vec<ErrorKind> {
-        let guard = if self.guarded { problems::GUARD } else { &[] };
+        let guard = if self.requires_auth { problems::AUTH_ERRORS } else { &[] };
         self.kinds.iter().chain(guard).copied().collect()
     }
 
-    /// Returns the call in the form of OpenAPI.
+    /// Renders the operation as an OpenAPI Operation Object.
     pub(super) fn describe(&self, document: &mut Document, path: &str) -> Value {
         let mut responses: Map<String, Value> =
             self.responses.iter().map(|(status, response)| (status.to_string(), response.clone())).collect();
         let kinds = self.all_kinds();
-        document.exemplify(&kinds);
+        document.add_examples(&kinds);
         for (status, kinds) in by_status(&kinds) {
             match responses.get_mut(&status.to_string()) {
                 Some(known) => known["content"][problems::MEDIA_TYPE] = problems::content(status, &kinds),
@@ -143,8 +143,8 @@ impl DescribedCall {
             "tags": [self.tag], "operationId": self.id, "summary": self.summary,
             "parameters": parameters, "responses": responses,
         });
-        if !self.text.is_empty() {
-            described["description"] = self.text.into();
+        if !self.description.is_empty() {
+            described["description"] = self.description.into();
         }
         if let Some(body) = &self.body {
             described["requestBody"] = body.clone();

@@ -1,5 +1,5 @@
-//! The problems in the description: one response for each status and set of kinds, and one example for each
-//! kind.
+//! OpenAPI definitions of errors (RFC 9457 problems): one response per status and set of error kinds, and one
+//! example per kind.
 
 use serde_json::{Map, Value, json};
 
@@ -10,8 +10,8 @@ use crate::problem::{Problem, describe, type_of};
 /// The media type of problems.
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
-/// The problems that any call about keys may answer.
-pub(super) const FAULTS: &[ErrorKind] = &[
+/// Errors that any key operation can return.
+pub(super) const COMMON_ERRORS: &[ErrorKind] = &[
     ErrorKind::BadRequest,
     ErrorKind::QueueFull,
     ErrorKind::Internal,
@@ -20,19 +20,18 @@ pub(super) const FAULTS: &[ErrorKind] = &[
     ErrorKind::Moving,
     ErrorKind::Timeout,
 ];
-/// The problems that a call with a JSON body may answer before its body is parsed.
-pub(super) const BODY: &[ErrorKind] = &[ErrorKind::TooLarge, ErrorKind::MediaType];
-/// The problems that a change of an entry may answer.
-pub(super) const CHANGE: &[ErrorKind] =
+/// Errors that an operation with a JSON body can return before parsing it.
+pub(super) const BODY_ERRORS: &[ErrorKind] = &[ErrorKind::TooLarge, ErrorKind::MediaType];
+/// Errors that a write can return.
+pub(super) const WRITE_ERRORS: &[ErrorKind] =
     &[ErrorKind::VersionMismatch, ErrorKind::QuotaExceeded, ErrorKind::DiskFull];
-/// The problems that a path with a namespace and a key may answer.
-pub(super) const KEY: &[ErrorKind] = &[ErrorKind::BadKey, ErrorKind::UnknownNamespace, ErrorKind::NotFound];
-/// The problems that any call may answer before its handler runs. They come from the check of tokens, or from
-/// the check of browsers.
-pub(super) const GUARD: &[ErrorKind] =
+/// Errors that a path with a namespace and a key can return.
+pub(super) const KEY_ERRORS: &[ErrorKind] = &[ErrorKind::BadKey, ErrorKind::UnknownNamespace, ErrorKind::NotFound];
+/// Errors that the authentication and CSRF checks can return before the handler runs.
+pub(super) const AUTH_ERRORS: &[ErrorKind] =
     &[ErrorKind::Unauthenticated, ErrorKind::Forbidden, ErrorKind::Misdirected, ErrorKind::RateLimited];
-/// The problems that a call about the cluster may answer.
-pub(super) const ADMIN: &[ErrorKind] = &[
+/// Errors that an administrative operation can return.
+pub(super) const ADMIN_ERRORS: &[ErrorKind] = &[
     ErrorKind::BadRequest,
     ErrorKind::Internal,
     ErrorKind::NoLeader,
@@ -47,7 +46,7 @@ pub(super) fn response(status: u16, kinds: &[ErrorKind]) -> (String, Value) {
     let titles: Vec<_> = kinds.iter().map(|kind| describe(*kind).2).collect();
     let described = json!({
         "description": titles.join("; "),
-        "headers": headers::references(headers::of_problem(status)),
+        "headers": headers::references(headers::for_error_status(status)),
         "content": { MEDIA_TYPE: content(status, kinds) },
     });
     (format!("{status}-{}", names.join(".")), described)
@@ -70,5 +69,5 @@ fn example_of(kind: ErrorKind) -> (String, Value) {
 pub(super) fn example(kind: ErrorKind) -> (String, Value) {
     let (_, name, title) = describe(kind);
     let error = Error::of_read(kind, title);
-    (name.to_owned(), json!({ "value": Problem::of(&error, Some("4f1d2c3b5a697887")) }))
+    (name.to_owned(), json!({ "value": Problem::from_error(&error, Some("4f1d2c3b5a697887")) }))
 }

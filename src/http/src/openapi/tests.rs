@@ -1,4 +1,4 @@
-//! The description as a whole, by itself; against a live node it is held by the tests of the server.
+//! Self-consistency checks of the OpenAPI document. The server tests check it against a live node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::document::Document;
 use super::*;
 
-/// Every value of a key `name`, however deep.
+/// Recursively collects the values of all keys called `name`.
 fn all<'a>(name: &str, value: &'a Value, found: &mut Vec<&'a Value>) {
     match value {
         Value::Object(fields) => {
@@ -27,10 +27,10 @@ fn references() -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn every_reference_leads_somewhere() {
+fn every_reference_resolves() {
     for reference in references() {
-        let place = reference.strip_prefix('#').unwrap();
-        assert!(DESCRIPTION.pointer(place).is_some(), "{reference}");
+        let pointer = reference.strip_prefix('#').unwrap();
+        assert!(DESCRIPTION.pointer(pointer).is_some(), "{reference}");
     }
 }
 
@@ -48,7 +48,7 @@ fn every_component_is_used() {
 }
 
 #[test]
-fn every_call_has_an_id_of_its_own_and_links_lead_to_calls() {
+fn operation_ids_are_unique_and_links_resolve() {
     let paths = DESCRIPTION["paths"].as_object().unwrap();
     let calls: Vec<_> = paths.values().filter_map(Value::as_object).flatten().collect();
     let ids: BTreeSet<_> = calls.iter().map(|(_, call)| call["operationId"].as_str().unwrap()).collect();
@@ -61,20 +61,20 @@ fn every_call_has_an_id_of_its_own_and_links_lead_to_calls() {
 }
 
 #[test]
-fn a_path_that_is_not_described_cannot_be_served() {
+fn undocumented_paths_are_detected() {
     assert!(describes("/livez") && describes("/v1/kv/{ns}/") && describes("/v1/raw/{ns}/{*key}"));
     assert!(!describes("/v1/none") && !describes("/v1/raw/{ns}"));
 }
 
-/// Writes it anew if it is not, so that a second run passes.
+/// Regenerates the file if it is outdated, so that a second run passes.
 #[test]
-fn the_description_in_docs_is_made_from_the_code() {
+fn openapi_json_is_up_to_date() {
     let mut document = Document::default();
     paths::add(&mut document);
-    let made = format!("{:#}\n", document.finish());
-    if made != openapi() {
+    let generated = format!("{:#}\n", document.finish());
+    if generated != openapi() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
-        fs::write(path, made).unwrap();
-        panic!("docs/openapi.json was not what the code says; it is now");
+        fs::write(path, generated).unwrap();
+        panic!("docs/openapi.json was outdated and has been regenerated");
     }
 }

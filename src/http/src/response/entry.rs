@@ -1,12 +1,12 @@
-//! Entries and their keys as JSON. Single keys, the operations of a batch and pages use the same form.
+//! The JSON representation of entries and keys, shared by single reads, batch operations and scans.
 
 use quorate_state::collection::Collection;
-use quorate_state::rdb::DumpedValue;
+use quorate_state::rdb::RdbValue;
 use quorate_state::command::{Content, Tags};
 use quorate_state::map::Entry;
 use serde::{Serialize, Serializer};
 
-use super::left_ms;
+use super::remaining_ms;
 use crate::value::{ValueView, encode_base64};
 
 /// An entry that was read.
@@ -15,12 +15,12 @@ pub(crate) struct EntryBody<'a> {
     #[serde(flatten)]
     pub(super) name: Name<'a>,
     #[serde(flatten)]
-    pub(super) details: Details<'a>,
+    pub(super) details: EntryDetails<'a>,
 }
 
 /// An entry without its key.
 #[derive(Debug, Serialize)]
-pub(crate) struct Details<'a> {
+pub(crate) struct EntryDetails<'a> {
     /// The type of a collection.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
@@ -34,7 +34,7 @@ pub(crate) struct Details<'a> {
     expires_in_ms: Option<u64>,
 }
 
-/// One key of a page, with its entry if the request asked for values.
+/// One key of a scan page, with its entry if values were requested.
 #[derive(Debug, Serialize)]
 pub(crate) struct EntryRow<'a> {
     /// The key's bytes.
@@ -42,19 +42,19 @@ pub(crate) struct EntryRow<'a> {
     pub(crate) key: &'a [u8],
     /// The entry of the key.
     #[serde(flatten)]
-    pub(crate) details: Option<Details<'a>>,
+    pub(crate) details: Option<EntryDetails<'a>>,
 }
 
-impl<'a> Details<'a> {
+impl<'a> EntryDetails<'a> {
     /// Returns the details of an entry at a group time.
-    pub(crate) fn of(entry: &'a Entry, time_ms: u64) -> Self {
+    pub(crate) fn new(entry: &'a Entry, time_ms: u64) -> Self {
         let kind = match &entry.content {
             Content::Collection(collection) => Some(collection.kind().name()),
             _ => None,
         };
         Self {
             kind,
-            value: ValueView::of(&entry.value, &entry.content),
+            value: ValueView::new(&entry.value, &entry.content),
             tags: entry
                 .content
                 .tags()
@@ -65,7 +65,7 @@ impl<'a> Details<'a> {
             version: entry.version,
             created_ms: entry.created_ms,
             modified_ms: entry.modified_ms,
-            expires_in_ms: left_ms(entry.deadline, time_ms),
+            expires_in_ms: remaining_ms(entry.deadline, time_ms),
         }
     }
 }
@@ -78,28 +78,28 @@ pub(super) struct Name<'a> {
     pub(super) key: &'a [u8],
 }
 
-fn key_name<S: Serializer>(key: &&[u8], to: S) -> Result<S::Ok, S::Error> {
+fn key_name<S: Serializer>(key: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
     match std::str::from_utf8(key) {
-        Ok(text) => to.collect_map([("key", text)]),
-        Err(_) => to.collect_map([("key_b64", encode_base64(key))]),
+        Ok(text) => serializer.collect_map([("key", text)]),
+        Err(_) => serializer.collect_map([("key_b64", encode_base64(key))]),
     }
 }
 
 /// Returns an entry as a client parses it from a response, so that `quorate import` can compare the two.
 pub fn entry_json(entry: &Entry) -> serde_json::Result<serde_json::Value> {
-    serde_json::from_slice(&serde_json::to_vec(&Details::of(entry, 0))?)
+    serde_json::from_slice(&serde_json::to_vec(&EntryDetails::new(entry, 0))?)
 }
 
-/// One key of an export. Its times are absolute, and nothing is lost that an import could write again.
+/// One key of an export. Timestamps are absolute, and everything that an import needs is preserved.
 #[derive(Debug, Serialize)]
-struct Exported<'a> {
+struct ExportedKey<'a> {
     #[serde(flatten, serialize_with = "key_name")]
     key: &'a [u8],
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     kind: Option<&'static str>,
     #[serde(flatten)]
     value: Option<ValueView<'a>>,
-    /// A stream, as Redis dumps it: JSON has no place for its groups.
+    /// A stream in Redis `DUMP` format, because the JSON form cannot represent consumer groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     dump_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,21 +110,22 @@ struct Exported<'a> {
     expires_at_ms: Option<u64>,
 }
 
-/// Appends a key and its entry as JSON, for `quorate export`. The times of the entry are in ms since 1970.
+/// Appends a key and its entry as JSON, for `quorate export`. The entry's timestamps must be in Unix
+/// milliseconds.
 pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_json::Result<()> {
     let collection =
         if let Content::Collection(collection) = &entry.content { Some(collection) } else { None };
     let is_stream = matches!(collection, Some(Collection::Stream(_)));
     let dumped =
-        collection.filter(|_| is_stream).map(|stream| DumpedValue::Collection(stream.clone()).dump());
-    let media = if let Content::Media(media) = entry.content.of_plain() { Some(media) } else { None };
-    let exported = Exported {
+        collection.filter(|_| is_stream).map(|stream| RdbValue::Collection(stream.clone()).dump());
+    let media = if let Content::Media(media) = entry.content.base() { Some(media) } else { None };
+    let exported = ExportedKey {
         key,
         kind: collection.map(|collection| collection.kind().name()),
         value: (!is_stream).then(|| match std::str::from_utf8(&entry.value) {
-            // What came over the Redis protocol is mostly text, though nobody has said so.
-            Ok(text) if *entry.content.of_plain() == Content::Octets => ValueView::Text(text),
-            _ => ValueView::of(&entry.value, &entry.content),
+            // Values written over RESP have no content type, but are usually text.
+            Ok(text) if *entry.content.base() == Content::Octets => ValueView::Text(text),
+            _ => ValueView::new(&entry.value, &entry.content),
         }),
         dump_b64: dumped.map(|dumped| encode_base64(&dumped)),
         content_type: media.map(|media| String::from_utf8_lossy(media)),

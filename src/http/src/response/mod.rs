@@ -1,5 +1,4 @@
-//! The answers of data calls: one body for each outcome, and the headers that explain it. Single calls and
-//! the operations of a batch use the same bodies.
+//! Response bodies and metadata headers of key operations, shared by single requests and batch operations.
 
 use crate::problem::ApiResult;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -14,10 +13,10 @@ use crate::etag;
 use crate::handlers::read_through::FILL;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::config::consistency::Consistency;
-use quorate_node::{FillTurn, ReadOk, WriteOk};
+use quorate_node::{FillLease, ReadOk, WriteOk};
 use entry::{EntryBody, Name};
 
-pub(crate) use entry::{Details, EntryRow};
+pub(crate) use entry::{EntryDetails, EntryRow};
 pub use entry::{entry_json, write_exported};
 
 const GROUP: HeaderName = HeaderName::from_static("x-quorate-group");
@@ -27,39 +26,39 @@ const TIME_MS: HeaderName = HeaderName::from_static("x-quorate-time-ms");
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-/// The initial capacity of a JSON answer. Most answers fit, so the buffer seldom has to grow.
-const JSON_BYTES_USUAL: usize = 512;
-/// The initial capacity for headers. It leaves room for those that hyper adds and for the request id.
-const HEADERS_USUAL: usize = 12;
+/// Initial capacity of a JSON response buffer. Most responses fit without reallocation.
+const JSON_INITIAL_CAPACITY: usize = 512;
+/// Initial capacity of a header map, including the request id and the headers that hyper adds.
+const HEADERS_INITIAL_CAPACITY: usize = 12;
 
 /// A key and the name of its namespace.
 #[derive(Debug, Clone)]
-pub(crate) struct Located {
+pub(crate) struct NamespacedKey {
     /// The name of the namespace.
     pub(crate) namespace: String,
     /// The key.
     pub(crate) key: Key,
 }
 
-/// The group that answered, its group time, and the consistency of the answer.
+/// Response metadata: the group that served the request, its group time, and the consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Meta {
+pub(crate) struct ResponseMeta {
     group: GroupId,
     time_ms: u64,
-    #[serde(serialize_with = "named")]
+    #[serde(serialize_with = "serialize_consistency")]
     consistency: Consistency,
     #[serde(skip_serializing_if = "Option::is_none")]
     staleness_ms: Option<u64>,
 }
 
-/// The answer to one successful call.
+/// The status and body of a successful key operation.
 #[derive(Debug)]
-pub(crate) struct Answer<'a> {
+pub(crate) struct KeyResponse<'a> {
     pub(crate) status: StatusCode,
     pub(crate) body: Body<'a>,
 }
 
-/// The JSON body of an answer.
+/// The JSON body of a successful key operation.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Body<'a> {
@@ -84,7 +83,7 @@ pub(crate) struct WrittenBody<'a> {
     version: u64,
     expires_in_ms: Option<u64>,
     created: bool,
-    /// The sum, for `incr`.
+    /// The new value, for `incr`.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<i64>,
     /// The length of the value in bytes, for `append`.
@@ -92,26 +91,26 @@ pub(crate) struct WrittenBody<'a> {
     len: Option<u64>,
 }
 
-impl Located {
+impl NamespacedKey {
     fn name(&self) -> Name<'_> {
         Name { ns: &self.namespace, key: self.key.user_key() }
     }
 }
 
-impl Meta {
-    /// Returns the details of a read.
-    pub(crate) fn of_read(read: &ReadOk) -> Self {
+impl ResponseMeta {
+    /// Returns the metadata of a read.
+    pub(crate) fn from_read(read: &ReadOk) -> Self {
         let ReadOk { group, time_ms, consistency, staleness_ms, .. } = *read;
         Self { group, time_ms, consistency, staleness_ms }
     }
 
-    /// Returns the details of a write, which is always linearizable.
-    pub(crate) fn of_write(write: &WriteOk) -> Self {
+    /// Returns the metadata of a write, which is always linearizable.
+    pub(crate) fn from_write(write: &WriteOk) -> Self {
         let WriteOk { group, time_ms, .. } = *write;
         Self { group, time_ms, consistency: Consistency::Linearizable, staleness_ms: None }
     }
 
-    /// Returns these details as headers.
+    /// Encodes the metadata as response headers.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = freshness_headers(self.consistency, self.staleness_ms);
         headers.insert(GROUP, HeaderValue::from(self.group));
@@ -120,9 +119,9 @@ impl Meta {
     }
 }
 
-/// Returns the headers that say how fresh an answer is.
+/// Returns the consistency and staleness headers.
 pub(crate) fn freshness_headers(consistency: Consistency, staleness_ms: Option<u64>) -> HeaderMap {
-    let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
+    let mut headers = HeaderMap::with_capacity(HEADERS_INITIAL_CAPACITY);
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency_name(consistency)));
     if let Some(staleness_ms) = staleness_ms {
         headers.insert(STALENESS_MS, HeaderValue::from(staleness_ms));
@@ -130,12 +129,12 @@ pub(crate) fn freshness_headers(consistency: Consistency, staleness_ms: Option<u
     headers
 }
 
-impl Answer<'_> {
-    /// Converts the answer to the response to a single call.
-    pub(crate) fn into_response(self, meta: &Meta) -> ApiResult {
+impl KeyResponse<'_> {
+    /// Builds the HTTP response to a single-key request.
+    pub(crate) fn into_response(self, meta: &ResponseMeta) -> ApiResult {
         let mut headers = meta.headers();
         if let Some(version) = self.version() {
-            headers.insert(header::ETAG, etag::of(version));
+            headers.insert(header::ETAG, etag::from_version(version));
         }
         json_with(self.status, headers, &self.body)
     }
@@ -150,80 +149,80 @@ impl Answer<'_> {
     }
 }
 
-/// Returns the time from a group time until a deadline, in ms.
-pub(crate) fn left_ms(deadline: Option<u64>, time_ms: u64) -> Option<u64> {
+/// Returns the milliseconds from group time `time_ms` until `deadline`.
+pub(crate) fn remaining_ms(deadline: Option<u64>, time_ms: u64) -> Option<u64> {
     deadline.map(|deadline| deadline.saturating_sub(time_ms))
 }
 
-/// Returns the answer to a read. The error is `miss` if there is no entry.
-pub(crate) fn of_read<'a>(at: &'a Located, meta: &Meta, entry: Option<&'a Entry>) -> Result<Answer<'a>> {
+/// Builds the response to a read, or a `miss` error if there is no entry.
+pub(crate) fn from_read<'a>(target: &'a NamespacedKey, meta: &ResponseMeta, entry: Option<&'a Entry>) -> Result<KeyResponse<'a>> {
     let entry = entry.ok_or_else(|| miss(meta.group).without_outcome())?;
-    let body = Body::Entry(EntryBody { name: at.name(), details: Details::of(entry, meta.time_ms) });
-    Ok(Answer { status: StatusCode::OK, body })
+    let body = Body::Entry(EntryBody { name: target.name(), details: EntryDetails::new(entry, meta.time_ms) });
+    Ok(KeyResponse { status: StatusCode::OK, body })
 }
 
-/// Returns the answer to a write. A rejection becomes the matching error.
-pub(crate) fn of_write<'a>(at: &'a Located, command: &Command, write: &WriteOk) -> Result<Answer<'a>> {
+/// Builds the response to a write, or the error that corresponds to its rejection.
+pub(crate) fn from_write<'a>(target: &'a NamespacedKey, command: &Command, write: &WriteOk) -> Result<KeyResponse<'a>> {
     match &write.reply {
-        Reply::Written(written) => Ok(of_written(at, command, written, write.time_ms)),
+        Reply::Written(written) => Ok(from_written(target, command, written, write.time_ms)),
         Reply::Deleted { deleted, version } => {
             let body = Body::Deleted { deleted: *deleted, version: *version };
-            Ok(Answer { status: StatusCode::OK, body })
+            Ok(KeyResponse { status: StatusCode::OK, body })
         }
-        Reply::Rejected(rejection) => Err(rejected(rejection, write.group)),
+        Reply::Rejected(rejection) => Err(rejection_error(rejection, write.group)),
         Reply::Done
         | Reply::Many(_)
         | Reply::Branched { .. }
         | Reply::Found(_)
         | Reply::Bit(_)
         | Reply::Length(_)
-        | Reply::Answered(_)
+        | Reply::Collection(_)
         | Reply::Reassigned(_)
         | Reply::Imported { .. }
         | Reply::Decided(_) => {
-            Err(Error::unknown(ErrorKind::Internal, "a key's change was answered like something else"))
+            Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for a single-key write"))
         }
     }
 }
 
-fn of_written<'a>(at: &'a Located, command: &Command, written: &Written, time_ms: u64) -> Answer<'a> {
+fn from_written<'a>(target: &'a NamespacedKey, command: &Command, written: &Written, time_ms: u64) -> KeyResponse<'a> {
     let (status, value, len) = match command {
         Command::Set(_) if written.created => (StatusCode::CREATED, None, None),
-        Command::Incr(_) => (StatusCode::OK, written.value.as_deref().and_then(number), None),
+        Command::Incr(_) => (StatusCode::OK, written.value.as_deref().and_then(parse_integer), None),
         Command::Append(_) => (StatusCode::OK, None, Some(written.len)),
         _ => (StatusCode::OK, None, None),
     };
     let body = Body::Written(WrittenBody {
-        name: at.name(),
+        name: target.name(),
         version: written.version,
-        expires_in_ms: left_ms(written.deadline, time_ms),
+        expires_in_ms: remaining_ms(written.deadline, time_ms),
         created: written.created,
         value,
         len,
     });
-    Answer { status, body }
+    KeyResponse { status, body }
 }
 
-fn number(text: &[u8]) -> Option<i64> {
+fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Converts a rejection to an error. It is certain that nothing was applied.
-pub(crate) fn rejected(rejection: &Rejection, group: GroupId) -> Error {
+/// Converts a rejection to an error with the outcome `not_applied`.
+pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
     let kind = match rejection {
         Rejection::Missing => ErrorKind::Miss,
-        Rejection::VersionMismatch { .. } | Rejection::Unmet => ErrorKind::VersionMismatch,
+        Rejection::VersionMismatch { .. } | Rejection::ConditionNotMet => ErrorKind::VersionMismatch,
         Rejection::NotANumber | Rejection::NotAFloat => ErrorKind::NotANumber,
         Rejection::Overflow
         | Rejection::WrongContent
         | Rejection::WrongType
-        | Rejection::Reused
-        | Rejection::Refused(_)
-        | Rejection::Unfit(_) => ErrorKind::InvalidValue,
+        | Rejection::IdempotencyKeyReused
+        | Rejection::InvalidArgument(_)
+        | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
         Rejection::TooLarge | Rejection::OverBudget => ErrorKind::TooLarge,
         Rejection::TooMany => ErrorKind::QueueFull,
         Rejection::NotOwner => ErrorKind::Moving,
-        Rejection::Held | Rejection::Aborted => ErrorKind::Timeout,
+        Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
     };
     let mut error = Error::not_applied(kind, rejection.to_string()).group(group);
     if let Rejection::VersionMismatch { current } = rejection {
@@ -236,35 +235,36 @@ fn miss(group: GroupId) -> Error {
     Error::of_read(ErrorKind::Miss, "no such key, or it has expired").group(group)
 }
 
-/// Returns the response to a read that found nothing. The reader may have the turn to fetch the value.
-pub(crate) fn miss_response(read: &ReadOk, turn: FillTurn) -> Response {
-    let mut headers = Meta::of_read(read).headers();
-    let status = match turn {
-        FillTurn::Nobody => "quorate; hit; detail=absent",
-        FillTurn::Yours(_) | FillTurn::Other => "quorate; fwd=miss",
+/// Builds the response to a cache miss, with a fill token if the client was granted the fill lease.
+pub(crate) fn miss_response(read: &ReadOk, lease: FillLease) -> Response {
+    let mut headers = ResponseMeta::from_read(read).headers();
+    let status = match lease {
+        FillLease::NotNeeded => "quorate; hit; detail=absent",
+        FillLease::Granted(_) | FillLease::Busy => "quorate; fwd=miss",
     };
     headers.insert(CACHE_STATUS, HeaderValue::from_static(status));
-    put_token(&mut headers, turn);
+    insert_fill_token(&mut headers, lease);
     (headers, crate::problem::ApiError(miss(read.group))).into_response()
 }
 
-fn put_token(headers: &mut HeaderMap, turn: FillTurn) {
-    if let FillTurn::Yours(token) = turn {
+fn insert_fill_token(headers: &mut HeaderMap, lease: FillLease) {
+    if let FillLease::Granted(token) = lease {
         headers.insert(FILL, HeaderValue::from(token));
     }
 }
 
-/// Returns the response to a reader that already has this version.
-pub(crate) fn not_modified(read: &ReadOk, entry: &Entry, turn: FillTurn) -> Response {
-    (StatusCode::NOT_MODIFIED, hit_headers(read, entry, turn)).into_response()
+/// Builds the 304 response for a client that already has this version.
+pub(crate) fn not_modified(read: &ReadOk, entry: &Entry, lease: FillLease) -> Response {
+    (StatusCode::NOT_MODIFIED, hit_headers(read, entry, lease)).into_response()
 }
 
-/// Returns the headers of an entry that was found. Both views use them. The reader may have the turn to fetch it anew.
-pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, turn: FillTurn) -> HeaderMap {
-    let mut headers = Meta::of_read(read).headers();
-    headers.insert(header::ETAG, etag::of(entry.version));
-    put_token(&mut headers, turn);
-    let status = match left_ms(entry.deadline, read.time_ms) {
+/// Returns the headers of a cache hit, for both the JSON and the raw endpoints. They include a fill token if
+/// the client was granted a lease to refresh the entry.
+pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
+    let mut headers = ResponseMeta::from_read(read).headers();
+    headers.insert(header::ETAG, etag::from_version(entry.version));
+    insert_fill_token(&mut headers, lease);
+    let status = match remaining_ms(entry.deadline, read.time_ms) {
         Some(left_ms) => ascii(format!("quorate; hit; ttl={}", left_ms / 1000)),
         None => HeaderValue::from_static("quorate; hit"),
     };
@@ -272,12 +272,12 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, turn: FillTurn) -> Heade
     headers
 }
 
-/// Converts a text of this server, which must be ASCII, to a header value.
+/// Converts a server-generated ASCII string to a header value.
 pub(crate) fn ascii(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).expect("the server's own header texts are ASCII")
+    HeaderValue::try_from(text).expect("server-generated header values are ASCII")
 }
 
-/// Returns a response with a JSON body, its type and these headers.
+/// Builds a JSON response with the given status and headers.
 pub(crate) fn json_with<T: Serialize>(
     status: StatusCode,
     mut headers: HeaderMap,
@@ -289,20 +289,20 @@ pub(crate) fn json_with<T: Serialize>(
     Ok(response)
 }
 
-/// Returns a JSON body with its type.
+/// Builds a JSON response.
 pub(crate) fn json<T: Serialize>(body: &T) -> Result<impl IntoResponse + use<T>> {
     Ok(([(header::CONTENT_TYPE, JSON)], to_json(body)?))
 }
 
 fn to_json<T: Serialize>(body: &T) -> Result<Vec<u8>> {
-    let mut text = Vec::with_capacity(JSON_BYTES_USUAL);
+    let mut text = Vec::with_capacity(JSON_INITIAL_CAPACITY);
     serde_json::to_writer(&mut text, body)
-        .map_err(|error| Error::unknown(ErrorKind::Internal, format!("cannot write the answer: {error}")))?;
+        .map_err(|error| Error::unknown(ErrorKind::Internal, format!("failed to serialise the response: {error}")))?;
     Ok(text)
 }
 
-fn named<S: Serializer>(consistency: &Consistency, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(consistency_name(*consistency))
+fn serialize_consistency<S: Serializer>(consistency: &Consistency, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(consistency_name(*consistency))
 }
 
 const fn consistency_name(consistency: Consistency) -> &'static str {

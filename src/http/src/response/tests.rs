@@ -1,4 +1,4 @@
-//! Tests of the bodies and headers of data answers.
+//! Tests of response bodies and headers.
 
 use bytes::Bytes;
 use quorate_state::command::{Append, Condition, Content, Delete, Incr};
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn at(key: &[u8]) -> Located {
-    Located { namespace: "default".into(), key: Key::new(0, key).unwrap() }
+fn namespaced_key(key: &[u8]) -> NamespacedKey {
+    NamespacedKey { namespace: "default".into(), key: Key::new(0, key).unwrap() }
 }
 
 fn entry() -> Entry {
@@ -24,7 +24,7 @@ fn entry() -> Entry {
 
 fn read(entry: Option<Entry>) -> ReadOk {
     let (consistency, staleness_ms) = (Consistency::Local, Some(12));
-    ReadOk { group: 5, entry, version: 800, parted: 0, time_ms: 11_000, consistency, staleness_ms }
+    ReadOk { group: 5, entry, version: 800, last_cross_group_commit: 0, time_ms: 11_000, consistency, staleness_ms }
 }
 
 fn write(reply: Reply) -> WriteOk {
@@ -42,40 +42,40 @@ fn written(created: bool, value: Option<&'static str>) -> Reply {
 }
 
 fn incr() -> Command {
-    Command::Incr(Incr { key: at(b"k").key, by: 1, init: None, condition: Condition::None })
+    Command::Incr(Incr { key: namespaced_key(b"k").key, by: 1, init: None, condition: Condition::None })
 }
 
 fn delete() -> Command {
-    Command::Delete(Delete { key: at(b"k").key, condition: Condition::None })
+    Command::Delete(Delete { key: namespaced_key(b"k").key, condition: Condition::None })
 }
 
-fn body(answer: &Answer<'_>) -> Value {
-    serde_json::from_slice(&serde_json::to_vec(&answer.body).unwrap()).unwrap()
+fn body(response: &KeyResponse<'_>) -> Value {
+    serde_json::from_slice(&serde_json::to_vec(&response.body).unwrap()).unwrap()
 }
 
 #[test]
-fn an_entry_is_shown_as_documented() {
-    let (at, read) = (at(b"user:42"), read(Some(entry())));
+fn entry_is_serialised_as_documented() {
+    let (target, read) = (namespaced_key(b"user:42"), read(Some(entry())));
     let expected = json!({
         "ns": "default", "key": "user:42", "value": {"name": "Ann"}, "version": 734,
         "created_ms": 10_000, "modified_ms": 10_500, "expires_in_ms": 29_120,
     });
-    assert_eq!(body(&of_read(&at, &Meta::of_read(&read), read.entry.as_ref()).unwrap()), expected);
+    assert_eq!(body(&from_read(&target, &ResponseMeta::from_read(&read), read.entry.as_ref()).unwrap()), expected);
 }
 
 #[test]
-fn an_entry_without_deadline_expires_in_null_and_an_odd_key_is_base64() {
-    let at = at(b"\xff");
+fn missing_deadline_is_null_and_binary_key_is_base64() {
+    let target = namespaced_key(b"\xff");
     let read = read(Some(Entry { deadline: None, content: Content::Octets, ..entry() }));
-    let body = body(&of_read(&at, &Meta::of_read(&read), read.entry.as_ref()).unwrap());
+    let body = body(&from_read(&target, &ResponseMeta::from_read(&read), read.entry.as_ref()).unwrap());
     assert_eq!((&body["expires_in_ms"], &body["key_b64"]), (&Value::Null, &json!("/w==")));
     assert!(body.get("key").is_none() && body.get("value").is_none() && body["value_b64"].is_string());
 }
 
 #[test]
-fn a_hit_says_where_it_comes_from() {
+fn hit_has_metadata_headers() {
     let read = read(Some(entry()));
-    let headers = hit_headers(&read, read.entry.as_ref().unwrap(), FillTurn::Nobody);
+    let headers = hit_headers(&read, read.entry.as_ref().unwrap(), FillLease::NotNeeded);
     let expected = [
         ("etag", "\"734\""),
         ("x-quorate-group", "5"),
@@ -90,17 +90,17 @@ fn a_hit_says_where_it_comes_from() {
 }
 
 #[test]
-fn a_result_of_a_batch_says_where_it_comes_from() {
-    let of_read = serde_json::to_value(Meta::of_read(&read(None))).unwrap();
+fn batch_result_has_metadata_fields() {
+    let of_read = serde_json::to_value(ResponseMeta::from_read(&read(None))).unwrap();
     let expected = json!({"group": 5, "time_ms": 11_000, "consistency": "local", "staleness_ms": 12});
     assert_eq!(of_read, expected);
-    let of_write = serde_json::to_value(Meta::of_write(&write(written(true, None)))).unwrap();
+    let of_write = serde_json::to_value(ResponseMeta::from_write(&write(written(true, None)))).unwrap();
     assert_eq!(of_write, json!({"group": 5, "time_ms": 10_000, "consistency": "linearizable"}));
 }
 
 #[test]
-fn a_miss_is_a_problem_with_the_same_headers() {
-    let response = miss_response(&read(None), FillTurn::Other);
+fn miss_is_a_problem_with_metadata_headers() {
+    let response = miss_response(&read(None), FillLease::Busy);
     assert_eq!(response.status(), StatusCode::NOT_FOUND);
     assert_eq!(response.headers()["cache-status"], "quorate; fwd=miss");
     assert_eq!(response.headers()["x-quorate-group"], "5");
@@ -108,34 +108,34 @@ fn a_miss_is_a_problem_with_the_same_headers() {
 }
 
 #[test]
-fn writes_show_what_they_left() {
-    let at = at(b"k");
-    let done = write(written(false, Some("12")));
+fn write_responses_describe_the_new_state() {
+    let target = namespaced_key(b"k");
+    let result = write(written(false, Some("12")));
     let command = incr();
-    let answer = of_write(&at, &command, &done).unwrap();
+    let response = from_write(&target, &command, &result).unwrap();
     let expected = json!({
         "ns": "default", "key": "k", "version": 7, "expires_in_ms": 500, "created": false, "value": 12,
     });
-    assert_eq!((answer.status, body(&answer)), (StatusCode::OK, expected));
+    assert_eq!((response.status, body(&response)), (StatusCode::OK, expected));
 
     let (suffix, content) = (Bytes::new(), Content::Text);
     let append = Command::Append(Append {
-        key: at.key.clone(),
+        key: target.key.clone(),
         suffix,
         content,
         len_max: 9,
         condition: Condition::None,
     });
-    assert_eq!(body(&of_write(&at, &append, &done).unwrap())["len"], 3);
+    assert_eq!(body(&from_write(&target, &append, &result).unwrap())["len"], 3);
 
     let deleted = write(Reply::Deleted { deleted: true, version: 9 });
-    let answer = of_write(&at, &incr(), &deleted).map(|answer| body(&answer)).unwrap();
-    assert_eq!(answer, json!({"deleted": true, "version": 9}));
+    let response = from_write(&target, &incr(), &deleted).map(|response| body(&response)).unwrap();
+    assert_eq!(response, json!({"deleted": true, "version": 9}));
 }
 
 #[test]
-fn a_rejection_is_certain_and_carries_the_version() {
-    let at = at(b"k");
+fn rejection_is_not_applied_and_reports_the_current_version() {
+    let target = namespaced_key(b"k");
     let cases = [
         (Rejection::Missing, ErrorKind::Miss),
         (Rejection::VersionMismatch { current: Some(7) }, ErrorKind::VersionMismatch),
@@ -144,12 +144,12 @@ fn a_rejection_is_certain_and_carries_the_version() {
         (Rejection::WrongContent, ErrorKind::InvalidValue),
         (Rejection::TooLarge, ErrorKind::TooLarge),
         (Rejection::NotOwner, ErrorKind::Moving),
-        (Rejection::Unmet, ErrorKind::VersionMismatch),
+        (Rejection::ConditionNotMet, ErrorKind::VersionMismatch),
         (Rejection::NotAFloat, ErrorKind::NotANumber),
     ];
     for (rejection, kind) in cases {
         let current = matches!(rejection, Rejection::VersionMismatch { .. }).then_some(7);
-        let error = of_write(&at, &delete(), &write(Reply::Rejected(rejection))).unwrap_err();
+        let error = from_write(&target, &delete(), &write(Reply::Rejected(rejection))).unwrap_err();
         assert_eq!((error.kind, error.group), (kind, Some(5)));
         assert_eq!(error.outcome, Some(quorate_util::outcome::Outcome::NotApplied));
         assert_eq!(error.current_version, current);

@@ -1,4 +1,4 @@
-//! The permissions of the sender of a request.
+//! Authorization: the identity and permissions of the client that sent a request.
 
 use std::sync::Arc;
 
@@ -24,12 +24,12 @@ pub struct Grant {
 
 impl Grant {
     /// Returns the grant of a stored token.
-    pub fn of(token: &Token) -> Self {
+    pub fn from_token(token: &Token) -> Self {
         let Token { id, user, digest, allow, expires_ms, .. } = token.clone();
         Self { id, user, expires_ms, digest, rules: Some(allow) }
     }
 
-    /// Returns the grant of the root token: everything is allowed, for ever.
+    /// Returns the grant of the root token, which allows everything and never expires.
     pub(super) fn root(digest: Digest) -> Self {
         let name = super::root_token::USER.to_owned();
         Self { id: name.clone(), user: name, expires_ms: None, digest, rules: None }
@@ -41,7 +41,7 @@ impl Grant {
     }
 
     /// Returns whether the token has expired.
-    pub fn is_over(&self, wall_ms: u64) -> bool {
+    pub fn is_expired(&self, wall_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= wall_ms)
     }
 
@@ -55,14 +55,14 @@ impl Grant {
         self.allows(verb, key.namespace(), key.user_key())
     }
 
-    /// Returns whether a verb about the cluster as a whole is allowed.
+    /// Returns whether a cluster-level verb (`admin` or `metrics`) is allowed.
     pub fn allows_cluster(&self, verb: Verb) -> bool {
-        !verb.is_about_keys() && !verb.is_about_channels() && self.any(|rule| rule.names(verb))
+        !verb.applies_to_keys() && !verb.applies_to_channels() && self.any(|rule| rule.has_verb(verb))
     }
 
-    /// Returns whether the grant allows to read or write any key at all.
-    pub fn allows_some_keys(&self) -> bool {
-        self.any(|rule| rule.names(Verb::Read) || rule.names(Verb::Write))
+    /// Returns whether the grant allows reading or writing at least one key.
+    pub fn allows_any_key(&self) -> bool {
+        self.any(|rule| rule.has_verb(Verb::Read) || rule.has_verb(Verb::Write))
     }
 
     fn any(&self, allows: impl Fn(&Rule) -> bool) -> bool {
@@ -73,14 +73,14 @@ impl Grant {
 /// The sender of a request.
 #[derive(Debug, Clone)]
 pub enum Caller {
-    /// A client that needs no token, because this node does not require any.
+    /// Any client, when authentication is disabled.
     Trusted,
     /// A client with a valid token.
     Granted(Arc<Grant>),
 }
 
 impl Caller {
-    /// Returns the id of the caller's token, or nothing if it needs none.
+    /// Returns the id of the caller's token, or an empty string if authentication is disabled.
     pub fn name(&self) -> &str {
         match self {
             Self::Granted(grant) => &grant.id,
@@ -92,8 +92,8 @@ impl Caller {
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn command(&self, command: &Command) -> Result<(), Denied> {
-        self.check(|grant| permits(grant, command), "this token does not allow that of this key")
+    pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
+        self.check(|grant| permits(grant, command), "this token does not allow this command on this key")
     }
 
     /// Checks whether the caller may use `verb` on every key of a namespace that begins with `prefix`, which
@@ -101,7 +101,7 @@ impl Caller {
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn keys(&self, verb: Verb, namespace: NamespaceId, prefix: &[u8]) -> Result<(), Denied> {
+    pub fn check_prefix(&self, verb: Verb, namespace: NamespaceId, prefix: &[u8]) -> Result<(), Denied> {
         self.check(|grant| grant.allows(verb, namespace, prefix), forbidden_keys(verb))
     }
 
@@ -109,25 +109,25 @@ impl Caller {
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn key(&self, verb: Verb, key: &Key) -> Result<(), Denied> {
-        self.keys(verb, key.namespace(), key.user_key())
+    pub fn check_key(&self, verb: Verb, key: &Key) -> Result<(), Denied> {
+        self.check_prefix(verb, key.namespace(), key.user_key())
     }
 
     /// Checks whether the caller may read or write any key at all.
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn some_keys(&self) -> Result<(), Denied> {
-        self.check(Grant::allows_some_keys, "this token allows neither to read nor to write any key")
+    pub fn check_any_key(&self) -> Result<(), Denied> {
+        self.check(Grant::allows_any_key, "this token does not allow reading or writing any key")
     }
 
     /// Checks whether the caller may publish or subscribe to any channel at all.
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn some_channels(&self) -> Result<(), Denied> {
-        let is_allowed = self.has_rule(|rule| rule.names(Verb::Publish) || rule.names(Verb::Subscribe));
-        if is_allowed { Ok(()) } else { Err(Denied::Forbidden("this token allows no channel")) }
+    pub fn check_any_channel(&self) -> Result<(), Denied> {
+        let is_allowed = self.has_rule(|rule| rule.has_verb(Verb::Publish) || rule.has_verb(Verb::Subscribe));
+        if is_allowed { Ok(()) } else { Err(Denied::Forbidden("this token does not allow access to any channel")) }
     }
 
     /// Returns whether the caller is unrestricted, or has a rule for which `allows` returns `true`.
@@ -147,19 +147,19 @@ impl Caller {
     ///
     /// # Errors
     /// `Denied::Forbidden`.
-    pub fn cluster(&self, verb: Verb) -> Result<(), Denied> {
-        let why = match verb {
-            Verb::Metrics => "this needs a token that allows `metrics`",
+    pub fn check_cluster(&self, verb: Verb) -> Result<(), Denied> {
+        let reason = match verb {
+            Verb::Metrics => "the `metrics` permission is required",
             Verb::Read | Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin => {
-                "this needs a token that allows `admin`"
+                "the `admin` permission is required"
             }
         };
-        self.check(|grant| grant.allows_cluster(verb), why)
+        self.check(|grant| grant.allows_cluster(verb), reason)
     }
 
-    fn check(&self, allows: impl FnOnce(&Grant) -> bool, why: &'static str) -> Result<(), Denied> {
+    fn check(&self, allows: impl FnOnce(&Grant) -> bool, reason: &'static str) -> Result<(), Denied> {
         match self {
-            Self::Granted(grant) if !allows(grant) => Err(Denied::Forbidden(why)),
+            Self::Granted(grant) if !allows(grant) => Err(Denied::Forbidden(reason)),
             Self::Trusted | Self::Granted(_) => Ok(()),
         }
     }
@@ -167,9 +167,9 @@ impl Caller {
 
 const fn forbidden_keys(verb: Verb) -> &'static str {
     match verb {
-        Verb::Read => "this token does not allow to read these keys",
+        Verb::Read => "this token does not allow reading these keys",
         Verb::Write | Verb::Publish | Verb::Subscribe | Verb::Admin | Verb::Metrics => {
-            "this token does not allow to write this key"
+            "this token does not allow writing this key"
         }
     }
 }

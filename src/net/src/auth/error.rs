@@ -1,34 +1,34 @@
-//! The reasons for which `auth` refuses a request. No part of a refused request is carried out.
+//! Authentication and authorization errors. No part of a denied request is executed.
 
 use quorate_common::error::{Error, ErrorKind};
 
-/// The reason why a request is refused.
+/// The reason why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The request has no token.
-    #[error("a token is needed: send `Authorization: Bearer TOKEN`")]
+    #[error("authentication required: send `Authorization: Bearer TOKEN`")]
     Missing,
-    /// The text in the request is not a token, or the token was deleted.
-    #[error("this token is unknown here: it may be mistyped, or deleted")]
-    Wrong,
+    /// The credential is malformed, unknown, or belongs to a deleted token.
+    #[error("invalid token: it may be mistyped or deleted")]
+    Invalid,
     /// The token has expired.
     #[error("this token has expired")]
     Expired,
-    /// Too many wrong tokens came from the address of the client.
-    #[error("too many wrong tokens came from this address; try again later")]
+    /// The client's address has had too many failed authentication attempts.
+    #[error("too many failed authentication attempts from this address; try again later")]
     Limited {
         /// The time after which to try again, in ms.
         retry_after_ms: u64,
     },
-    /// The token was used for more operations a second than it may.
-    #[error("this token was used for more operations a second than it may; try again later")]
+    /// The token has exceeded its rate limit.
+    #[error("this token has exceeded its limit of operations per second; try again later")]
     Throttled {
         /// The time after which to try again, in ms.
         retry_after_ms: u64,
     },
-    /// This node does not know for certain which tokens exist.
-    #[error("this node cannot tell which tokens hold until it reaches a quorum of its cluster")]
-    Unsure,
+    /// No quorum has recently confirmed that this node's token registry is current.
+    #[error("this node cannot verify tokens until it reaches a quorum of its cluster")]
+    Unconfirmed,
     /// The token does not allow this request.
     #[error("{0}")]
     Forbidden(&'static str),
@@ -37,9 +37,9 @@ pub enum Denied {
 impl From<Denied> for Error {
     fn from(denied: Denied) -> Self {
         let kind = match &denied {
-            Denied::Missing | Denied::Wrong | Denied::Expired => ErrorKind::Unauthenticated,
+            Denied::Missing | Denied::Invalid | Denied::Expired => ErrorKind::Unauthenticated,
             Denied::Limited { .. } | Denied::Throttled { .. } => ErrorKind::RateLimited,
-            Denied::Unsure => ErrorKind::NotReady,
+            Denied::Unconfirmed => ErrorKind::NotReady,
             Denied::Forbidden(_) => ErrorKind::Forbidden,
         };
         let error = Self::not_applied(kind, denied.to_string());

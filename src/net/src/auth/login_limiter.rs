@@ -1,16 +1,16 @@
-//! Limits the attempts with wrong tokens: a leaky bucket for each address. Time comes in as an argument.
+//! Rate limit on failed authentication attempts: a leaky bucket per client address.
 //!
-//! Only wrong tokens are counted and refused. A right token is accepted from any address at any time, so a
-//! client with an old token cannot lock out others behind the same address. Guessing need not be slowed down,
-//! because no one can guess 256 bits. The limit bounds the work and the log output that wrong tokens cause.
+//! Valid tokens are exempt, so a client with a stale token cannot lock out others behind the same address.
+//! The limit is not a defence against guessing, which is infeasible with 256 bits; it caps the work and log
+//! output that invalid tokens cause.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_common::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_KEPT, AUTH_FAILURES_MAX};
+use quorate_common::limits::{AUTH_ADDRESSES_MAX, AUTH_FAILURE_WINDOW, AUTH_FAILURES_MAX};
 
 /// The time for which a failure counts, in ms.
-const KEPT_MS: u64 = AUTH_FAILURE_KEPT.as_millis() as u64;
+const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
 /// The network part of an IPv6 address. Providers give one customer a whole network of this size, so it
 /// counts as one address.
 const IPV6_NETWORK: u128 = !0 << 64;
@@ -24,14 +24,13 @@ pub(super) struct Limiter {
 }
 
 impl Limiter {
-    /// Notes a failure. If the address has had too many, returns the time in ms after which the next one is
-    /// answered again.
-    pub(super) fn fail(&mut self, from: IpAddr, now_ms: u64) -> Option<u64> {
+    /// Records a failure. If the address is over its limit, returns the ms until its next attempt is allowed.
+    pub(super) fn record_failure(&mut self, from: IpAddr, now_ms: u64) -> Option<u64> {
         let from = network(from);
-        self.make_room(from, now_ms);
+        self.evict_if_full(from, now_ms);
         let empty_at = self.empty_at_ms.entry(from).or_insert(now_ms);
-        let after = (*empty_at).max(now_ms) + KEPT_MS;
-        let full_at = now_ms + AUTH_FAILURES_MAX * KEPT_MS;
+        let after = (*empty_at).max(now_ms) + FAILURE_WINDOW_MS;
+        let full_at = now_ms + AUTH_FAILURES_MAX * FAILURE_WINDOW_MS;
         if after > full_at {
             return Some(after - full_at);
         }
@@ -39,9 +38,9 @@ impl Limiter {
         None
     }
 
-    /// Keeps the number of addresses within its bound. Removes all addresses without failures, and if that is
-    /// not enough, the one with the fewest.
-    fn make_room(&mut self, from: IpAddr, now_ms: u64) {
+    /// Keeps the table within `AUTH_ADDRESSES_MAX`: evicts all addresses with an empty bucket, then, if
+    /// necessary, the one with the fewest failures.
+    fn evict_if_full(&mut self, from: IpAddr, now_ms: u64) {
         if self.empty_at_ms.len() < AUTH_ADDRESSES_MAX || self.empty_at_ms.contains_key(&from) {
             return;
         }
@@ -70,50 +69,50 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_answered_then_one_a_second() {
+    fn allows_a_burst_then_one_attempt_per_second() {
         let mut limiter = Limiter::default();
         for _ in 0..AUTH_FAILURES_MAX {
-            assert_eq!(limiter.fail(ip(1), 5_000), None);
+            assert_eq!(limiter.record_failure(ip(1), 5_000), None);
         }
-        assert_eq!(limiter.fail(ip(1), 5_000), Some(KEPT_MS));
-        assert_eq!(limiter.fail(ip(1), 5_400), Some(KEPT_MS - 400), "waiting is not prolonged by asking");
-        assert_eq!(limiter.fail(ip(1), 5_000 + KEPT_MS), None);
-        assert_eq!(limiter.fail(ip(1), 5_000 + KEPT_MS), Some(KEPT_MS));
-        assert_eq!(limiter.fail(ip(2), 5_000), None, "others are not concerned");
+        assert_eq!(limiter.record_failure(ip(1), 5_000), Some(FAILURE_WINDOW_MS));
+        assert_eq!(limiter.record_failure(ip(1), 5_400), Some(FAILURE_WINDOW_MS - 400), "rejected attempts must not extend the wait");
+        assert_eq!(limiter.record_failure(ip(1), 5_000 + FAILURE_WINDOW_MS), None);
+        assert_eq!(limiter.record_failure(ip(1), 5_000 + FAILURE_WINDOW_MS), Some(FAILURE_WINDOW_MS));
+        assert_eq!(limiter.record_failure(ip(2), 5_000), None, "other addresses are unaffected");
     }
 
     #[test]
-    fn a_customer_s_ipv6_addresses_are_one_and_mapped_ipv4_is_ipv4() {
+    fn groups_ipv6_by_network_and_unmaps_ipv4() {
         let mut limiter = Limiter::default();
         let v6 = |low: u16| IpAddr::V6([0x2001, 0xdb8, 1, 2, 0, 0, 0, low].into());
-        let answered = (0..100).filter(|low| limiter.fail(v6(*low), 0).is_none()).count();
-        assert_eq!(answered as u64, AUTH_FAILURES_MAX);
+        let allowed = (0..100).filter(|low| limiter.record_failure(v6(*low), 0).is_none()).count();
+        assert_eq!(allowed as u64, AUTH_FAILURES_MAX);
         assert_eq!(network("::ffff:1.2.3.4".parse().unwrap()), ip(0x0102_0304));
     }
 
     proptest::proptest! {
         #[test]
-        fn addresses_and_answers_are_bounded(calls in proptest::collection::vec((0u32..3, 0u64..3000), 1..400)) {
-            let (mut limiter, mut now_ms, mut answered) = (Limiter::default(), 0, [0; 3]);
+        fn allowed_attempts_stay_within_limit(calls in proptest::collection::vec((0u32..3, 0u64..3000), 1..400)) {
+            let (mut limiter, mut now_ms, mut allowed) = (Limiter::default(), 0, [0; 3]);
             for (from, pause_ms) in calls {
                 now_ms += pause_ms;
-                answered[from as usize] += u64::from(limiter.fail(ip(from), now_ms).is_none());
+                allowed[from as usize] += u64::from(limiter.record_failure(ip(from), now_ms).is_none());
             }
-            let most = AUTH_FAILURES_MAX + now_ms / KEPT_MS;
-            proptest::prop_assert!(answered.iter().all(|count| *count <= most), "{answered:?} > {most}");
+            let most = AUTH_FAILURES_MAX + now_ms / FAILURE_WINDOW_MS;
+            proptest::prop_assert!(allowed.iter().all(|count| *count <= most), "{allowed:?} > {most}");
         }
     }
 
     #[test]
-    fn the_table_is_bounded_and_keeps_those_that_fail_most() {
+    fn full_table_keeps_addresses_with_most_failures() {
         let mut limiter = Limiter::default();
         for _ in 0..=AUTH_FAILURES_MAX {
-            limiter.fail(ip(0), 0);
+            limiter.record_failure(ip(0), 0);
         }
         for number in 1..=10_000 {
-            limiter.fail(ip(number), 0);
+            limiter.record_failure(ip(number), 0);
         }
         assert_eq!(limiter.empty_at_ms.len(), AUTH_ADDRESSES_MAX);
-        assert!(limiter.fail(ip(0), 0).is_some(), "it is still known");
+        assert!(limiter.record_failure(ip(0), 0).is_some(), "the address must not have been evicted");
     }
 }

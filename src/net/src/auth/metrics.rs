@@ -1,4 +1,4 @@
-//! Counts how often requests were let in, and why others were refused.
+//! Authentication metrics: allowed and denied requests, by protocol and reason.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,7 +18,7 @@ pub enum GuardedProtocol {
 const PROTOCOLS: [&str; 2] = ["http", "resp"];
 /// The possible decisions about a request.
 const RESULTS: [&str; 8] =
-    ["allowed", "missing", "wrong", "expired", "limited", "unsure", "forbidden", "throttled"];
+    ["allowed", "missing", "invalid", "expired", "limited", "unconfirmed", "forbidden", "throttled"];
 
 /// The counters by protocol and result. All of them exist from the start.
 #[derive(Debug, Default)]
@@ -30,10 +30,10 @@ impl AuthMetrics {
         let result = match denied {
             None => 0,
             Some(Denied::Missing) => 1,
-            Some(Denied::Wrong) => 2,
+            Some(Denied::Invalid) => 2,
             Some(Denied::Expired) => 3,
             Some(Denied::Limited { .. }) => 4,
-            Some(Denied::Unsure) => 5,
+            Some(Denied::Unconfirmed) => 5,
             Some(Denied::Forbidden(_)) => 6,
             Some(Denied::Throttled { .. }) => 7,
         };

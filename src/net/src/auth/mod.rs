@@ -1,24 +1,15 @@
-//! Access control: tokens, what they allow, and the gate that both protocols use.
+//! Authentication and authorization: tokens, their rules, and the authenticator shared by the HTTP and RESP
+//! servers.
 //!
-//! Pure, except for [`root_token`], which reads one file: time and random numbers come in as arguments. Relies on
-//! the node to provide the tokens on which the cluster agreed. Guarantees:
-//! - A decision needs no network round trip.
-//! - Only the hash of a secret is kept. It is compared in constant time and appears in no `Debug` output.
-//! - Everything that no rule allows is refused.
+//! Pure, except for [`root`], which reads one file: time and random numbers are arguments. The node supplies
+//! the replicated token registry. Guarantees:
+//! - Checking a request needs no network round trip.
+//! - Only the hash of a secret is stored. It is compared in constant time and never appears in `Debug`
+//!   output.
+//! - Anything that no rule allows is denied.
 //!
-//! The secret of a token has 256 random bits, so its plain SHA-256 cannot be reversed by guessing. The slow
-//! hashes that passwords need would only make every request slow.
-//!
-//! | Part | File |
-//! |---|---|
-//! | What a rule allows | `rule` |
-//! | The permissions that a command of the store needs | `needs` |
-//! | One token as it is stored, and the list of all tokens | `token`, `book` |
-//! | What a caller may do | `caller` |
-//! | The check of tokens, and the limit on wrong ones | `gate`, `limiter` |
-//! | Secrets and their hashes | `secret` |
-//! | The file of the root token | `root` |
-//! | Metrics | `metrics` |
+//! A token's secret has 256 random bits, so an unsalted SHA-256 cannot be brute-forced. A slow password hash
+//! would only slow down every request.
 
 mod token_registry;
 mod caller;
@@ -34,10 +25,10 @@ mod secret;
 mod tests;
 mod token;
 
-pub use token_registry::{BookError, TokenBook};
+pub use token_registry::{TokenRegistryError, TokenRegistry};
 pub use caller::{Caller, Grant};
 pub use error::Denied;
-pub use authenticator::{Gate, Now};
+pub use authenticator::{Authenticator, Now};
 pub use metrics::GuardedProtocol;
 pub use rule::{Rule, RuleError, Verb};
 pub use secret::{Digest, Secret};

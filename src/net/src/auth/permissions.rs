@@ -1,8 +1,8 @@
-//! Decides which permissions a command of the store needs, from the way it uses its keys.
+//! Maps a store command to the permissions it requires, based on how it accesses its keys.
 //!
-//! The rules are those of Redis for its own commands. A command that writes needs permission to write. A
-//! command that reveals an existing value also needs permission to read (`INCR`, `SETBIT`, `GETSET`). The
-//! length of a value, and whether a key existed, may be revealed without it.
+//! The rules follow Redis ACLs. A write requires the write permission. A command that reveals an existing
+//! value also requires the read permission (`INCR`, `SETBIT`, `GETSET`); the length of a value and the
+//! existence of a key may be revealed without it.
 
 use quorate_state::command::{Access, Command};
 use quorate_base::key::Key;
@@ -13,8 +13,8 @@ use super::{Grant, Verb};
 pub(super) fn permits(grant: &Grant, command: &Command) -> bool {
     let read = |key: &Key| grant.allows_key(Verb::Read, key);
     let write = |key: &Key| grant.allows_key(Verb::Write, key);
-    let holds_others = matches!(command, Command::Txn(_) | Command::Branch(_));
-    if command.key().is_none() && !holds_others {
+    let has_nested = matches!(command, Command::Txn(_) | Command::Branch(_));
+    if command.key().is_none() && !has_nested {
         // The command is about the group itself, or names no key.
         return grant.allows_cluster(Verb::Admin);
     }
@@ -29,5 +29,5 @@ pub(super) fn permits(grant: &Grant, command: &Command) -> bool {
         Command::Txn(_) => read(key) || write(key),
         _ => read(key),
     });
-    own && compared && command.held().all(|held| permits(grant, held))
+    own && compared && command.nested().all(|nested| permits(grant, nested))
 }

@@ -19,12 +19,12 @@ pub enum RootTokenError {
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
     /// All users of the machine can read or change the file.
-    #[error("everybody on this machine can open it (mode {0:o}): chmod 600 it")]
+    #[error("it is accessible to all users (mode {0:o}); run chmod 600 on it")]
     OpenToOthers(u32),
     /// The content of the file is not a token.
     #[error(
-        "it must hold one line of {ROOT_TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} visible ASCII characters, such as \
-         `head -c 32 /dev/urandom | base64` prints"
+        "it must contain one line of {ROOT_TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} visible ASCII characters, \
+         such as the output of `head -c 32 /dev/urandom | base64`"
     )]
     Malformed,
 }
@@ -59,14 +59,14 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_long_enough_is_taken() {
+    fn accepts_a_long_enough_line() {
         let line = "x".repeat(ROOT_TOKEN_BYTES_MIN);
         assert_eq!(file(&format!("{line}\n"), 0o600).unwrap().expose(), line);
         assert!(file(&line, 0o440).is_ok(), "a group may read it: that is how Kubernetes mounts secrets");
     }
 
     #[test]
-    fn what_is_short_open_or_odd_is_refused() {
+    fn rejects_short_malformed_or_world_readable_files() {
         let line = "x".repeat(ROOT_TOKEN_BYTES_MIN);
         assert!(matches!(file(&line, 0o644), Err(RootTokenError::OpenToOthers(0o644))));
         for bad in [&line[1..], &format!("{line} x"), &format!("{line}\n{line}"), &"x".repeat(513), ""] {

@@ -51,16 +51,16 @@ impl Verb {
     }
 
     /// Returns whether the verb is about keys.
-    pub const fn is_about_keys(self) -> bool {
+    pub const fn applies_to_keys(self) -> bool {
         matches!(self, Self::Read | Self::Write)
     }
 
     /// Returns whether the verb is about channels.
-    pub const fn is_about_channels(self) -> bool {
+    pub const fn applies_to_channels(self) -> bool {
         matches!(self, Self::Publish | Self::Subscribe)
     }
 
-    fn named(text: &str) -> Option<Self> {
+    fn from_name(text: &str) -> Option<Self> {
         VERBS.into_iter().find(|verb| verb.name() == text)
     }
 }
@@ -102,10 +102,10 @@ pub enum RuleError {
     #[error("a rule has at most {TOKEN_RULE_BYTES_MAX} bytes")]
     TooLong,
     /// The text has a word that is not a verb where a verb belongs.
-    #[error("`{0}` is none of read, write, publish, subscribe, admin, metrics")]
+    #[error("unknown verb `{0}`: expected read, write, publish, subscribe, admin or metrics")]
     NoVerb(String),
     /// The text mixes verbs about keys with verbs about the cluster, or gives keys to the latter.
-    #[error("admin and metrics are about the whole cluster: give them a rule without `on`")]
+    #[error("admin and metrics apply to the whole cluster: give them a rule without `on`")]
     Mixed,
     /// The text does not name the keys.
     #[error("read and write need `on NAMESPACE`, such as `read,write on default prefix user:`")]
@@ -116,7 +116,7 @@ pub enum RuleError {
     )]
     NoChannels,
     /// The text after the namespace is not a prefix.
-    #[error("after the namespace comes nothing or `prefix TEXT`, not `{0}`")]
+    #[error("expected `prefix TEXT` or nothing after the namespace, found `{0}`")]
     NoPrefix(String),
     /// There is no such namespace.
     #[error("there is no namespace `{0}`")]
@@ -124,25 +124,25 @@ pub enum RuleError {
 }
 
 impl Rule {
-    /// Reads a rule. `number` returns the number of an existing namespace.
+    /// Parses a rule. `number` looks up the id of a namespace by name.
     ///
     /// # Errors
-    /// The reason why the text is not a rule, worded for its author.
+    /// A syntax error, or an unknown namespace.
     pub fn parse(text: &str, number: impl Fn(&str) -> Option<NamespaceId>) -> Result<Self, RuleError> {
         if text.len() > TOKEN_RULE_BYTES_MAX {
             return Err(RuleError::TooLong);
         }
         let (verbs, rest) = text.split_once(' ').unwrap_or((text, ""));
-        let verb = |name: &str| Verb::named(name).ok_or_else(|| RuleError::NoVerb(name.to_owned()));
+        let verb = |name: &str| Verb::from_name(name).ok_or_else(|| RuleError::NoVerb(name.to_owned()));
         let verbs = verbs.split(',').map(verb).collect::<Result<BTreeSet<_>, _>>()?;
-        if verbs.iter().any(|verb| verb.is_about_channels()) {
+        if verbs.iter().any(|verb| verb.applies_to_channels()) {
             let pattern = rest.strip_prefix("on channels ").filter(|pattern| !pattern.is_empty());
-            if pattern.is_none() || !verbs.iter().all(|verb| verb.is_about_channels()) {
+            if pattern.is_none() || !verbs.iter().all(|verb| verb.applies_to_channels()) {
                 return Err(RuleError::NoChannels);
             }
             return Ok(Self { verbs, on: None, channels: pattern.map(str::to_owned) });
         }
-        let about_keys = verbs.iter().filter(|verb| verb.is_about_keys()).count();
+        let about_keys = verbs.iter().filter(|verb| verb.applies_to_keys()).count();
         match rest.strip_prefix("on ") {
             _ if about_keys != 0 && about_keys != verbs.len() => Err(RuleError::Mixed),
             Some(_) if about_keys == 0 => Err(RuleError::Mixed),
@@ -170,7 +170,7 @@ impl Rule {
     }
 
     /// Returns whether the rule allows `verb` at all, even if only on some keys.
-    pub fn names(&self, verb: Verb) -> bool {
+    pub fn has_verb(&self, verb: Verb) -> bool {
         self.verbs.contains(&verb)
     }
 }
@@ -190,7 +190,7 @@ fn parse_keys(text: &str, number: impl Fn(&str) -> Option<NamespaceId>) -> Resul
 }
 
 impl fmt::Display for Rule {
-    /// Writes the text from which the rule can be read.
+    /// Formats the rule in the syntax that `parse` accepts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verbs: Vec<&str> = self.verbs.iter().map(|verb| verb.name()).collect();
         f.write_str(&verbs.join(","))?;
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_shown_as_it_is_written() {
+    fn display_round_trips() {
         let texts = [
             "read on default",
             "read,write on other prefix user:",
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_says_why() {
+    fn invalid_rules_report_the_reason() {
         let cases = [
             ("", RuleError::NoVerb(String::new())),
             ("rread on default", RuleError::NoVerb("rread".into())),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_covers_what_begins_with_it_and_nothing_above_it() {
+    fn prefix_covers_only_keys_that_start_with_it() {
         let user = rule("read on default prefix user:");
         for covered in ["user:", "user:1", "user:1:x"] {
             assert!(user.covers(Verb::Read, 0, covered.as_bytes()), "{covered}");
@@ -270,11 +270,11 @@ mod tests {
         assert!(!user.covers(Verb::Write, 0, b"user:1"), "another verb");
         assert!(!user.covers(Verb::Read, 1, b"user:1"), "another namespace");
         assert!(rule("write on *").covers(Verb::Write, 7, b"x"));
-        assert!(!rule("admin").covers(Verb::Admin, 0, b""), "it is about no keys");
+        assert!(!rule("admin").covers(Verb::Admin, 0, b""), "admin covers no keys");
     }
 
     #[test]
-    fn stored_rules_come_back() {
+    fn json_round_trips() {
         let rule = rule("read,write on other prefix a");
         let json = serde_json::to_string(&rule).unwrap();
         assert_eq!(json, r#"{"verbs":["read","write"],"on":{"namespace":"other","number":1,"prefix":"a"}}"#);

@@ -1,4 +1,4 @@
-//! Secrets, which no output shows, and their hashes, which are compared in constant time.
+//! Secrets that are redacted from all output, and their hashes, which are compared in constant time.
 
 use std::fmt;
 
@@ -70,7 +70,7 @@ impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
         let bytes = BASE64_URL.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or_else(|| de::Error::custom("a hash has 32 bytes in base64url"))
+        bytes.map(Self).ok_or_else(|| de::Error::custom("expected a 32-byte hash in base64url"))
     }
 }
 
@@ -79,14 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_shows_a_secret() {
+    fn debug_output_redacts_secrets() {
         let secret = Secret::new("open sesame");
         assert!(!format!("{secret:?} {:?} {:#?}", secret.digest(), Some(&secret)).contains("sesame"));
         assert_eq!(secret.expose(), "open sesame");
     }
 
     #[test]
-    fn the_hash_is_sha_256_and_comes_back_from_json() {
+    fn digest_is_sha_256_and_round_trips_through_json() {
         let digest = Digest::of(b"abc");
         // The example of FIPS 180-4, in base64url.
         let json = serde_json::to_string(&digest).unwrap();

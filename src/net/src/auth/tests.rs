@@ -1,4 +1,4 @@
-//! Decisions against a model of them, and the gate over time.
+//! Tests of authorization against a reference model, and of token validity over time.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -24,9 +24,9 @@ fn token(id: u64, rules: &[String], expires_ms: Option<u64>) -> (Token, Secret) 
     )
 }
 
-/// What a token with these rules allows.
+/// Returns the grant of a token with these rules.
 fn grant(rules: &[String]) -> Grant {
-    Grant::of(&token(1, rules, None).0)
+    Grant::from_token(&token(1, rules, None).0)
 }
 
 /// Short keys of two namespaces, so that rules hit and miss.
@@ -45,8 +45,8 @@ fn rules() -> impl Strategy<Value = String> {
 }
 
 fn commands() -> impl Strategy<Value = Command> {
-    let plain = plain_commands().boxed();
-    let several = || prop::collection::vec(plain_commands(), 0..3);
+    let simple = simple_commands().boxed();
+    let several = || prop::collection::vec(simple_commands(), 0..3);
     let named = || prop::collection::vec(keys(), 0..2);
     let branch = (named(), several(), several()).prop_map(|(compared, then, otherwise)| {
         let compared = compared.into_iter().map(|key| (key, Condition::Present)).collect();
@@ -56,18 +56,18 @@ fn commands() -> impl Strategy<Value = Command> {
         let watched = watched.into_iter().map(|key| (key, Condition::Absent)).collect();
         Command::Txn(Txn { watched, commands })
     });
-    prop_oneof![4 => plain, 1 => branch, 1 => txn, 1 => Just(Command::Flush(Flush::all_of(None)))]
+    prop_oneof![4 => simple, 1 => branch, 1 => txn, 1 => Just(Command::Flush(Flush::all_slots(None)))]
 }
 
-fn plain_commands() -> impl Strategy<Value = Command> {
-    (keys(), keys(), 0..9).prop_map(|(key, to, kind)| plain(key, to, kind))
+fn simple_commands() -> impl Strategy<Value = Command> {
+    (keys(), keys(), 0..9).prop_map(|(key, to, kind)| simple_command(key, to, kind))
 }
 
-fn plain(key: Key, to: Key, kind: i32) -> Command {
+fn simple_command(key: Key, to: Key, kind: i32) -> Command {
     let (condition, expiry) = (Condition::None, Expiry::Never);
     let (value, content) = (Bytes::from_static(b"1"), Content::Octets);
     match kind {
-        0 => Command::Get(Get::whole(key)),
+        0 => Command::Get(Get::full(key)),
         1 => Command::Set(Set { key, value, content, expiry, condition }),
         2 => Command::Delete(Delete { key, condition }),
         3 => Command::Persist(Persist { key, condition }),
@@ -79,7 +79,7 @@ fn plain(key: Key, to: Key, kind: i32) -> Command {
     }
 }
 
-/// Every right a command needs, said once more and in another way: as a list.
+/// Reference model: lists every permission that a command requires.
 fn needed(command: &Command) -> Vec<(Verb, Key)> {
     let pairs = |verbs: &[Verb], key: &Key| verbs.iter().map(|verb| (*verb, key.clone())).collect::<Vec<_>>();
     const BOTH: &[Verb] = &[Verb::Read, Verb::Write];
@@ -99,7 +99,7 @@ fn needed(command: &Command) -> Vec<(Verb, Key)> {
 }
 
 /// Whether the text of a rule allows a verb on a key.
-fn says(rule: &str, verb: Verb, key: &Key) -> bool {
+fn rule_allows(rule: &str, verb: Verb, key: &Key) -> bool {
     let Some((verbs, on)) = rule.split_once(" on ") else { return false };
     let (namespace, prefix) = on.split_once(" prefix ").unwrap_or((on, ""));
     let named = namespace == "*" || number(namespace) == Some(key.namespace());
@@ -110,44 +110,44 @@ fn says(rule: &str, verb: Verb, key: &Key) -> bool {
 
 proptest! {
     #[test]
-    fn a_command_is_allowed_when_every_right_it_needs_is(
+    fn command_is_allowed_iff_all_its_permissions_are_granted(
         rules in prop::collection::vec(rules(), 1..4),
         command in commands(),
     ) {
-        let allowed = needed(&command).iter().all(|(verb, key)| rules.iter().any(|rule| says(rule, *verb, key)));
-        let watched = |key: &Key| [Verb::Read, Verb::Write].iter().any(|v| rules.iter().any(|r| says(r, *v, key)));
+        let allowed = needed(&command).iter().all(|(verb, key)| rules.iter().any(|rule| rule_allows(rule, *verb, key)));
+        let watched = |key: &Key| [Verb::Read, Verb::Write].iter().any(|v| rules.iter().any(|r| rule_allows(r, *v, key)));
         let expected = match &command {
             Command::Flush(_) => rules.iter().any(|rule| rule == "admin"),
             Command::Txn(txn) => allowed && txn.watched.iter().all(|(key, _)| watched(key)),
             _ => allowed,
         };
-        prop_assert_eq!(Caller::Granted(grant(&rules).into()).command(&command).is_ok(), expected);
+        prop_assert_eq!(Caller::Granted(grant(&rules).into()).check_command(&command).is_ok(), expected);
     }
 
     #[test]
-    fn no_key_of_an_allowed_command_is_out_of_reach(
+    fn allowed_command_touches_only_permitted_keys(
         rules in prop::collection::vec(rules(), 1..4),
         command in commands(),
     ) {
         let grant = grant(&rules);
         let reach = |key: &Key| grant.allows_key(Verb::Read, key) || grant.allows_key(Verb::Write, key);
-        let allowed = Caller::Granted(grant.clone().into()).command(&command).is_ok();
+        let allowed = Caller::Granted(grant.clone().into()).check_command(&command).is_ok();
         prop_assert!(!allowed || command.keys().all(reach));
     }
 
     #[test]
-    fn another_rule_takes_nothing_away(
+    fn adding_a_rule_never_revokes_access(
         rules in prop::collection::vec(rules(), 1..4),
         more in rules(),
         command in commands(),
     ) {
-        let before = Caller::Granted(grant(&rules).into()).command(&command).is_ok();
-        let after = Caller::Granted(grant(&[rules, vec![more]].concat()).into()).command(&command).is_ok();
+        let before = Caller::Granted(grant(&rules).into()).check_command(&command).is_ok();
+        let after = Caller::Granted(grant(&[rules, vec![more]].concat()).into()).check_command(&command).is_ok();
         prop_assert!(!before || after);
     }
 
     #[test]
-    fn whoever_may_list_a_prefix_may_read_every_key_below_it(
+    fn readable_prefix_implies_readable_keys(
         rules in prop::collection::vec(rules(), 1..4),
         key in keys(),
         len in 0usize..4,
@@ -159,15 +159,15 @@ proptest! {
 }
 
 #[test]
-fn sums_and_appends_need_what_they_tell() {
+fn incr_requires_read_permission_but_append_does_not() {
     let key = Key::new(0, b"a").unwrap();
     let (condition, content, suffix) = (Condition::None, Content::Octets, Bytes::new());
     let incr = Command::Incr(Incr { key: key.clone(), by: 1, init: Some(0), condition });
     let append = Command::Append(Append { key, suffix, content, len_max: 8, condition });
     let writer = Caller::Granted(grant(&["write on *".into()]).into());
-    assert!(writer.command(&incr).is_err() && writer.command(&append).is_ok());
+    assert!(writer.check_command(&incr).is_err() && writer.check_command(&append).is_ok());
     let both = Caller::Granted(grant(&["write on *".into(), "read on *".into()]).into());
-    assert!(both.command(&incr).is_ok());
+    assert!(both.check_command(&incr).is_ok());
 }
 
 const FROM: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -176,111 +176,111 @@ fn at(ms: u64) -> Now {
     Now { wall_ms: ms, boot_ms: ms }
 }
 
-fn book(tokens: &[Token]) -> TokenBook {
-    let mut book = TokenBook::default();
-    tokens.iter().for_each(|token| book.add(token.clone()).unwrap());
-    book
+fn registry(tokens: &[Token]) -> TokenRegistry {
+    let mut registry = TokenRegistry::default();
+    tokens.iter().for_each(|token| registry.add(token.clone()).unwrap());
+    registry
 }
 
 fn root() -> Secret {
     Secret::new("x".repeat(32))
 }
 
-fn enter(gate: &Gate, secret: &Secret, ms: u64) -> Result<String, Denied> {
-    gate.enter(secret.expose().as_bytes(), FROM, at(ms)).map(|grant| grant.id.clone())
+fn authenticate(authenticator: &Authenticator, secret: &Secret, ms: u64) -> Result<String, Denied> {
+    authenticator.authenticate(secret.expose().as_bytes(), FROM, at(ms)).map(|grant| grant.id.clone())
 }
 
 #[test]
-fn tokens_count_from_the_first_confirmation_on_and_for_a_while_after_the_last() {
-    let (gate, (token, secret)) = (Gate::new(Some(&root())), token(1, &["admin".into()], None));
-    gate.learn(5, &book(std::slice::from_ref(&token)));
-    assert_eq!(enter(&gate, &secret, 10), Err(Denied::Unsure), "what the disk says may be old");
-    assert_eq!(enter(&gate, &root(), 10), Ok("root".into()), "the root token needs no cluster");
-    gate.confirm(10);
-    let entered = gate.enter(secret.expose().as_bytes(), FROM, at(10)).unwrap();
+fn tokens_are_valid_only_while_registry_is_confirmed() {
+    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
+    authenticator.update(5, &registry(std::slice::from_ref(&token)));
+    assert_eq!(authenticate(&authenticator, &secret, 10), Err(Denied::Unconfirmed), "the registry on disk may be stale");
+    assert_eq!(authenticate(&authenticator, &root(), 10), Ok("root".into()), "the root token needs no cluster");
+    authenticator.confirm(10);
+    let authenticated = authenticator.authenticate(secret.expose().as_bytes(), FROM, at(10)).unwrap();
     let last = 10 + TOKENS_UNCONFIRMED_MAX.as_millis() as u64 - 1;
-    assert_eq!((enter(&gate, &secret, last), gate.recheck(&entered, at(last))), (Ok(token.id), Ok(())));
-    assert_eq!(enter(&gate, &secret, last + 1), Err(Denied::Unsure));
-    assert_eq!(gate.recheck(&entered, at(last + 1)), Err(Denied::Unsure));
-    gate.confirm(last);
-    assert_eq!(gate.recheck(&entered, at(last + 1)), Ok(()));
+    assert_eq!((authenticate(&authenticator, &secret, last), authenticator.recheck(&authenticated, at(last))), (Ok(token.id), Ok(())));
+    assert_eq!(authenticate(&authenticator, &secret, last + 1), Err(Denied::Unconfirmed));
+    assert_eq!(authenticator.recheck(&authenticated, at(last + 1)), Err(Denied::Unconfirmed));
+    authenticator.confirm(last);
+    assert_eq!(authenticator.recheck(&authenticated, at(last + 1)), Ok(()));
 }
 
-/// The alert on a lost quorum needs the figures of a node that has none.
+/// The alert for a lost quorum needs the metrics of a node that has lost its quorum.
 #[test]
-fn figures_are_shown_without_a_quorum_to_whom_one_confirmed_once() {
-    let (gate, (token, secret)) = (Gate::new(Some(&root())), token(1, &["metrics".into()], None));
-    let enter = |secret: &Secret, ms| {
-        gate.enter_for_metrics(secret.expose().as_bytes(), FROM, at(ms)).map(|grant| grant.id.clone())
+fn metrics_are_readable_with_a_stale_registry() {
+    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["metrics".into()], None));
+    let authenticate = |secret: &Secret, ms| {
+        authenticator.authenticate_for_metrics(secret.expose().as_bytes(), FROM, at(ms)).map(|grant| grant.id.clone())
     };
-    gate.learn(5, &book(std::slice::from_ref(&token)));
-    assert_eq!(enter(&secret, 10), Err(Denied::Unsure), "what the disk says may be old");
-    gate.confirm(10);
+    authenticator.update(5, &registry(std::slice::from_ref(&token)));
+    assert_eq!(authenticate(&secret, 10), Err(Denied::Unconfirmed), "the registry on disk may be stale");
+    authenticator.confirm(10);
     let late = 10 + 2 * TOKENS_UNCONFIRMED_MAX.as_millis() as u64;
-    assert_eq!(enter(&secret, late), Ok(token.id));
-    assert_eq!(enter(&root(), late), Ok("root".into()));
-    gate.learn(6, &book(&[]));
-    assert_eq!(enter(&secret, late), Err(Denied::Wrong), "a deletion that is known counts");
+    assert_eq!(authenticate(&secret, late), Ok(token.id));
+    assert_eq!(authenticate(&root(), late), Ok("root".into()));
+    authenticator.update(6, &registry(&[]));
+    assert_eq!(authenticate(&secret, late), Err(Denied::Invalid), "a known deletion takes effect");
 }
 
 #[test]
-fn a_replica_that_is_behind_brings_no_deleted_token_back() {
-    let (gate, (token, secret)) = (Gate::new(Some(&root())), token(1, &["admin".into()], None));
-    gate.confirm(0);
-    gate.learn(5, &book(std::slice::from_ref(&token)));
-    let entered = gate.enter(secret.expose().as_bytes(), FROM, at(1)).unwrap();
-    gate.learn(6, &book(&[]));
-    gate.learn(5, &book(&[token]));
-    assert_eq!(enter(&gate, &secret, 1), Err(Denied::Wrong));
-    assert_eq!(gate.recheck(&entered, at(1)), Err(Denied::Wrong), "nor on an open connection");
+fn older_registry_does_not_restore_deleted_token() {
+    let (authenticator, (token, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], None));
+    authenticator.confirm(0);
+    authenticator.update(5, &registry(std::slice::from_ref(&token)));
+    let authenticated = authenticator.authenticate(secret.expose().as_bytes(), FROM, at(1)).unwrap();
+    authenticator.update(6, &registry(&[]));
+    authenticator.update(5, &registry(&[token]));
+    assert_eq!(authenticate(&authenticator, &secret, 1), Err(Denied::Invalid));
+    assert_eq!(authenticator.recheck(&authenticated, at(1)), Err(Denied::Invalid), "open connections are rejected too");
 }
 
 #[test]
-fn a_token_is_its_id_and_its_secret_and_ends_in_time() {
-    let (gate, (one, secret)) = (Gate::new(Some(&root())), token(1, &["admin".into()], Some(1_000)));
+fn token_needs_matching_id_and_secret_and_expires() {
+    let (authenticator, (one, secret)) = (Authenticator::new(Some(&root())), token(1, &["admin".into()], Some(1_000)));
     let (two, _) = token(2, &["admin".into()], None);
-    gate.confirm(0);
-    gate.learn(5, &book(&[one.clone(), two]));
+    authenticator.confirm(0);
+    authenticator.update(5, &registry(&[one.clone(), two]));
     let swapped = Secret::new(secret.expose().replacen("0001_", "0002_", 1));
-    assert_eq!(enter(&gate, &swapped, 1), Err(Denied::Wrong), "another token's secret");
-    let entered = gate.enter(secret.expose().as_bytes(), FROM, at(999)).unwrap();
-    assert_eq!(gate.recheck(&entered, at(999)), Ok(()));
-    assert_eq!(gate.recheck(&entered, at(1_000)), Err(Denied::Expired));
-    assert_eq!(enter(&gate, &secret, 1_000), Err(Denied::Expired));
+    assert_eq!(authenticate(&authenticator, &swapped, 1), Err(Denied::Invalid), "another token's secret");
+    let authenticated = authenticator.authenticate(secret.expose().as_bytes(), FROM, at(999)).unwrap();
+    assert_eq!(authenticator.recheck(&authenticated, at(999)), Ok(()));
+    assert_eq!(authenticator.recheck(&authenticated, at(1_000)), Err(Denied::Expired));
+    assert_eq!(authenticate(&authenticator, &secret, 1_000), Err(Denied::Expired));
     for bad in ["", "root", &"x".repeat(31), &"x".repeat(33), &"x".repeat(100_000)] {
-        assert_eq!(enter(&gate, &Secret::new(bad), 1), Err(Denied::Wrong));
+        assert_eq!(authenticate(&authenticator, &Secret::new(bad), 1), Err(Denied::Invalid));
     }
 }
 
 #[test]
-fn failures_are_limited_and_right_tokens_are_not() {
-    let gate = Gate::new(Some(&root()));
+fn failure_limit_exempts_valid_tokens() {
+    let authenticator = Authenticator::new(Some(&root()));
     for _ in 0..AUTH_FAILURES_MAX {
-        assert_eq!(enter(&gate, &Secret::new("guess"), 0), Err(Denied::Wrong));
+        assert_eq!(authenticate(&authenticator, &Secret::new("guess"), 0), Err(Denied::Invalid));
     }
-    assert!(matches!(enter(&gate, &Secret::new("guess"), 0), Err(Denied::Limited { retry_after_ms: 1_000 })));
-    assert_eq!(enter(&gate, &root(), 0), Ok("root".into()));
+    assert!(matches!(authenticate(&authenticator, &Secret::new("guess"), 0), Err(Denied::Limited { retry_after_ms: 1_000 })));
+    assert_eq!(authenticate(&authenticator, &root(), 0), Ok("root".into()));
 }
 
 #[test]
-fn a_token_with_a_rate_is_throttled_and_others_are_not() {
-    let gate = Gate::new(Some(&root()));
+fn rate_limit_throttles_only_its_token() {
+    let authenticator = Authenticator::new(Some(&root()));
     let (slow, _) = token(2, &[], None);
-    let mut book = TokenBook::default();
-    book.add(Token { operations_per_second: Some(10), ..slow.clone() }).unwrap();
-    gate.learn(1, &book);
-    let (slow, other) = (Grant::of(&slow), grant(&["read on *".into()]));
-    gate.spend(&slow, 30, 0);
-    gate.spend(&other, 30, 0);
-    assert_eq!(gate.may_go_on(&slow, 0), Err(Denied::Throttled { retry_after_ms: 2_000 }));
-    assert_eq!((gate.may_go_on(&slow, 2_000_000_000), gate.may_go_on(&other, 0)), (Ok(()), Ok(())));
+    let mut registry = TokenRegistry::default();
+    registry.add(Token { operations_per_second: Some(10), ..slow.clone() }).unwrap();
+    authenticator.update(1, &registry);
+    let (slow, other) = (Grant::from_token(&slow), grant(&["read on *".into()]));
+    authenticator.spend(&slow, 30, 0);
+    authenticator.spend(&other, 30, 0);
+    assert_eq!(authenticator.check_rate(&slow, 0), Err(Denied::Throttled { retry_after_ms: 2_000 }));
+    assert_eq!((authenticator.check_rate(&slow, 2_000_000_000), authenticator.check_rate(&other, 0)), (Ok(()), Ok(())));
 }
 
 #[test]
-fn rights_about_the_cluster_are_not_rights_about_keys() {
+fn cluster_and_key_permissions_are_separate() {
     let (admin, everything) = (grant(&["admin".into()]), grant(&["read,write on *".into()]));
     assert!(admin.allows_cluster(Verb::Admin) && !admin.allows_cluster(Verb::Metrics));
-    assert!(!admin.allows_some_keys() && !admin.allows(Verb::Read, 0, b"a"));
-    assert!(!everything.allows_cluster(Verb::Admin) && everything.allows_some_keys());
-    assert!(!everything.allows_cluster(Verb::Read), "it is no right about the cluster");
+    assert!(!admin.allows_any_key() && !admin.allows(Verb::Read, 0, b"a"));
+    assert!(!everything.allows_cluster(Verb::Admin) && everything.allows_any_key());
+    assert!(!everything.allows_cluster(Verb::Read), "read is not a cluster permission");
 }

@@ -1,31 +1,31 @@
-//! The list of all tokens of a cluster, as the meta group stores it, and its changes. Pure.
+//! The token registry: all tokens of a cluster, as stored in the meta group.
 
 use serde::{Deserialize, Serialize};
 
 use super::Token;
 use quorate_common::limits::TOKENS_MAX;
 
-/// All tokens, in the order in which they were made.
+/// All tokens, in creation order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenBook {
+pub struct TokenRegistry {
     tokens: Vec<Token>,
 }
 
 /// The reason why a token cannot be added.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BookError {
+pub enum TokenRegistryError {
     /// Another token has the same name.
-    #[error("there is a token called `{0}`; delete it, or choose another name")]
+    #[error("a token named `{0}` already exists; delete it or choose another name")]
     NameTaken(String),
-    /// Another token has the same random id. A second attempt will draw another one.
-    #[error("two tokens drew the same id; try again")]
+    /// Another token has the same random id. A retry generates a new id.
+    #[error("the generated token id is already in use; try again")]
     IdTaken,
-    /// There are as many tokens as there may be.
-    #[error("there are {TOKENS_MAX} tokens already, as many as there may be; delete some")]
+    /// The token limit has been reached.
+    #[error("the limit of {TOKENS_MAX} tokens has been reached; delete unused tokens")]
     Full,
 }
 
-impl TokenBook {
+impl TokenRegistry {
     /// Returns all tokens.
     pub fn tokens(&self) -> &[Token] {
         &self.tokens
@@ -35,15 +35,15 @@ impl TokenBook {
     ///
     /// # Errors
     /// The name or the id is taken, or there are too many tokens.
-    pub fn add(&mut self, token: Token) -> Result<(), BookError> {
+    pub fn add(&mut self, token: Token) -> Result<(), TokenRegistryError> {
         if self.tokens.iter().any(|known| known.name == token.name) {
-            return Err(BookError::NameTaken(token.name));
+            return Err(TokenRegistryError::NameTaken(token.name));
         }
         if self.tokens.iter().any(|known| known.id == token.id) {
-            return Err(BookError::IdTaken);
+            return Err(TokenRegistryError::IdTaken);
         }
         if self.tokens.len() >= TOKENS_MAX {
-            return Err(BookError::Full);
+            return Err(TokenRegistryError::Full);
         }
         self.tokens.push(token);
         Ok(())
@@ -70,14 +70,14 @@ mod tests {
     }
 
     #[test]
-    fn names_and_ids_are_unique_and_the_number_has_a_bound() {
-        let mut book = TokenBook::default();
-        (0..TOKENS_MAX as u64).for_each(|number| book.add(token(number)).unwrap());
-        assert_eq!(book.add(token(5)), Err(BookError::NameTaken("t5".into())));
-        assert_eq!(book.add(Token { name: "new".into(), ..token(5) }), Err(BookError::IdTaken));
-        assert_eq!(book.add(token(5000)), Err(BookError::Full));
-        assert!(book.remove(&token(5).id));
-        assert!(!book.remove(&token(5).id), "it was gone");
-        assert_eq!(book.add(token(5000)), Ok(()));
+    fn names_and_ids_are_unique_and_count_is_limited() {
+        let mut registry = TokenRegistry::default();
+        (0..TOKENS_MAX as u64).for_each(|number| registry.add(token(number)).unwrap());
+        assert_eq!(registry.add(token(5)), Err(TokenRegistryError::NameTaken("t5".into())));
+        assert_eq!(registry.add(Token { name: "new".into(), ..token(5) }), Err(TokenRegistryError::IdTaken));
+        assert_eq!(registry.add(token(5000)), Err(TokenRegistryError::Full));
+        assert!(registry.remove(&token(5).id));
+        assert!(!registry.remove(&token(5).id), "already removed");
+        assert_eq!(registry.add(token(5000)), Ok(()));
     }
 }

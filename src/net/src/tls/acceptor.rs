@@ -1,5 +1,4 @@
-//! Handshakes: accepts TLS connections within a time limit and recognizes plain text. It also counts those
-//! that this node begins.
+//! TLS handshakes, inbound and outbound, with timeouts, plaintext detection and metrics.
 
 use std::io;
 use std::time::Duration;
@@ -16,7 +15,7 @@ const HANDSHAKE: u8 = 0x16;
 
 /// The reason why there is no TLS stream.
 #[derive(Debug)]
-pub(crate) enum NotTls {
+pub(crate) enum AcceptError {
     /// The other end speaks plain text. Nothing was read from the connection yet.
     Plain(TcpStream),
     /// The handshake failed or took too long.
@@ -31,34 +30,34 @@ impl Identity {
         tcp: TcpStream,
         port: Port,
         within: Duration,
-    ) -> Result<Box<TlsStream>, NotTls> {
+    ) -> Result<Box<TlsStream>, AcceptError> {
         match tokio::time::timeout(within, self.handshake(tcp)).await {
             Ok(Ok(stream)) => {
-                self.figures.done(port);
+                self.metrics.done(port);
                 Ok(stream)
             }
-            Ok(Err(NotTls::Plain(tcp))) => {
-                self.figures.failed(port, Reason::Plaintext);
-                Err(NotTls::Plain(tcp))
+            Ok(Err(AcceptError::Plain(tcp))) => {
+                self.metrics.failed(port, Reason::Plaintext);
+                Err(AcceptError::Plain(tcp))
             }
-            Ok(Err(NotTls::Failed(error))) => {
-                self.figures.failed(port, Reason::of(&error));
-                Err(NotTls::Failed(error))
+            Ok(Err(AcceptError::Failed(error))) => {
+                self.metrics.failed(port, Reason::of(&error));
+                Err(AcceptError::Failed(error))
             }
             Err(_) => {
-                self.figures.failed(port, Reason::Timeout);
-                Err(NotTls::Failed(io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time")))
+                self.metrics.failed(port, Reason::Timeout);
+                Err(AcceptError::Failed(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out")))
             }
         }
     }
 
-    async fn handshake(&self, tcp: TcpStream) -> Result<Box<TlsStream>, NotTls> {
+    async fn handshake(&self, tcp: TcpStream) -> Result<Box<TlsStream>, AcceptError> {
         let mut first = [0];
-        let peeked = tcp.peek(&mut first).await.map_err(NotTls::Failed)?;
+        let peeked = tcp.peek(&mut first).await.map_err(AcceptError::Failed)?;
         if peeked == 1 && first[0] != HANDSHAKE {
-            return Err(NotTls::Plain(tcp));
+            return Err(AcceptError::Plain(tcp));
         }
-        let accepted = TlsAcceptor::from(self.server()).accept(tcp).await.map_err(NotTls::Failed)?;
+        let accepted = TlsAcceptor::from(self.server()).accept(tcp).await.map_err(AcceptError::Failed)?;
         Ok(Box::new(TlsStream::Server(accepted)))
     }
 
@@ -71,8 +70,8 @@ impl Identity {
         let dialer = self.dialer().ok_or_else(|| io::Error::other("this certificate is for clients"))?;
         let dialled = dialer.dial(tcp, host).await;
         match &dialled {
-            Ok(_) => self.figures.done(Port::Dial),
-            Err(error) => self.figures.failed(Port::Dial, Reason::of(error)),
+            Ok(_) => self.metrics.done(Port::Dial),
+            Err(error) => self.metrics.failed(Port::Dial, Reason::of(error)),
         }
         dialled.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))
     }
@@ -90,13 +89,13 @@ mod tests {
     use super::*;
     use quorate_common::config::TlsFiles;
     use quorate_common::limits::TLS_HANDSHAKE_TIMEOUT;
-    use crate::tls::ca::{Authority, Purpose, Validity};
-    use crate::tls::{Door, RESP_SAYS};
+    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
+    use crate::tls::{ClientAcceptor, RESP_PLAINTEXT_ERROR};
 
     fn identity() -> Arc<Identity> {
         let dir = tempfile::tempdir().unwrap();
         let valid = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
-        let issued = Authority::new("CA", valid).unwrap().issue("n", &[], Purpose::Node, valid).unwrap();
+        let issued = CertificateAuthority::new("CA", valid).unwrap().issue("n", &[], Purpose::Node, valid).unwrap();
         let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
         std::fs::write(&cert, issued.certificate).unwrap();
         std::fs::write(&key, issued.key).unwrap();
@@ -106,20 +105,20 @@ mod tests {
 
     /// The clock is paused, so time moves on as soon as every task waits.
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_never_ends_its_handshake_is_cut_off() {
+    async fn stalled_handshake_times_out() {
         let identity = identity();
-        let door = Door { tls: Some(identity.clone()), port: Port::Resp, says: RESP_SAYS };
-        for begun in [&b""[..], b"\x16\x03\x01\x02\x00"] {
+        let acceptor = ClientAcceptor { tls: Some(identity.clone()), port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
+        for prefix in [&b""[..], b"\x16\x03\x01\x02\x00"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            client.write_all(begun).await.unwrap();
+            client.write_all(prefix).await.unwrap();
             let (tcp, _) = listener.accept().await.unwrap();
             let began = Instant::now();
-            assert!(door.pass(tcp).await.is_none());
+            assert!(acceptor.accept(tcp).await.is_none());
             assert!((TLS_HANDSHAKE_TIMEOUT..2 * TLS_HANDSHAKE_TIMEOUT).contains(&began.elapsed()));
             assert_eq!(client.read(&mut [0; 1]).await.unwrap_or(0), 0);
         }
-        let text = identity.figures.text(&[(Audience::Clients, 0)]);
+        let text = identity.metrics.text(&[(Audience::Clients, 0)]);
         assert!(text.contains("failed_total{listener=\"resp\",reason=\"timeout\"} 2\n"), "{text}");
     }
 }

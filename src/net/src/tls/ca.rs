@@ -1,4 +1,4 @@
-//! A small certificate authority for development, for tests, and for clusters that have no other.
+//! A small certificate authority (CA) for development, tests, and clusters without their own PKI.
 //!
 //! Pure, except for the random numbers in keys: the caller provides the time and handles the files.
 
@@ -38,22 +38,22 @@ pub struct Issued {
 /// The reason why a certificate cannot be made.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct AuthorityError(#[from] rcgen::Error);
+pub struct CaError(#[from] rcgen::Error);
 
-/// An authority with its private key.
-pub struct Authority {
+/// A CA with its private key.
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     certificate: String,
 }
 
-impl Authority {
-    /// Creates an authority with a self-signed certificate.
+impl CertificateAuthority {
+    /// Creates a CA with a self-signed certificate.
     ///
     /// # Errors
     /// The key cannot be made.
-    pub fn new(name: &str, validity: Validity) -> Result<Self, AuthorityError> {
+    pub fn new(name: &str, validity: Validity) -> Result<Self, CaError> {
         let mut params = named(name, validity);
-        // The authority signs nodes and clients, never other authorities.
+        // The CA signs node and client certificates, never other CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
@@ -61,21 +61,21 @@ impl Authority {
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Opens an existing authority from its certificate and key in PEM form.
+    /// Opens an existing CA from its certificate and key in PEM form.
     ///
     /// # Errors
     /// The certificate or the key cannot be read.
-    pub fn open(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
+    pub fn open(certificate: &str, key: &str) -> Result<Self, CaError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })
     }
 
-    /// Returns the certificate of the authority in PEM form.
+    /// Returns the CA certificate in PEM form.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Returns the private key of the authority in PEM form.
+    /// Returns the CA's private key in PEM form.
     pub fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
@@ -91,7 +91,7 @@ impl Authority {
         hosts: &[String],
         purpose: Purpose,
         validity: Validity,
-    ) -> Result<Issued, AuthorityError> {
+    ) -> Result<Issued, CaError> {
         let key = KeyPair::generate()?;
         let certificate = self.sign(&key, name, hosts, purpose, validity)?;
         Ok(Issued { certificate, key: key.serialize_pem() })
@@ -108,7 +108,7 @@ impl Authority {
         hosts: &[String],
         purpose: Purpose,
         validity: Validity,
-    ) -> Result<String, AuthorityError> {
+    ) -> Result<String, CaError> {
         self.sign(&KeyPair::from_pem(key)?, name, hosts, purpose, validity)
     }
 
@@ -119,7 +119,7 @@ impl Authority {
         hosts: &[String],
         purpose: Purpose,
         validity: Validity,
-    ) -> Result<String, AuthorityError> {
+    ) -> Result<String, CaError> {
         let mut params = named(name, validity);
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.use_authority_key_identifier_extension = true;
@@ -159,18 +159,18 @@ mod tests {
     const VALID: Validity = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
 
     #[test]
-    fn an_authority_that_is_opened_again_signs_as_before() {
-        let first = Authority::new("CA", VALID).unwrap();
-        let again = Authority::open(first.certificate(), &first.key()).unwrap();
+    fn reopened_ca_can_sign() {
+        let first = CertificateAuthority::new("CA", VALID).unwrap();
+        let again = CertificateAuthority::open(first.certificate(), &first.key()).unwrap();
         let issued = again.issue("n", &["localhost".to_owned()], Purpose::Node, VALID).unwrap();
         let certificate = &Certificate::all(issued.certificate.as_bytes()).unwrap()[0];
         assert_eq!(certificate.issuer, "CN=CA");
-        assert!(Authority::open("nonsense", &first.key()).is_err());
+        assert!(CertificateAuthority::open("nonsense", &first.key()).is_err());
     }
 
     #[test]
-    fn no_two_certificates_of_an_authority_have_the_same_number() {
-        let authority = Authority::new("CA", VALID).unwrap();
+    fn serial_numbers_are_unique() {
+        let authority = CertificateAuthority::new("CA", VALID).unwrap();
         let issued = authority.issue("n", &[], Purpose::Node, VALID).unwrap();
         let renewed = || authority.renew(&issued.key, "n", &[], Purpose::Node, VALID).unwrap();
         let all = [authority.certificate().to_owned(), issued.certificate.clone(), renewed(), renewed()];
@@ -185,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_certificate_may_not_serve() {
-        let authority = Authority::new("CA", VALID).unwrap();
+    fn client_certificate_cannot_authenticate_a_server() {
+        let authority = CertificateAuthority::new("CA", VALID).unwrap();
         for (purpose, serves) in [(Purpose::Node, true), (Purpose::Client, false)] {
             let issued = authority.issue("n", &[], purpose, VALID).unwrap();
             let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();

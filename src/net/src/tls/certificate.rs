@@ -1,4 +1,4 @@
-//! Reads the content of certificates.
+//! Parses X.509 certificates.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 pub struct Certificate {
     /// The owner of the certificate.
     pub subject: String,
-    /// The authority that signed the certificate.
+    /// The CA that signed the certificate.
     pub issuer: String,
     /// The host names and IP addresses for which the certificate is valid.
     pub names: Vec<String>,
@@ -109,13 +109,13 @@ fn address(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::ca::{Authority, Purpose, Validity};
+    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
 
     const VALID: Validity = Validity { not_before_s: 1_000_000_000, not_after_s: 2_000_000_000 };
 
     #[test]
-    fn a_certificate_tells_whom_it_is_for_by_whom_and_until_when() {
-        let authority = Authority::new("Test CA", VALID).unwrap();
+    fn parses_subject_issuer_names_and_validity() {
+        let authority = CertificateAuthority::new("Test CA", VALID).unwrap();
         let hosts = ["node-1".to_owned(), "10.0.0.1".to_owned(), "::1".to_owned()];
         let issued = authority.issue("node one", &hosts, Purpose::Node, VALID).unwrap();
         let all = Certificate::all(issued.certificate.as_bytes()).unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_is_said_to_be_none() {
+    fn rejects_invalid_certificates() {
         assert_eq!(Certificate::all(b"hello"), Err(NotACertificate::Pem));
         assert!(matches!(Certificate::of(b"hello"), Err(NotACertificate::Der(_))));
         let broken = b"-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n";

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::metrics::Figures;
+use super::metrics::TlsMetrics;
 use super::identity::Audience;
 use super::{Identity, TlsError};
 use quorate_common::config::Config;
@@ -13,7 +13,7 @@ use quorate_common::config::Config;
 pub struct Security {
     clients: Option<Arc<Identity>>,
     peers: Option<Arc<Identity>>,
-    figures: Arc<Figures>,
+    metrics: Arc<TlsMetrics>,
 }
 
 impl Security {
@@ -22,11 +22,11 @@ impl Security {
     /// # Errors
     /// A file cannot be read or used.
     pub fn load(config: &Config) -> Result<Self, TlsError> {
-        let figures = Arc::<Figures>::default();
-        let load = |audience, files| Identity::load(audience, files, figures.clone()).map(Arc::new);
+        let metrics = Arc::<TlsMetrics>::default();
+        let load = |audience, files| Identity::load(audience, files, metrics.clone()).map(Arc::new);
         let clients = config.client_tls().map(|files| load(Audience::Clients, files)).transpose()?;
         let peers = config.peer_tls().map(|files| load(Audience::Peers, files)).transpose()?;
-        Ok(Self { clients, peers, figures })
+        Ok(Self { clients, peers, metrics })
     }
 
     /// Returns the certificate for clients, or `None` if clients use plain text.
@@ -40,7 +40,7 @@ impl Security {
     }
 
     /// Returns whether there is any certificate.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.clients.is_some() || self.peers.is_some()
     }
 
@@ -60,6 +60,6 @@ impl Security {
     pub fn metrics(&self) -> String {
         let clients = self.clients.iter().map(|identity| (Audience::Clients, identity.not_after_s()));
         let peers = self.peers.iter().map(|identity| (Audience::Peers, identity.not_after_s()));
-        self.figures.text(&clients.chain(peers).collect::<Vec<_>>())
+        self.metrics.text(&clients.chain(peers).collect::<Vec<_>>())
     }
 }

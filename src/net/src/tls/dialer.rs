@@ -1,4 +1,4 @@
-//! The dialling end: connects to a host and accepts only a certificate that is valid for it.
+//! Outbound TLS: connects to a host and accepts only a certificate that is valid for it.
 
 use std::io;
 use std::path::Path;
@@ -24,8 +24,8 @@ impl Dialer {
         Self { config: Arc::new(config) }
     }
 
-    /// Returns a dialer that trusts the authorities in the file `ca`. `own` names the files of a certificate
-    /// and its key, which are shown to servers that ask for a certificate.
+    /// Returns a dialer that trusts the CAs in the file `ca`. `own` names the certificate and key files to
+    /// present to servers that request a client certificate.
     ///
     /// # Errors
     /// A file cannot be read or used.
@@ -41,7 +41,7 @@ impl Dialer {
         config.map(Self::new).map_err(|source| TlsError::Unusable { path, source })
     }
 
-    /// Returns the configuration, for clients that connect by themselves.
+    /// Returns the rustls configuration, for clients that open their own connections.
     pub fn config(&self) -> Arc<ClientConfig> {
         self.config.clone()
     }

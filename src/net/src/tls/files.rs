@@ -45,11 +45,11 @@ impl Contents {
 
     /// Returns the private key.
     pub(super) fn key(&self, files: &TlsFiles) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let why = |error| content(&files.key, format!("no private key in PEM form: {error}"));
-        PrivateKeyDer::from_pem_slice(&self.key).map_err(why)
+        let reason = |error| content(&files.key, format!("no private key in PEM form: {error}"));
+        PrivateKeyDer::from_pem_slice(&self.key).map_err(reason)
     }
 
-    /// Returns the trusted authorities, if there is a file of them.
+    /// Returns the trusted CAs, if a CA file is configured.
     pub(super) fn roots(&self, files: &TlsFiles) -> Result<Option<RootCertStore>, TlsError> {
         let (Some(ca), Some(path)) = (&self.ca, &files.ca) else { return Ok(None) };
         roots(ca, path).map(Some)
@@ -78,16 +78,16 @@ pub(super) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer
     }
 }
 
-/// Returns the authorities in `pem`. There is at least one.
+/// Returns the CAs in `pem`. There is at least one.
 pub(super) fn roots(pem: &[u8], path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(pem, path)? {
-        let why = |error| content(path, format!("a certificate that is no authority's: {error}"));
-        roots.add(certificate).map_err(why)?;
+        let reason = |error| content(path, format!("invalid CA certificate: {error}"));
+        roots.add(certificate).map_err(reason)?;
     }
     Ok(roots)
 }
 
-fn content(path: &Path, why: String) -> TlsError {
-    TlsError::Content { path: path.to_owned(), why }
+fn content(path: &Path, reason: String) -> TlsError {
+    TlsError::Content { path: path.to_owned(), reason }
 }

@@ -1,4 +1,4 @@
-//! One certificate in use: the configuration for new handshakes, and its replacement while the process runs.
+//! A TLS identity: the certificate in use for new handshakes, with hot reload.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rustls::ServerConfig;
 
 use super::certificate::Certificate;
 use super::dialer::Dialer;
-use super::metrics::{Figures, Reload};
+use super::metrics::{TlsMetrics, Reload};
 use super::files::Contents;
 use super::{TlsError, rustls_config};
 use quorate_util::clock::wall_ms;
@@ -50,21 +50,21 @@ pub struct Identity {
     current: RwLock<Arc<CurrentIdentity>>,
     /// The reason why the present files are not used. It is kept so that it is logged only once.
     refused: Mutex<Option<String>>,
-    pub(super) figures: Arc<Figures>,
+    pub(super) metrics: Arc<TlsMetrics>,
 }
 
 impl Identity {
     /// Reads the files.
     ///
     /// # Errors
-    /// A file cannot be read, or the files cannot be used together.
-    pub(super) fn load(audience: Audience, files: TlsFiles, figures: Arc<Figures>) -> Result<Self, TlsError> {
+    /// A file cannot be read, or the files do not match.
+    pub(super) fn load(audience: Audience, files: TlsFiles, metrics: Arc<TlsMetrics>) -> Result<Self, TlsError> {
         let current = CurrentIdentity::of(audience, &files, Contents::read(&files)?)?;
         if current.not_after_s <= now_s() {
-            tracing::error!(certificate = %files.cert.display(), "the certificate has expired: nobody will accept it");
+            tracing::error!(certificate = %files.cert.display(), "the certificate has expired; handshakes will fail");
         }
         let current = RwLock::new(Arc::new(current));
-        Ok(Self { audience, files, current, refused: Mutex::default(), figures })
+        Ok(Self { audience, files, current, refused: Mutex::default(), metrics })
     }
 
     /// Loads files that have changed. New handshakes use them, and existing connections stay as they are. If
@@ -75,7 +75,7 @@ impl Identity {
             Ok(false) => *self.refused.lock() = None,
             Ok(true) => {
                 *self.refused.lock() = None;
-                self.figures.reloaded(self.audience, Reload::Used);
+                self.metrics.reloaded(self.audience, Reload::Used);
                 let until = crate::tls::certificate::date(self.not_after_s());
                 tracing::info!(certificate = self.audience.name(), until, "took up a new certificate");
             }
@@ -90,25 +90,25 @@ impl Identity {
         }
         let new = CurrentIdentity::of(self.audience, &self.files, contents)?;
         if new.not_after_s <= now_s() {
-            let why = "it has expired already".to_owned();
-            return Err(TlsError::Content { path: self.files.cert.clone(), why });
+            let reason = "it has expired already".to_owned();
+            return Err(TlsError::Content { path: self.files.cert.clone(), reason });
         }
         *self.current.write() = Arc::new(new);
         Ok(true)
     }
 
-    fn refuse(&self, why: String) {
+    fn refuse(&self, reason: String) {
         let mut refused = self.refused.lock();
-        if refused.as_ref() == Some(&why) {
+        if refused.as_ref() == Some(&reason) {
             return;
         }
-        self.figures.reloaded(self.audience, Reload::Refused);
+        self.metrics.reloaded(self.audience, Reload::Refused);
         tracing::error!(
             certificate = self.audience.name(),
-            why,
+            reason,
             "new certificate not used; the one before stays"
         );
-        *refused = Some(why);
+        *refused = Some(reason);
     }
 
     /// Returns the time at which the certificate in use expires, in s since 1970.
@@ -136,13 +136,13 @@ impl CurrentIdentity {
         let not_after_s = match Certificate::of(first) {
             Ok(certificate) => certificate.not_after_s,
             Err(error) => {
-                return Err(TlsError::Content { path: files.cert.clone(), why: error.to_string() });
+                return Err(TlsError::Content { path: files.cert.clone(), reason: error.to_string() });
             }
         };
         let roots = contents.roots(files)?;
         let (server, dialer) = match (audience, roots) {
             (Audience::Clients, roots) => (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None),
-            (Audience::Peers, None) => return Err(TlsError::NoAuthorities(files.cert.clone())),
+            (Audience::Peers, None) => return Err(TlsError::NoCa(files.cert.clone())),
             (Audience::Peers, Some(roots)) => {
                 let dialling = rustls_config::for_dialling(Some(own()?), roots.clone()).map_err(unusable)?;
                 (rustls_config::for_peers(own()?, roots).map_err(unusable)?, Some(Dialer::new(dialling)))

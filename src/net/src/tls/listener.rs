@@ -1,4 +1,4 @@
-//! Listeners for clients, with or without TLS, and the answer to clients that speak plain text to a TLS port.
+//! Client listeners, with or without TLS, and the error sent to plaintext clients on a TLS port.
 
 use std::sync::Arc;
 
@@ -6,15 +6,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::{Identity, NotTls, Port, Stream};
+use super::{Identity, AcceptError, Port, Stream};
 use quorate_common::limits::{TLS_HANDSHAKE_TIMEOUT, TLS_LINGER_BYTES_MAX, TLS_LINGER_TIMEOUT};
 
-/// The answer to HTTP clients that speak plain text to a TLS port.
-pub const HTTP_SAYS: &[u8] =
+/// The response to a plaintext HTTP client on a TLS port.
+pub const HTTP_PLAINTEXT_ERROR: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 36\r\n\
     Connection: close\r\n\r\nthis port speaks TLS: use https://\r\n";
-/// The answer to clients of the Redis protocol that speak plain text to a TLS port.
-pub const RESP_SAYS: &[u8] = b"-ERR this port speaks TLS (redis-cli --tls)\r\n";
+/// The reply to a plaintext RESP client on a TLS port.
+pub const RESP_PLAINTEXT_ERROR: &[u8] = b"-ERR this port speaks TLS (redis-cli --tls)\r\n";
 
 /// A listener for clients, with its certificate.
 #[derive(Debug)]
@@ -40,28 +40,28 @@ impl From<TcpListener> for ClientListener {
 /// The step that each connection passes before its first request: the TLS handshake, if there is a
 /// certificate.
 #[derive(Debug, Clone)]
-pub struct Door {
+pub struct ClientAcceptor {
     /// The certificate, or `None` for plain text.
     pub tls: Option<Arc<Identity>>,
     /// The listener's name in the metrics.
     pub port: Port,
-    /// The answer to clients that speak plain text when TLS is required.
-    pub says: &'static [u8],
+    /// The error sent to plaintext clients when TLS is required.
+    pub plaintext_error: &'static [u8],
 }
 
-impl Door {
+impl ClientAcceptor {
     /// Returns the stream of an accepted connection. Returns `None` if the handshake failed: then the
     /// connection is closed, and the failure logged and counted.
-    pub async fn pass(&self, tcp: TcpStream) -> Option<Stream> {
+    pub async fn accept(&self, tcp: TcpStream) -> Option<Stream> {
         let Some(identity) = &self.tls else { return Some(Stream::Plain(tcp)) };
         match identity.accept(tcp, self.port, TLS_HANDSHAKE_TIMEOUT).await {
             Ok(stream) => Some(Stream::Tls(stream)),
-            Err(NotTls::Plain(tcp)) => {
-                tracing::debug!(port = self.port.name(), "plain text at a port that speaks TLS");
-                refuse(tcp, self.says).await;
+            Err(AcceptError::Plain(tcp)) => {
+                tracing::debug!(port = self.port.name(), "plaintext connection on a TLS port");
+                refuse(tcp, self.plaintext_error).await;
                 None
             }
-            Err(NotTls::Failed(error)) => {
+            Err(AcceptError::Failed(error)) => {
                 tracing::debug!(port = self.port.name(), %error, "TLS handshake failed");
                 None
             }
@@ -69,15 +69,15 @@ impl Door {
     }
 }
 
-/// Sends a client the reason why it is refused. Then reads and discards what the client sends, within bounds:
-/// closing a connection with unread data would make the client lose the answer.
-async fn refuse(mut tcp: TcpStream, says: &[u8]) {
-    let tell = async {
-        tcp.write_all(says).await?;
+/// Sends a client the reason for its rejection, then discards a limited amount of its input: closing a socket
+/// with unread data could make the client lose the message.
+async fn refuse(mut tcp: TcpStream, message: &[u8]) {
+    let send_and_drain = async {
+        tcp.write_all(message).await?;
         tcp.shutdown().await?;
-        let mut thrown = [0; 1024];
+        let mut discarded = [0; 1024];
         let mut left = TLS_LINGER_BYTES_MAX;
-        while let read @ 1.. = tcp.read(&mut thrown).await? {
+        while let read @ 1.. = tcp.read(&mut discarded).await? {
             left = left.saturating_sub(read);
             if left == 0 {
                 break;
@@ -86,7 +86,7 @@ async fn refuse(mut tcp: TcpStream, says: &[u8]) {
         std::io::Result::Ok(())
     };
     // The result does not matter: either the client has left, or its time is up.
-    let _ = timeout(TLS_LINGER_TIMEOUT, tell).await;
+    let _ = timeout(TLS_LINGER_TIMEOUT, send_and_drain).await;
 }
 
 #[cfg(test)]
@@ -94,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_told_is_that_of_the_text() {
-        let text = std::str::from_utf8(HTTP_SAYS).unwrap();
+    fn content_length_matches_body() {
+        let text = std::str::from_utf8(HTTP_PLAINTEXT_ERROR).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{text}");
     }

@@ -1,5 +1,4 @@
-//! The metrics of TLS, in Prometheus's text format. Every row exists from the start, so clients cannot add
-//! rows.
+//! TLS metrics in the Prometheus text format. All series exist from the start, so clients cannot add any.
 
 use std::fmt::Write;
 use std::io;
@@ -9,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use super::identity::Audience;
 
-/// The place of a handshake: one of the listeners, or a connection that this node opens.
+/// Where a handshake took place: on a listener, or on an outbound connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
     Http,
@@ -45,7 +44,7 @@ pub(super) enum Reason {
     NoCertificate,
     /// The certificate has expired, or is not valid yet.
     Expired,
-    /// The certificate comes from an authority that this node does not trust.
+    /// The certificate is signed by an untrusted CA.
     Untrusted,
     /// The certificate is for another name or another purpose.
     Unfit,
@@ -101,14 +100,14 @@ pub(super) enum Reload {
 
 /// The TLS counters of a process.
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct TlsMetrics {
     done: [AtomicU64; PORTS.len()],
     failed: [[AtomicU64; REASONS.len()]; PORTS.len()],
     /// Reloads by audience, and within one by result: used, refused.
     reloads: [[AtomicU64; 2]; 2],
 }
 
-impl Figures {
+impl TlsMetrics {
     /// Counts a successful handshake.
     pub(super) fn done(&self, port: Port) {
         self.done[port as usize].fetch_add(1, Relaxed);
@@ -183,18 +182,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_has_its_place() {
+    fn tables_are_in_enum_order() {
         assert!(PORTS.iter().enumerate().all(|(at, port)| *port as usize == at));
         assert!(REASONS.iter().enumerate().all(|(at, (reason, _))| *reason as usize == at));
     }
 
     #[test]
-    fn what_happened_is_shown_by_place_and_reason() {
-        let figures = Figures::default();
-        figures.failed(Port::Peer, Reason::Expired);
-        figures.done(Port::Http);
-        figures.reloaded(Audience::Peers, Reload::Refused);
-        let text = figures.text(&[(Audience::Clients, 1_900_000_000), (Audience::Peers, 1_800_000_000)]);
+    fn metrics_are_labelled_by_listener_and_reason() {
+        let metrics = TlsMetrics::default();
+        metrics.failed(Port::Peer, Reason::Expired);
+        metrics.done(Port::Http);
+        metrics.reloaded(Audience::Peers, Reload::Refused);
+        let text = metrics.text(&[(Audience::Clients, 1_900_000_000), (Audience::Peers, 1_800_000_000)]);
         let samples: Vec<&str> =
             text.lines().filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).collect();
         let expected = [
@@ -205,6 +204,6 @@ mod tests {
             "quorate_tls_handshakes_failed_total{listener=\"peer\",reason=\"expired\"} 1",
         ];
         assert_eq!(samples, expected);
-        assert!(figures.text(&[]).lines().all(|line| line.starts_with("# TYPE ")));
+        assert!(metrics.text(&[]).lines().all(|line| line.starts_with("# TYPE ")));
     }
 }

@@ -1,20 +1,12 @@
-//! TLS: the certificates that this process shows to clients and peers, the authorities it trusts, and the
-//! encrypted streams.
+//! TLS: this process's certificates for clients and peers, its trusted CAs, and the encrypted streams.
 //!
-//! This module depends on files, certificates and sockets only, and does not know what the streams carry. It
-//! uses rustls with ring for the protocol (TLS 1.2 and 1.3), and tokio-rustls to run it. Guarantees:
-//! - Without TLS a stream costs nothing extra.
-//! - Every handshake ends within a named timeout.
-//! - Changed files are used for new handshakes, but only if they are valid.
-//! - A handshake fails if the certificate is expired, comes from an unknown authority, is for another name,
-//!   or belongs to a client where a node is expected.
-//!
-//! | Part | Files |
-//! |---|---|
-//! | The certificates and trusted authorities of a process | `security`, `identity`, `files`, `setup`, `node_only` |
-//! | Connections | `accept`, `plain`, `dialer`, `stream` |
-//! | Certificates | `certificate` (reads them), `authority` (makes them) |
-//! | Metrics | `figures` |
+//! Built on rustls with ring (TLS 1.2 and 1.3) and tokio-rustls, independently of what the streams carry.
+//! Guarantees:
+//! - Without TLS, a stream has no overhead.
+//! - Every handshake has a timeout.
+//! - Changed certificate files are used for new handshakes, but only if they are valid.
+//! - A handshake fails if the certificate is expired, is signed by an unknown CA, is for another name, or is
+//!   a client certificate where a node is expected.
 
 mod acceptor;
 pub mod ca;
@@ -33,12 +25,12 @@ use std::path::PathBuf;
 
 use tokio::net::TcpStream;
 
-pub(crate) use self::acceptor::NotTls;
+pub(crate) use self::acceptor::AcceptError;
 pub use self::dialer::Dialer;
 pub use self::metrics::Port;
 pub use self::identity::Identity;
 pub use self::listener::ClientListener;
-pub use self::listener::{Door, HTTP_SAYS, RESP_SAYS};
+pub use self::listener::{ClientAcceptor, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::context::Security;
 pub use self::stream::Stream;
 
@@ -57,14 +49,14 @@ pub enum TlsError {
         source: std::io::Error,
     },
     /// The content of a file is not what it should be.
-    #[error("{}: {why}", path.display())]
+    #[error("{}: {reason}", path.display())]
     Content {
         /// The file.
         path: PathBuf,
         /// What is wrong with the file.
-        why: String,
+        reason: String,
     },
-    /// The certificate, the key and the authorities cannot be used together.
+    /// The certificate, the key and the CA certificates do not match.
     #[error("{}: {source}", path.display())]
     Unusable {
         /// The file of the certificate.
@@ -72,7 +64,7 @@ pub enum TlsError {
         /// The error of rustls.
         source: rustls::Error,
     },
-    /// No authorities are configured. Peers need them to verify each other.
-    #[error("{}: no file of authorities for it", .0.display())]
-    NoAuthorities(PathBuf),
+    /// No CA file is configured. Peers need one to verify each other.
+    #[error("{}: no CA file is configured for this certificate", .0.display())]
+    NoCa(PathBuf),
 }

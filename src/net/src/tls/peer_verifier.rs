@@ -1,7 +1,7 @@
-//! Distinguishes nodes from clients. If one authority signs the certificates of both, only those that may
-//! serve are accepted as nodes.
+//! The peer certificate verifier, which distinguishes nodes from clients. If one CA signs both, only
+//! certificates that allow server authentication are accepted as nodes.
 //!
-//! Clusters often use one authority for everything. Without this check, anyone with the certificate of a
+//! Clusters often use one CA for everything. Without this check, anyone with the certificate of a
 //! client could act as a node and write any log entries. The extended key usage of a certificate says what it
 //! may be used for (RFC 5280 section 4.2.1.12). A certificate without that extension may be used for
 //! everything.
@@ -17,16 +17,16 @@ use super::certificate::may_serve;
 
 /// A verifier that refuses the certificates of clients, and leaves all other checks to another verifier.
 #[derive(Debug)]
-pub(super) struct NodeOnly(Arc<dyn ClientCertVerifier>);
+pub(super) struct PeerVerifier(Arc<dyn ClientCertVerifier>);
 
-impl NodeOnly {
+impl PeerVerifier {
     /// Wraps `inner`, which does all other checks.
     pub(super) fn new(inner: Arc<dyn ClientCertVerifier>) -> Self {
         Self(inner)
     }
 }
 
-impl ClientCertVerifier for NodeOnly {
+impl ClientCertVerifier for PeerVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }

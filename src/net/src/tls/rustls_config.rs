@@ -12,11 +12,11 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 
-use super::peer_verifier::NodeOnly;
+use super::peer_verifier::PeerVerifier;
 use quorate_util::clock::wall_ms;
 
 /// A certificate with its intermediate ones, and its private key.
-pub(super) type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(super) type CertAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// The wall clock, by which the expiry of certificates is checked.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ fn client() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, rustls::Error>
 /// signed by one of them. Then sessions cannot be resumed either, because a session could outlive the
 /// certificate with which it began.
 pub(super) fn for_clients(
-    (chain, key): Own,
+    (chain, key): CertAndKey,
     roots: Option<RootCertStore>,
 ) -> Result<ServerConfig, rustls::Error> {
     match roots {
@@ -53,23 +53,22 @@ pub(super) fn for_clients(
     }
 }
 
-/// Returns the configuration for the listener for peers, which must show the certificate of a node, signed by
-/// one of `roots`. Sessions cannot be resumed, so every new connection is checked against the authorities
-/// trusted at that time.
-pub(super) fn for_peers(own: Own, roots: RootCertStore) -> Result<ServerConfig, rustls::Error> {
-    mutual(own, Arc::new(NodeOnly::new(verifier(roots)?)))
+/// Returns the configuration of the peer listener. Peers must present a node certificate signed by one of
+/// `roots`. Session resumption is disabled, so every new connection is checked against the current CAs.
+pub(super) fn for_peers(own: CertAndKey, roots: RootCertStore) -> Result<ServerConfig, rustls::Error> {
+    mutual(own, Arc::new(PeerVerifier::new(verifier(roots)?)))
 }
 
-fn mutual((chain, key): Own, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, rustls::Error> {
+fn mutual((chain, key): CertAndKey, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, rustls::Error> {
     let mut config = server()?.with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
-/// Returns the configuration for connecting to a server. The server's certificate must be signed by one of
-/// `roots` and be valid for the name that is dialled. `own` is shown if the server asks for a certificate.
-pub(super) fn for_dialling(own: Option<Own>, roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
+/// Returns the client configuration. The server's certificate must be signed by one of `roots` and be valid
+/// for the dialled name. `own` is presented if the server requests a certificate.
+pub(super) fn for_dialling(own: Option<CertAndKey>, roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     let builder = client()?.with_root_certificates(roots);
     let mut config = match own {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,

@@ -1,5 +1,4 @@
-//! The connection of a client, with or without TLS, behind one interface. Without TLS every call goes
-//! straight to the socket.
+//! A client connection, with or without TLS. Without TLS, every call goes straight to the socket.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +40,7 @@ impl Stream {
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(tcp) => tcp.try_write(bytes),
-            Self::Tls(tls) => at_once(Pin::new(tls).poll_write(&mut nobody(), bytes)),
+            Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_write(&mut noop_context(), bytes)),
         }
     }
 
@@ -50,12 +49,12 @@ impl Stream {
     pub fn try_flush(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(_) => Ok(()),
-            Self::Tls(tls) => at_once(Pin::new(tls).poll_flush(&mut nobody())),
+            Self::Tls(tls) => ready_or_would_block(Pin::new(tls).poll_flush(&mut noop_context())),
         }
     }
 
     /// Returns whether written bytes are still in the TLS buffer.
-    pub fn holds_back(&self) -> bool {
+    pub fn has_buffered_output(&self) -> bool {
         match self {
             Self::Plain(_) => false,
             Self::Tls(tls) => tls.get_ref().1.wants_write(),
@@ -73,11 +72,11 @@ impl Stream {
 
 /// Returns a context that wakes no task. Callers that try without waiting use [`Stream::poll_writable`] to
 /// wait.
-fn nobody() -> Context<'static> {
+fn noop_context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
 
-fn at_once<T>(tried: Poll<io::Result<T>>) -> io::Result<T> {
+fn ready_or_would_block<T>(tried: Poll<io::Result<T>>) -> io::Result<T> {
     match tried {
         Poll::Ready(result) => result,
         Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
@@ -147,14 +146,14 @@ mod tests {
 
     use super::*;
     use quorate_common::config::Config;
-    use crate::tls::ca::{Authority, Purpose, Validity};
+    use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
     use crate::tls::{Dialer, Port, Security};
 
     /// Returns both ends of a connection: the accepting one and the dialling one.
     async fn pair() -> (Stream, Box<TlsStream>) {
         let dir = tempfile::tempdir().unwrap();
         let valid = Validity { not_before_s: 0, not_after_s: 4_000_000_000 };
-        let authority = Authority::new("CA", valid).unwrap();
+        let authority = CertificateAuthority::new("CA", valid).unwrap();
         let issued = authority.issue("n", &["localhost".into()], Purpose::Node, valid).unwrap();
         let [ca, cert, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
         std::fs::write(&ca, authority.certificate()).unwrap();
@@ -174,19 +173,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_taken_and_has_not_left_is_known_and_leaves_once_it_can() {
+    async fn buffered_output_is_reported_and_flushed() {
         let (mut near, mut far) = pair().await;
-        assert!(!near.holds_back());
+        assert!(!near.has_buffered_output());
         let mut taken = 0;
         // The other end does not read, so the buffers fill up and the loop ends.
-        while !near.holds_back() {
+        while !near.has_buffered_output() {
             taken += near.try_write(&[7; 1000]).unwrap();
         }
         assert_eq!(near.try_flush().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         let mut received = vec![0; taken];
         let (read, left) = tokio::join!(far.read_exact(&mut received), poll_fn(|cx| near.poll_writable(cx)));
         left.unwrap();
-        assert!(read.unwrap() == taken && !near.holds_back());
+        assert!(read.unwrap() == taken && !near.has_buffered_output());
         near.try_flush().unwrap();
     }
 }

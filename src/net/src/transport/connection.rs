@@ -1,9 +1,8 @@
-//! Runs one established connection: one task reads, writes and sends beats until something ends the
-//! connection.
+//! Drives an established peer connection: one task reads, writes and sends heartbeats until the connection
+//! ends.
 //!
-//! Both ends work the same way. An [`ConnectionEnd`] provides the frames to send and handles the frames that arrive.
-//! Each end sends a beat when it has nothing else to send. So silence means that the other end, or the
-//! network in between, is gone.
+//! Both ends work the same way. A [`ConnectionEnd`] supplies outgoing frames and handles incoming ones. Each
+//! end sends a heartbeat when it is idle, so silence means that the peer or the network has failed.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -16,28 +15,28 @@ use tokio::time::MissedTickBehavior;
 
 use super::context::TransportContext;
 use super::frame::{FrameError, FrameKind, PeerFrame, Split, split};
-use super::handshake::Mismatch;
+use super::handshake::HandshakeError;
 use super::net::PeerStream;
-use super::options::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_BEATS_MAX};
+use super::options::{COPY_BYTES_MAX, READ_BUFFER_BYTES, SILENT_INTERVALS_MAX};
 use quorate_common::limits::FRAME_BYTES_MAX;
 
 /// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
+pub(super) enum CloseReason {
     #[error("closed by the peer")]
     Closed,
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("the peer sent {0}")]
     Frame(#[from] FrameError),
-    #[error("the peer sent {0:?} out of place")]
+    #[error("the peer sent an unexpected {0:?} frame")]
     Unexpected(FrameKind),
     #[error("{0}")]
-    Mismatch(#[from] Mismatch),
-    #[error("nothing heard from the peer")]
+    Mismatch(#[from] HandshakeError),
+    #[error("the peer stopped sending heartbeats")]
     Silent,
-    #[error("the peer does not take its answers")]
-    AnswersFull,
+    #[error("the peer does not read its responses")]
+    ResponsesFull,
     #[error("closed by this node")]
     ClosedHere,
 }
@@ -47,13 +46,13 @@ pub(super) trait ConnectionEnd: Sync {
     /// Returns the notification that wakes the writer when there may be frames to take.
     fn wake(&self) -> &Notify;
     /// Moves the next frames to be written to `batch`.
-    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), Ended>;
-    /// Queues a beat unless something else is queued.
-    fn beat(&self);
-    /// Notes that bytes arrived.
-    fn note_contact(&self);
+    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason>;
+    /// Queues a heartbeat, unless other frames are queued.
+    fn heartbeat(&self);
+    /// Records that bytes arrived.
+    fn record_contact(&self);
     /// Handles one frame.
-    fn receive(&self, frame: PeerFrame) -> Result<(), Ended>;
+    fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason>;
 }
 
 /// Runs a connection until it ends. Dropping this future also closes the connection.
@@ -62,7 +61,7 @@ pub(super) async fn drive(
     reader: &mut FrameReader,
     end: &impl ConnectionEnd,
     context: &TransportContext,
-) -> Ended {
+) -> CloseReason {
     match stream {
         PeerStream::Tcp(stream) => {
             let (mut input, mut output) = stream.split();
@@ -87,15 +86,15 @@ async fn drive_both(
     reader: &mut FrameReader,
     end: &impl ConnectionEnd,
     context: &TransportContext,
-) -> Ended {
+) -> CloseReason {
     let contact = AtomicBool::new(true);
     // Not biased: a peer that sends without pause must not keep this end from writing.
     let ended = tokio::select! {
         ended = read_all(input, reader, end, &contact, context) => ended,
         ended = write_all(output, end, context) => ended,
-        ended = watch(end, &contact, context) => ended,
+        ended = monitor_liveness(end, &contact, context) => ended,
     };
-    ended.err().unwrap_or(Ended::Closed)
+    ended.err().unwrap_or(CloseReason::Closed)
 }
 
 async fn read_all(
@@ -104,10 +103,10 @@ async fn read_all(
     end: &impl ConnectionEnd,
     contact: &AtomicBool,
     context: &TransportContext,
-) -> Result<(), Ended> {
+) -> Result<(), CloseReason> {
     loop {
         while let Some(frame) = reader.next(FRAME_BYTES_MAX)? {
-            if frame.kind != FrameKind::Beat {
+            if frame.kind != FrameKind::Heartbeat {
                 context.counters.frames_in.add(1);
                 end.receive(frame)?;
             }
@@ -115,7 +114,7 @@ async fn read_all(
         let bytes = reader.fill(input).await?;
         context.counters.bytes_in.add(bytes);
         contact.store(true, Ordering::Relaxed);
-        end.note_contact();
+        end.record_contact();
     }
 }
 
@@ -123,7 +122,7 @@ async fn write_all(
     output: &mut (impl AsyncWrite + Unpin),
     end: &impl ConnectionEnd,
     context: &TransportContext,
-) -> Result<(), Ended> {
+) -> Result<(), CloseReason> {
     let (mut batch, mut pack) = (Vec::new(), Pack::default());
     loop {
         end.take(&mut batch)?;
@@ -142,23 +141,23 @@ async fn write_all(
     }
 }
 
-/// Sends beats, and checks that something arrives from the other end. Silence is counted in beats, not by the
-/// clock: a pause of this process counts as one missed beat, however long it was.
-async fn watch(
+/// Sends heartbeats and checks that the peer is not silent. Silence is counted in heartbeat intervals, not by
+/// the clock, so a process pause of any length counts as one.
+async fn monitor_liveness(
     end: &impl ConnectionEnd,
     contact: &AtomicBool,
     context: &TransportContext,
-) -> Result<(), Ended> {
-    let mut tick = tokio::time::interval(context.tuning.beat);
+) -> Result<(), CloseReason> {
+    let mut tick = tokio::time::interval(context.tuning.liveness);
     let mut silent = 0;
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         silent = if contact.swap(false, Ordering::Relaxed) { 0 } else { silent + 1 };
-        if silent >= SILENT_BEATS_MAX {
-            return Err(Ended::Silent);
+        if silent >= SILENT_INTERVALS_MAX {
+            return Err(CloseReason::Silent);
         }
-        end.beat();
+        end.heartbeat();
     }
 }
 
@@ -189,13 +188,13 @@ impl FrameReader {
     }
 
     /// Waits for more bytes and returns how many arrived. The end of the stream is an error.
-    pub(super) async fn fill(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Result<usize, Ended> {
-        let room = self.buffer.capacity() - self.buffer.len();
-        if room < self.missing || room < READ_BUFFER_BYTES / 16 {
+    pub(super) async fn fill(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Result<usize, CloseReason> {
+        let free = self.buffer.capacity() - self.buffer.len();
+        if free < self.missing || free < READ_BUFFER_BYTES / 16 {
             self.buffer.reserve(self.missing.max(READ_BUFFER_BYTES));
         }
         match input.read_buf(&mut self.buffer).await? {
-            0 => Err(Ended::Closed),
+            0 => Err(CloseReason::Closed),
             bytes => Ok(bytes),
         }
     }
@@ -205,7 +204,7 @@ impl FrameReader {
         &mut self,
         input: &mut (impl AsyncRead + Unpin),
         frame_bytes_max: usize,
-    ) -> Result<PeerFrame, Ended> {
+    ) -> Result<PeerFrame, CloseReason> {
         loop {
             if let Some(frame) = self.next(frame_bytes_max)? {
                 return Ok(frame);

@@ -23,8 +23,8 @@ pub(super) struct TransportContext {
     pub(super) tuning: Tuning,
     pub(super) counters: Counters,
     pub(super) task_monitor: TaskMonitor,
-    /// The interval at which this node sends something to every peer.
-    pub(super) pulse: Duration,
+    /// The interval of heartbeats to every peer.
+    pub(super) heartbeat: Duration,
     /// The number of changes of peers' states.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
@@ -35,14 +35,14 @@ pub(super) struct TransportContext {
 
 impl TransportContext {
     /// Returns the context of a node. Its tasks run on the current runtime.
-    pub(super) fn new(node: NodeId, net: Net, pulse: Duration, tuning: Tuning) -> Self {
+    pub(super) fn new(node: NodeId, net: Net, heartbeat: Duration, tuning: Tuning) -> Self {
         Self {
             node,
             net,
             tuning,
             counters: Counters::default(),
             task_monitor: TaskMonitor::default(),
-            pulse,
+            heartbeat,
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),
             started: Instant::now(),
@@ -103,7 +103,7 @@ impl TransportContext {
         *self.stop.borrow()
     }
 
-    /// Tells every task to end.
+    /// Signals every task to stop.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -124,8 +124,8 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 pub(super) struct LastContact(AtomicU64);
 
 impl LastContact {
-    /// Notes that something was received just now.
-    pub(super) fn now(&self, context: &TransportContext) {
+    /// Records that something was just received.
+    pub(super) fn record(&self, context: &TransportContext) {
         // The stored value is one more than the time, because 0 means never.
         let at_ms = context.started.elapsed().as_millis() as u64 + 1;
         self.0.fetch_max(at_ms, Ordering::Relaxed);

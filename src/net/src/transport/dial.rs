@@ -1,4 +1,4 @@
-//! Opens connections to peers: connects, sends the hello and waits for the welcome.
+//! Outbound peer connections: connects and performs the handshake (hello, welcome).
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 
-use super::connection::{Ended, FrameReader};
+use super::connection::{CloseReason, FrameReader};
 use super::context::TransportContext;
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{Hello, Mismatch, Welcome};
+use super::handshake::{Hello, HandshakeError, Welcome};
 use super::net::PeerStream;
 use super::pending::result_of;
 use super::options::HELLO_BYTES_MAX;
@@ -30,23 +30,23 @@ pub(super) struct NoConnection {
     /// The error for callers: `NotSent`, or `Refused` if the two nodes may not communicate.
     pub(super) error: CallError,
     /// Whether the machine at the address refused the connection, which means that no process listens there.
-    pub(super) nobody_listens: bool,
+    pub(super) connection_refused: bool,
 }
 
 impl From<CallError> for NoConnection {
     fn from(error: CallError) -> Self {
-        Self { error, nobody_listens: false }
+        Self { error, connection_refused: false }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error(transparent)]
-    Ended(#[from] Ended),
+    Ended(#[from] CloseReason),
     #[error("the peer says: {0}")]
     Refused(String),
     #[error("wrong peer: {0}")]
-    Mismatch(#[from] Mismatch),
+    Mismatch(#[from] HandshakeError),
 }
 
 impl From<std::io::Error> for DialError {
@@ -68,11 +68,11 @@ pub(super) async fn dial(
             Ok(dialled)
         }
         Ok(Err(DialError::Ended(ended))) => {
-            let nobody_listens = matches!(&ended, Ended::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
-            Err(NoConnection { error: CallError::NotSent(format!("{addr}: {ended}")), nobody_listens })
+            let connection_refused = matches!(&ended, CloseReason::Io(io) if io.kind() == ErrorKind::ConnectionRefused);
+            Err(NoConnection { error: CallError::NotSent(format!("{addr}: {ended}")), connection_refused })
         }
         Ok(Err(refused)) => Err(CallError::Refused(format!("{addr}: {refused}")).into()),
-        Err(_) => Err(CallError::NotSent(format!("{addr}: no connection in time")).into()),
+        Err(_) => Err(CallError::NotSent(format!("{addr}: connection timed out")).into()),
     }
 }
 
@@ -82,13 +82,13 @@ async fn introduce(context: &TransportContext, addr: &str, hello: Hello) -> Resu
     stream.write_all(&PeerFrame::control(FrameKind::Hello, hello.to_bytes()).to_bytes()).await?;
     stream.flush().await?;
     let mut reader = FrameReader::default();
-    let answer = reader.read(&mut stream, HELLO_BYTES_MAX).await?;
-    let welcome = match answer.kind {
-        FrameKind::Welcome => Welcome::from_bytes(answer.body)?,
+    let response = reader.read(&mut stream, HELLO_BYTES_MAX).await?;
+    let welcome = match response.kind {
+        FrameKind::Welcome => Welcome::from_bytes(response.body)?,
         FrameKind::Refuse => {
-            return Err(DialError::Refused(String::from_utf8_lossy(&answer.body).into_owned()));
+            return Err(DialError::Refused(String::from_utf8_lossy(&response.body).into_owned()));
         }
-        other => return Err(Ended::Unexpected(other).into()),
+        other => return Err(CloseReason::Unexpected(other).into()),
     };
     welcome.accept(&hello, context.cluster())?;
     Ok(Dialled { stream, reader, announced: hello.cluster })
@@ -103,14 +103,14 @@ pub(super) async fn call_once(
     timeout: Duration,
 ) -> Result<Bytes, CallError> {
     let mut sent = false;
-    match tokio::time::timeout(timeout, ask(context, addr, hello, service, body, &mut sent)).await {
+    match tokio::time::timeout(timeout, send_call(context, addr, hello, service, body, &mut sent)).await {
         Ok(result) => result,
-        Err(_) if sent => Err(CallError::Lost(format!("{addr}: no answer in time"))),
-        Err(_) => Err(CallError::NotSent(format!("{addr}: no connection in time"))),
+        Err(_) if sent => Err(CallError::Lost(format!("{addr}: response timed out"))),
+        Err(_) => Err(CallError::NotSent(format!("{addr}: connection timed out"))),
     }
 }
 
-async fn ask(
+async fn send_call(
     context: &TransportContext,
     addr: &str,
     hello: Hello,
@@ -118,19 +118,19 @@ async fn ask(
     body: Bytes,
     sent: &mut bool,
 ) -> Result<Bytes, CallError> {
-    let dialled = dial(context, addr, hello).await.map_err(|none| none.error)?;
+    let dialled = dial(context, addr, hello).await.map_err(|failure| failure.error)?;
     let Dialled { mut stream, mut reader, .. } = dialled;
     *sent = true;
     let call = PeerFrame { kind: FrameKind::Call, service, call: 1, body };
-    let lost = |error: Ended| CallError::Lost(format!("{addr}: {error}"));
+    let lost = |error: CloseReason| CallError::Lost(format!("{addr}: {error}"));
     stream.write_all(&call.to_bytes()).await.map_err(|error| lost(error.into()))?;
     stream.flush().await.map_err(|error| lost(error.into()))?;
     loop {
         let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         match frame.kind {
-            FrameKind::Beat => {}
-            FrameKind::Answer | FrameKind::Dropped => return result_of(frame),
-            other => return Err(lost(Ended::Unexpected(other))),
+            FrameKind::Heartbeat => {}
+            FrameKind::Response | FrameKind::Dropped => return result_of(frame),
+            other => return Err(lost(CloseReason::Unexpected(other))),
         }
     }
 }

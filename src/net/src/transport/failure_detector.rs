@@ -1,5 +1,5 @@
-//! Tracks the [`Health`] of one peer. Its connections report what they receive, and this node's pulse counts
-//! the silence.
+//! The failure detector of one peer. Its connections report received data, and each heartbeat interval
+//! without any counts as a miss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,19 +14,19 @@ use super::shared::TransportShared;
 
 /// The failure detector of one peer. All connections of the peer share it.
 #[derive(Debug)]
-pub(super) struct Detector {
+pub(super) struct FailureDetector {
     last_contact: LastContact,
-    /// Whether anything was received since the last pulse.
+    /// Whether anything was received in the current heartbeat interval.
     fresh: AtomicBool,
     /// Whether the state is `Alive`. With it a read from the connection needs no lock.
     alive: AtomicBool,
     health: Mutex<Health>,
 }
 
-impl Detector {
+impl FailureDetector {
     /// Returns the detector of a peer from which nothing was received yet.
     pub(super) fn new() -> Self {
-        let health = Mutex::new(Health::unheard(Instant::now()));
+        let health = Mutex::new(Health::unknown(Instant::now()));
         Self {
             last_contact: LastContact::default(),
             fresh: AtomicBool::new(false),
@@ -45,26 +45,26 @@ impl Detector {
         self.last_contact.ago(context)
     }
 
-    /// Notes that bytes arrived.
-    pub(super) fn hear(&self, context: &TransportContext) {
-        self.last_contact.now(context);
+    /// Records that bytes arrived.
+    pub(super) fn record_contact(&self, context: &TransportContext) {
+        self.last_contact.record(context);
         self.fresh.store(true, Ordering::Release);
         if !self.alive.load(Ordering::Acquire) {
-            self.change(context, Health::note_contact);
+            self.change(context, Health::record_contact);
         }
     }
 
-    /// Notes that a connection to the peer was refused.
+    /// Records that a connection to the peer was refused.
     pub(super) fn refused(&self, context: &TransportContext) {
         self.change(context, Health::refused);
     }
 
-    /// Counts one pulse. Returns whether to connect to the peer even if no call needs it: the peer is alive,
-    /// or was never tried.
-    pub(super) fn pulse(&self, context: &TransportContext) -> bool {
+    /// Ends one heartbeat interval. Returns whether to connect to the peer even if no call needs it, because
+    /// it is alive or was never tried.
+    pub(super) fn tick(&self, context: &TransportContext) -> bool {
         let first = self.last_contact.ago(context).is_none() && self.health.lock().is_new();
         let has_contact = self.fresh.swap(false, Ordering::AcqRel);
-        self.change(context, if has_contact { Health::note_contact } else { Health::missed });
+        self.change(context, if has_contact { Health::record_contact } else { Health::missed });
         first || self.alive.load(Ordering::Acquire)
     }
 
@@ -81,47 +81,46 @@ impl Detector {
     }
 }
 
-/// Runs the pulse for as long as the transport lives: sends beats and counts the silence of the peers. The
-/// beats go out on every control lane, and on every accepted connection, because this node may not know the
-/// dialling node as a peer yet.
+/// Sends heartbeats and advances the failure detectors for as long as the transport lives. Heartbeats go out
+/// on every control lane, and on every accepted connection, because this node may not know the dialling node
+/// as a peer yet.
 ///
-/// The delay of each pulse is recorded. It shows how long work that was due waited for a thread of this node:
-/// Raft's heartbeats wait as long.
-pub(super) async fn keep_pulse(shared: Arc<TransportShared>) {
-    let mut pulse = tokio::time::interval(shared.context.pulse);
-    pulse.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// The delay of each tick is recorded as event-loop lag; Raft's heartbeats are delayed by as much.
+pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
+    let mut interval = tokio::time::interval(shared.context.heartbeat);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let due = pulse.tick().await;
-        shared.context.counters.pulse_late.lock().record(due.elapsed().as_nanos() as u64);
-        shared.peers.pulse(&shared.context);
-        shared.inbound.lock().values().for_each(|peer| peer.outbox.beat());
+        let due = interval.tick().await;
+        shared.context.counters.event_loop_lag.lock().record(due.elapsed().as_nanos() as u64);
+        shared.peers.send_heartbeats(&shared.context);
+        shared.inbound.lock().values().for_each(|peer| peer.outbox.heartbeat());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::net::Net;
-    use super::super::options::{QUIET_PULSES, SUSPECT_PULSES, Tuning};
+    use super::super::options::{QUIET_HEARTBEATS, SUSPECT_HEARTBEATS, Tuning};
     use super::*;
 
     #[tokio::test]
-    async fn only_silence_in_a_row_counts() {
+    async fn only_consecutive_misses_count() {
         let context = TransportContext::new(1, Net::Tcp, Duration::from_secs(3600), Tuning::default());
-        let detector = Detector::new();
-        for _ in 0..2 * SUSPECT_PULSES {
-            detector.hear(&context);
-            detector.pulse(&context);
-            for _ in 1..QUIET_PULSES {
-                detector.pulse(&context);
+        let detector = FailureDetector::new();
+        for _ in 0..2 * SUSPECT_HEARTBEATS {
+            detector.record_contact(&context);
+            detector.tick(&context);
+            for _ in 1..QUIET_HEARTBEATS {
+                detector.tick(&context);
             }
             assert_eq!(detector.health().state, PeerState::Alive);
             assert!(!detector.health().is_quiet());
         }
-        for _ in 0..SUSPECT_PULSES {
-            detector.pulse(&context);
+        for _ in 0..SUSPECT_HEARTBEATS {
+            detector.tick(&context);
         }
         assert!(detector.health().is_gone());
-        detector.hear(&context);
-        assert!(!detector.health().is_quiet(), "the first word counts at once");
+        detector.record_contact(&context);
+        assert!(!detector.health().is_quiet(), "any contact resets the count");
     }
 }

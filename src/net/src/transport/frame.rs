@@ -23,12 +23,12 @@ pub(super) enum FrameKind {
     Refuse,
     /// A call.
     Call,
-    /// The answer to the call with the same number.
-    Answer,
-    /// The notice that the call with the same number gets no answer. The body gives the reason as text.
+    /// The response to the call with the same number.
+    Response,
+    /// The call with the same number will get no response. The body gives the reason as text.
     Dropped,
-    /// A sign that the sender is alive.
-    Beat,
+    /// A heartbeat.
+    Heartbeat,
     /// The notice that the sender became a member of the cluster named in the body.
     Cluster,
 }
@@ -39,9 +39,9 @@ impl FrameKind {
         Self::Welcome,
         Self::Refuse,
         Self::Call,
-        Self::Answer,
+        Self::Response,
         Self::Dropped,
-        Self::Beat,
+        Self::Heartbeat,
         Self::Cluster,
     ];
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_whole_from_any_cut() {
+    fn frames_are_reassembled_from_any_split() {
         let wire = [frame(b"one").to_bytes(), frame(b"").to_bytes()].concat();
         for cut in 0..wire.len() {
             let mut buffer = BytesMut::from(&wire[..cut]);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_counts_the_whole_frame_and_judges_by_the_length_alone() {
+    fn size_limit_is_checked_from_the_length_prefix() {
         let wire = frame(b"body").to_bytes();
         let max = wire.len();
         assert!(matches!(split(&mut BytesMut::from(&wire[..]), max), Ok(Split::Frame(_))));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_an_error() {
+    fn malformed_frames_are_rejected() {
         assert_eq!(split(&mut BytesMut::from(&[0, 0, 0, 0][..]), 100), Err(FrameError::TooShort));
         let mut wire = frame(b"").to_bytes().to_vec();
         wire[4] = 200;

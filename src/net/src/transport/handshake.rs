@@ -1,5 +1,5 @@
-//! The first frames of a connection: each end says which node it is, and the two decide whether they may
-//! communicate. Pure.
+//! The peer handshake: each end identifies its node and cluster, and both check that they may communicate.
+//! Pure.
 //!
 //! ```text
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64
@@ -16,18 +16,18 @@ use quorate_base::NodeId;
 use super::Lane;
 
 const MAGIC: [u8; 8] = *b"quorate\0";
-/// The version of all messages between peers, and of what they hold: commands and snapshots. A node understands what its
-/// neighbours in this order send, so that nodes can be upgraded one after the other (`docs/decisions/versions.md`).
+/// The version of all peer messages, including the commands and snapshots in them. A node also accepts the
+/// adjacent versions, which allows rolling upgrades (`docs/decisions/versions.md`).
 pub(super) const PROTOCOL_VERSION: u16 = 18;
 /// The versions that this node understands.
-const UNDERSTOOD: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
+const SUPPORTED_VERSIONS: RangeInclusive<u16> = PROTOCOL_VERSION - 1..=PROTOCOL_VERSION + 1;
 
 /// The reason why two nodes refuse each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Mismatch {
+pub(super) enum HandshakeError {
     #[error("not a Quorate peer")]
     Magic,
-    #[error("protocol version {theirs}, this node understands {UNDERSTOOD:?}")]
+    #[error("protocol version {theirs}, this node understands {SUPPORTED_VERSIONS:?}")]
     Version { theirs: u16 },
     #[error("cluster {theirs:032x}, this node belongs to {ours:032x}")]
     Cluster { theirs: u128, ours: u128 },
@@ -37,16 +37,16 @@ pub(super) enum Mismatch {
     Malformed,
 }
 
-impl From<TryGetError> for Mismatch {
+impl From<TryGetError> for HandshakeError {
     fn from(_: TryGetError) -> Self {
         Self::Malformed
     }
 }
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
-pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), Mismatch> {
+pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), HandshakeError> {
     if ours != 0 && theirs != 0 && ours != theirs {
-        return Err(Mismatch::Cluster { theirs, ours });
+        return Err(HandshakeError::Cluster { theirs, ours });
     }
     Ok(())
 }
@@ -76,35 +76,35 @@ impl Hello {
     }
 
     /// Decodes a hello from the body of its frame.
-    pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, Mismatch> {
+    pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
         let mut magic = [0; MAGIC.len()];
         body.try_copy_to_slice(&mut magic)?;
         if magic != MAGIC {
-            return Err(Mismatch::Magic);
+            return Err(HandshakeError::Magic);
         }
         let version = body.try_get_u16_le()?;
-        if !UNDERSTOOD.contains(&version) {
-            return Err(Mismatch::Version { theirs: version });
+        if !SUPPORTED_VERSIONS.contains(&version) {
+            return Err(HandshakeError::Version { theirs: version });
         }
         let lane = match body.try_get_u8()? {
             0 => Lane::Control,
             1 => Lane::Bulk,
-            _ => return Err(Mismatch::Malformed),
+            _ => return Err(HandshakeError::Malformed),
         };
         let (node, cluster) = (body.try_get_u64_le()?, body.try_get_u128_le()?);
         Ok(Self { lane, node, cluster, expected: body.try_get_u64_le()?, version })
     }
 
     /// Checks on the accepting node whether it may communicate with the sender of this hello.
-    pub(super) fn accept(&self, node: NodeId, cluster: u128) -> Result<(), Mismatch> {
+    pub(super) fn accept(&self, node: NodeId, cluster: u128) -> Result<(), HandshakeError> {
         if self.expected != 0 && self.expected != node {
-            return Err(Mismatch::Node { is: node, expected: self.expected });
+            return Err(HandshakeError::Node { is: node, expected: self.expected });
         }
         same_cluster(cluster, self.cluster)
     }
 }
 
-/// The answer of the accepting end if it agrees.
+/// The accepting end's response to a valid hello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Welcome {
     pub(super) node: NodeId,
@@ -121,14 +121,14 @@ impl Welcome {
     }
 
     /// Decodes a welcome from the body of its frame.
-    pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, Mismatch> {
+    pub(super) fn from_bytes(mut body: Bytes) -> Result<Self, HandshakeError> {
         Ok(Self { node: body.try_get_u64_le()?, cluster: body.try_get_u128_le()? })
     }
 
     /// Checks on the dialling node whether it reached the node it expected.
-    pub(super) fn accept(&self, hello: &Hello, cluster: u128) -> Result<(), Mismatch> {
+    pub(super) fn accept(&self, hello: &Hello, cluster: u128) -> Result<(), HandshakeError> {
         if hello.expected != 0 && hello.expected != self.node {
-            return Err(Mismatch::Node { is: self.node, expected: hello.expected });
+            return Err(HandshakeError::Node { is: self.node, expected: hello.expected });
         }
         same_cluster(cluster, self.cluster)
     }
@@ -142,24 +142,24 @@ mod tests {
         Hello { lane: Lane::Bulk, node: 3, cluster: 77, expected: 1, version: PROTOCOL_VERSION };
 
     #[test]
-    fn both_survive_the_wire_and_no_part_of_them_does() {
+    fn hello_and_welcome_round_trip_and_reject_truncation() {
         assert_eq!(Hello::from_bytes(HELLO.to_bytes()), Ok(HELLO));
         let welcome = Welcome { node: 1, cluster: u128::MAX };
         assert_eq!(Welcome::from_bytes(welcome.to_bytes()), Ok(welcome));
         for cut in 0..HELLO.to_bytes().len() {
-            assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(Mismatch::Malformed));
+            assert_eq!(Hello::from_bytes(HELLO.to_bytes().slice(..cut)), Err(HandshakeError::Malformed));
         }
     }
 
     #[test]
-    fn neighbouring_versions_are_understood_since_they_share_formats() {
+    fn adjacent_protocol_versions_are_accepted() {
         let (before, after) = (PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1);
         for (theirs, expected) in [
-            (before - 1, Err(Mismatch::Version { theirs: before - 1 })),
+            (before - 1, Err(HandshakeError::Version { theirs: before - 1 })),
             (before, Ok(Hello { version: before, ..HELLO })),
             (PROTOCOL_VERSION, Ok(HELLO)),
             (after, Ok(Hello { version: after, ..HELLO })),
-            (after + 1, Err(Mismatch::Version { theirs: after + 1 })),
+            (after + 1, Err(HandshakeError::Version { theirs: after + 1 })),
         ] {
             let mut wire = HELLO.to_bytes().to_vec();
             wire[8..10].copy_from_slice(&u16::to_le_bytes(theirs));
@@ -168,27 +168,27 @@ mod tests {
     }
 
     #[test]
-    fn magic_and_version_are_judged_first() {
+    fn magic_and_version_are_checked_first() {
         let theirs = PROTOCOL_VERSION + 2;
         let mut wire = HELLO.to_bytes().to_vec();
         wire[8..10].copy_from_slice(&theirs.to_le_bytes());
         wire.truncate(10);
-        assert_eq!(Hello::from_bytes(wire.clone().into()), Err(Mismatch::Version { theirs }));
+        assert_eq!(Hello::from_bytes(wire.clone().into()), Err(HandshakeError::Version { theirs }));
         wire[0] = b'Q';
-        assert_eq!(Hello::from_bytes(wire.into()), Err(Mismatch::Magic));
+        assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Magic));
     }
 
     #[test]
     fn clusters_must_be_the_same_once_both_have_one() {
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
-        assert_eq!(HELLO.accept(1, 78), Err(Mismatch::Cluster { theirs: 77, ours: 78 }));
+        assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());
         assert!(Welcome { node: 1, cluster: 78 }.accept(&HELLO, 77).is_err());
     }
 
     #[test]
     fn the_node_must_be_the_one_expected_if_any() {
-        assert_eq!(HELLO.accept(2, 77), Err(Mismatch::Node { is: 2, expected: 1 }));
+        assert_eq!(HELLO.accept(2, 77), Err(HandshakeError::Node { is: 2, expected: 1 }));
         assert!(Hello { expected: 0, ..HELLO }.accept(2, 77).is_ok());
         assert!(Welcome { node: 2, cluster: 77 }.accept(&HELLO, 77).is_err());
     }

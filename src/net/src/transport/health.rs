@@ -1,23 +1,21 @@
-//! How this node judges the health of another from the traffic between them. Pure: events and times come in
-//! as arguments.
+//! The failure detector's state machine. Pure: events and times are arguments.
 //!
 //! ```text
-//!            silent for SUSPECT_PULSES            ... for DOWN_PULSES
+//!           SUSPECT_HEARTBEATS missed              DOWN_HEARTBEATS missed
 //!   Alive ─────────────────────────────▶ Suspect ────────────────────▶ Down
 //!     ▲ ╲                                   │ ╲                         ▲ │
 //!     │  ╲──────────── connection refused ──┼──╲────────────────────────┘ │
 //!     └──────────────── data received ──────┴─────────────────────────────┘
 //! ```
-//! Every node sends something to every other node with each pulse, so silence does not just mean that there
-//! was nothing to send. Silence is counted in pulses and not by the clock: a pause of this process counts as
-//! one missed pulse, however long it was. All this is evidence and not proof, so nothing that must be safe
-//! may depend on it alone.
+//! Every node sends heartbeats to every peer, so silence indicates a failure. It is counted in heartbeat
+//! intervals, not by the clock, so a process pause of any length counts as one miss. The detector can be
+//! wrong, so safety must never depend on it alone.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::options::{DOWN_PULSES, QUIET_PULSES, SUSPECT_PULSES};
+use super::options::{DOWN_HEARTBEATS, QUIET_HEARTBEATS, SUSPECT_HEARTBEATS};
 
 /// The state of another node, as this one sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,9 +43,9 @@ impl PeerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evidence {
     /// Nothing was ever received from the node.
-    Unheard,
+    NoContact,
     /// Something was received from the node.
-    Heard,
+    Contact,
     /// The node stopped sending.
     Silent,
     /// The machine at the node's address refuses connections: the process has ended, or something in between
@@ -59,8 +57,8 @@ impl Evidence {
     /// Returns the reason that users see.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::Unheard => "not heard from yet",
-            Self::Heard => "heard from",
+            Self::NoContact => "no contact yet",
+            Self::Contact => "in contact",
             Self::Silent => "silent",
             Self::Refused => "refuses connections",
         }
@@ -76,60 +74,60 @@ pub struct Health {
     pub evidence: Evidence,
     /// The time at which the node entered that state.
     pub since: Instant,
-    /// The number of pulses since anything was received from the node.
-    silent_pulses: u32,
+    /// The number of heartbeat intervals since anything was received from the node.
+    missed_heartbeats: u32,
 }
 
 impl Health {
-    /// Returns the health of a node that this one has just learnt of.
-    pub(super) fn unheard(now: Instant) -> Self {
-        Self { state: PeerState::Suspect, evidence: Evidence::Unheard, since: now, silent_pulses: 0 }
+    /// Returns the health of a newly added peer.
+    pub(super) fn unknown(now: Instant) -> Self {
+        Self { state: PeerState::Suspect, evidence: Evidence::NoContact, since: now, missed_heartbeats: 0 }
     }
 
     /// Returns whether there is evidence that the node is gone: it fell silent, or it refuses connections. A
     /// node from which nothing was ever received is not gone for that alone.
     pub fn is_gone(&self) -> bool {
-        self.state != PeerState::Alive && self.evidence != Evidence::Unheard
+        self.state != PeerState::Alive && self.evidence != Evidence::NoContact
     }
 
     /// Returns whether the node is gone, or has been silent for so long that messages that can wait should
     /// not be sent to it now.
     pub fn is_quiet(&self) -> bool {
-        self.is_gone() || (self.state == PeerState::Alive && self.silent_pulses >= QUIET_PULSES)
+        self.is_gone() || (self.state == PeerState::Alive && self.missed_heartbeats >= QUIET_HEARTBEATS)
     }
 
-    /// Returns whether no pulse has passed since this node learnt of the other.
+    /// Returns whether no heartbeat interval has passed since the peer was added.
     pub(super) fn is_new(&self) -> bool {
-        self.silent_pulses == 0 && self.evidence == Evidence::Unheard
+        self.missed_heartbeats == 0 && self.evidence == Evidence::NoContact
     }
 
     /// Returns how long the node has been in its state.
-    pub fn lasts(&self) -> Duration {
+    pub fn time_in_state(&self) -> Duration {
         self.since.elapsed()
     }
 
-    /// Notes that something was received from the node.
-    pub(super) fn note_contact(&mut self, now: Instant) {
-        self.silent_pulses = 0;
-        self.enter(PeerState::Alive, Evidence::Heard, now);
+    /// Records that something was received from the node.
+    pub(super) fn record_contact(&mut self, now: Instant) {
+        self.missed_heartbeats = 0;
+        self.enter(PeerState::Alive, Evidence::Contact, now);
     }
 
-    /// Notes a pulse in which nothing was received from the node.
+    /// Records a heartbeat interval in which nothing was received from the node.
     pub(super) fn missed(&mut self, now: Instant) {
-        self.silent_pulses = self.silent_pulses.saturating_add(1);
-        let evidence = if self.evidence == Evidence::Heard { Evidence::Silent } else { self.evidence };
+        self.missed_heartbeats = self.missed_heartbeats.saturating_add(1);
+        let evidence = if self.evidence == Evidence::Contact { Evidence::Silent } else { self.evidence };
         match self.state {
-            PeerState::Alive if self.silent_pulses >= SUSPECT_PULSES => {
+            PeerState::Alive if self.missed_heartbeats >= SUSPECT_HEARTBEATS => {
                 self.enter(PeerState::Suspect, evidence, now);
             }
-            PeerState::Suspect if self.silent_pulses >= DOWN_PULSES => {
+            PeerState::Suspect if self.missed_heartbeats >= DOWN_HEARTBEATS => {
                 self.enter(PeerState::Down, evidence, now);
             }
             _ => {}
         }
     }
 
-    /// Notes that a connection to the node was refused.
+    /// Records that a connection to the node was refused.
     pub(super) fn refused(&mut self, now: Instant) {
         self.enter(PeerState::Down, Evidence::Refused, now);
     }
@@ -149,52 +147,52 @@ mod tests {
     /// Returns the health of a node from which something was received, and the time at which that was.
     fn alive() -> (Health, Instant) {
         let now = Instant::now();
-        let mut health = Health::unheard(now);
-        health.note_contact(now);
+        let mut health = Health::unknown(now);
+        health.record_contact(now);
         (health, now)
     }
 
-    fn miss(health: &mut Health, pulses: u32, now: Instant) {
-        (0..pulses).for_each(|_| health.missed(now));
+    fn miss(health: &mut Health, heartbeats: u32, now: Instant) {
+        (0..heartbeats).for_each(|_| health.missed(now));
     }
 
     #[test]
-    fn a_node_that_falls_silent_is_suspect_then_down_and_alive_with_the_first_word() {
+    fn silent_node_becomes_suspect_then_down_until_contact() {
         let (mut health, began) = alive();
         let [later, end] = [1, 2].map(|seconds| began + Duration::from_secs(seconds));
-        miss(&mut health, QUIET_PULSES - 1, later);
+        miss(&mut health, QUIET_HEARTBEATS - 1, later);
         assert!(!health.is_quiet());
-        miss(&mut health, SUSPECT_PULSES - QUIET_PULSES, later);
+        miss(&mut health, SUSPECT_HEARTBEATS - QUIET_HEARTBEATS, later);
         assert!(health.is_quiet());
         assert_eq!((health.state, health.is_gone(), health.since), (PeerState::Alive, false, began));
         miss(&mut health, 1, later);
         assert_eq!((health.state, health.evidence), (PeerState::Suspect, Evidence::Silent));
         assert!(health.is_gone() && health.since == later);
-        miss(&mut health, DOWN_PULSES - SUSPECT_PULSES, end);
+        miss(&mut health, DOWN_HEARTBEATS - SUSPECT_HEARTBEATS, end);
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Silent));
-        health.note_contact(end);
+        health.record_contact(end);
         assert_eq!((health.state, health.since, health.is_gone()), (PeerState::Alive, end, false));
-        miss(&mut health, SUSPECT_PULSES - 1, end);
+        miss(&mut health, SUSPECT_HEARTBEATS - 1, end);
         assert_eq!(health.state, PeerState::Alive, "silence is counted anew");
     }
 
     #[test]
-    fn a_node_that_refuses_is_down_at_once_until_it_is_heard() {
+    fn refused_connection_marks_node_down_until_contact() {
         let (mut health, began) = alive();
         health.refused(began);
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Refused));
-        miss(&mut health, 2 * DOWN_PULSES, began);
+        miss(&mut health, 2 * DOWN_HEARTBEATS, began);
         assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Refused));
-        health.note_contact(began);
-        assert_eq!((health.state, health.evidence), (PeerState::Alive, Evidence::Heard));
+        health.record_contact(began);
+        assert_eq!((health.state, health.evidence), (PeerState::Alive, Evidence::Contact));
     }
 
     #[test]
-    fn of_a_node_never_heard_from_nothing_is_said() {
+    fn node_without_any_contact_is_not_gone() {
         let now = Instant::now();
-        let mut health = Health::unheard(now);
-        miss(&mut health, 2 * DOWN_PULSES, now);
-        assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::Unheard));
+        let mut health = Health::unknown(now);
+        miss(&mut health, 2 * DOWN_HEARTBEATS, now);
+        assert_eq!((health.state, health.evidence), (PeerState::Down, Evidence::NoContact));
         assert!(!health.is_gone() && !health.is_quiet());
     }
 }

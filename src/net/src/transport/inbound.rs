@@ -1,4 +1,4 @@
-//! The connections that peers open: accepts them, checks the hello and passes calls to the handler.
+//! Inbound peer connections: accepts them, performs the handshake and dispatches calls to the handler.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,15 +9,15 @@ use quorate_base::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore};
 
-use super::responder::{AnswerSender, Outbox};
-use super::connection::{ConnectionEnd, Ended, FrameReader, drive};
+use super::responder::{Responder, Outbox};
+use super::connection::{ConnectionEnd, CloseReason, FrameReader, drive};
 use super::frame::{FrameKind, PeerFrame};
-use super::handshake::{Hello, Mismatch, Welcome, same_cluster};
+use super::handshake::{Hello, HandshakeError, Welcome, same_cluster};
 use super::net::{Listener, PeerStream};
 use super::shared::AcceptedPeer;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX};
-use super::{From, Handler, TransportShared};
-use crate::tls::NotTls;
+use super::{CallOrigin, Handler, TransportShared};
+use crate::tls::AcceptError;
 
 /// Accepts peers until the transport ends.
 pub(super) async fn accept_all(
@@ -25,7 +25,7 @@ pub(super) async fn accept_all(
     mut listener: Listener,
     handler: Arc<dyn Handler>,
 ) {
-    let room = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
+    let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
     let mut backoff = BACKOFF_MIN;
     loop {
         let stream = match listener.accept().await {
@@ -40,14 +40,14 @@ pub(super) async fn accept_all(
             }
         };
         backoff = BACKOFF_MIN;
-        let Ok(place) = Arc::clone(&room).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             tracing::warn!(max = shared.context.tuning.inbound_max, "too many peer connections, one refused");
             continue;
         };
         let (peer, handler) = (Arc::clone(&shared), Arc::clone(&handler));
         shared.context.spawn(async move {
             serve(peer, stream, handler).await;
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -55,15 +55,15 @@ pub(super) async fn accept_all(
 async fn serve(shared: Arc<TransportShared>, accepted: PeerStream, handler: Arc<dyn Handler>) {
     let Some(mut stream) = secure(&shared, accepted).await else { return };
     let mut reader = FrameReader::default();
-    let greeting = greet(&shared, &mut stream, &mut reader);
+    let greeting = handshake(&shared, &mut stream, &mut reader);
     let hello = match tokio::time::timeout(shared.context.tuning.hello, greeting).await {
         Ok(Ok(hello)) => hello,
         Ok(Err(reason)) => return tracing::info!(%reason, "refused a peer connection"),
-        Err(_) => return tracing::info!("closed a peer connection that said no hello in time"),
+        Err(_) => return tracing::info!("closed a peer connection: the handshake timed out"),
     };
     let inbound = InboundConnection::new(shared, hello, handler);
     let ended = drive(&mut stream, &mut reader, &inbound, &inbound.shared.context).await;
-    if !matches!(ended, Ended::Closed) {
+    if !matches!(ended, CloseReason::Closed) {
         tracing::warn!(node = hello.node, lane = ?hello.lane, %ended, "closed a peer's connection");
     }
 }
@@ -77,43 +77,43 @@ async fn secure(shared: &TransportShared, accepted: PeerStream) -> Option<PeerSt
     let within = shared.context.tuning.hello;
     match shared.context.net.secure(accepted, within).await {
         Ok(stream) => return Some(stream),
-        Err(NotTls::Failed(error)) => tracing::info!(%error, "refused a peer connection: TLS"),
-        Err(NotTls::Plain(mut stream)) => {
+        Err(AcceptError::Failed(error)) => tracing::info!(%error, "refused a peer connection: TLS"),
+        Err(AcceptError::Plain(mut stream)) => {
             tracing::info!("refused a peer connection in plain text");
             let refusal = PeerFrame::control(FrameKind::Refuse, Bytes::from_static(SPEAKS_TLS.as_bytes()));
-            let tell = async {
-                // Read the hello first. Closing a connection with unread data would make the peer lose the
-                // answer.
+            let send_refusal = async {
+                // Read the hello first: closing a connection with unread data could make the peer lose the
+                // response.
                 FrameReader::default().read(&mut stream, HELLO_BYTES_MAX).await?;
-                Ok::<_, Ended>(stream.write_all(&refusal.to_bytes()).await?)
+                Ok::<_, CloseReason>(stream.write_all(&refusal.to_bytes()).await?)
             };
             // The peer is refused, whether or not it receives the reason.
-            let _ = tokio::time::timeout(within, tell).await;
+            let _ = tokio::time::timeout(within, send_refusal).await;
         }
     }
     None
 }
 
-/// Reads the hello and answers it.
-async fn greet(
+/// Reads the hello and responds to it.
+async fn handshake(
     shared: &TransportShared,
     stream: &mut PeerStream,
     reader: &mut FrameReader,
-) -> Result<Hello, Ended> {
+) -> Result<Hello, CloseReason> {
     stream.set_nodelay()?;
     let frame = reader.read(stream, HELLO_BYTES_MAX).await?;
     if frame.kind != FrameKind::Hello {
-        return Err(Ended::Unexpected(frame.kind));
+        return Err(CloseReason::Unexpected(frame.kind));
     }
     let (node, cluster) = (shared.context.node, shared.context.cluster());
-    let judged = Hello::from_bytes(frame.body).and_then(|hello| hello.accept(node, cluster).map(|()| hello));
-    let answer = match &judged {
+    let checked = Hello::from_bytes(frame.body).and_then(|hello| hello.accept(node, cluster).map(|()| hello));
+    let response = match &checked {
         Ok(_) => PeerFrame::control(FrameKind::Welcome, Welcome { node, cluster }.to_bytes()),
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
-    stream.write_all(&answer.to_bytes()).await?;
+    stream.write_all(&response.to_bytes()).await?;
     stream.flush().await?;
-    Ok(judged?)
+    Ok(checked?)
 }
 
 /// The accepting end of one connection. The transport lists it while it is open.
@@ -136,8 +136,8 @@ impl InboundConnection {
         Self { shared, handler, outbox, node: hello.node, connection, cluster: Mutex::new(hello.cluster) }
     }
 
-    fn joined(&self, body: &[u8]) -> Result<(), Ended> {
-        let cluster = u128::from_le_bytes(body.try_into().map_err(|_| Mismatch::Malformed)?);
+    fn joined(&self, body: &[u8]) -> Result<(), CloseReason> {
+        let cluster = u128::from_le_bytes(body.try_into().map_err(|_| HandshakeError::Malformed)?);
         *self.cluster.lock() = cluster;
         Ok(same_cluster(self.shared.context.cluster(), cluster)?)
     }
@@ -155,31 +155,31 @@ impl ConnectionEnd for InboundConnection {
         self.outbox.wake()
     }
 
-    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), Ended> {
+    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         self.outbox.take(batch)
     }
 
-    fn beat(&self) {
-        self.outbox.beat();
+    fn heartbeat(&self) {
+        self.outbox.heartbeat();
     }
 
-    fn note_contact(&self) {
-        self.shared.note_contact(self.node);
+    fn record_contact(&self) {
+        self.shared.record_contact(self.node);
     }
 
-    fn receive(&self, frame: PeerFrame) -> Result<(), Ended> {
+    fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
         match frame.kind {
             FrameKind::Call => {}
             FrameKind::Cluster => return self.joined(&frame.body),
-            other => return Err(Ended::Unexpected(other)),
+            other => return Err(CloseReason::Unexpected(other)),
         }
         // Either node may have joined a cluster since the hello.
         let theirs = *self.cluster.lock();
         same_cluster(self.shared.context.cluster(), theirs)?;
         let member = self.shared.context.is_member(theirs);
-        let from = From { node: self.node, member, connection: self.connection };
-        let answer = AnswerSender::peer(Arc::clone(&self.outbox), frame.call);
-        self.handler.handle(from, frame.service, frame.body, answer);
+        let from = CallOrigin { node: self.node, member, connection: self.connection };
+        let responder = Responder::peer(Arc::clone(&self.outbox), frame.call);
+        self.handler.handle(from, frame.service, frame.body, responder);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The simplest simulated network, for tests: pipes in memory.
+//! An in-memory network for tests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,16 +20,16 @@ const BACKLOG_MAX: usize = 16;
 
 /// The listeners of a simulated network by address. Clones are the same network.
 #[derive(Debug, Clone, Default)]
-pub struct Wires(Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>);
+pub struct MemoryNet(Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>);
 
-impl Wires {
+impl MemoryNet {
     /// Returns this network in the form in which a node takes it.
     pub fn net(&self) -> Net {
         Net::Simulated(Arc::new(self.clone()))
     }
 }
 
-impl SimulatedNet for Wires {
+impl SimulatedNet for MemoryNet {
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn SimulatedStream>>> {
         let (near, far) = duplex(PIPE_BYTES);
         let sent = self.0.lock().get(addr).is_some_and(|listener| listener.try_send(far).is_ok());
@@ -44,16 +44,16 @@ impl SimulatedNet for Wires {
         }
         let (sender, arriving) = mpsc::channel(BACKLOG_MAX);
         all.insert(addr.to_string(), sender);
-        Ok(Box::new(Arriving { addr, arriving }))
+        Ok(Box::new(MemoryListener { addr, arriving }))
     }
 }
 
-struct Arriving {
+struct MemoryListener {
     addr: SocketAddr,
     arriving: mpsc::Receiver<DuplexStream>,
 }
 
-impl SimulatedListener for Arriving {
+impl SimulatedListener for MemoryListener {
     fn local_addr(&self) -> SocketAddr {
         self.addr
     }

@@ -1,17 +1,16 @@
-//! Peer connections: frames, calls and answers between nodes. The transport does not know what the messages
-//! mean.
+//! The node-to-node RPC transport: connections, frames, calls and responses. It does not interpret messages.
 //!
-//! Each node has one connection per [`Lane`] to each other node. That connection carries the messages of
-//! every group, multiplexed by call id and coalesced into few writes. If the frame of a call never left this
-//! node, the caller gets [`CallError::NotSent`]. Only then is it safe to try the call again elsewhere.
+//! Each node has one connection per [`Lane`] to each peer. It carries the messages of all groups, multiplexed
+//! by call id and coalesced into few writes. If a call never left this node, the caller gets
+//! [`CallError::NotSent`]; only then is it safe to retry elsewhere.
 //!
-//! Relies on tokio, and on [`crate::tls`] if the peers use certificates. Guarantees:
+//! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
-//!   that order, and `From::connection` changes.
+//!   that order, and changes the sender's connection number.
 //! - Every call ends within its timeout.
-//! - Neither lanes nor peers wait for one another.
+//! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
-//! - Two nodes of different clusters never exchange a call once both know their cluster.
+//! - Nodes of different clusters never exchange a call once both know their cluster.
 
 mod responder;
 mod connection;
@@ -46,7 +45,7 @@ use bytes::Bytes;
 use quorate_base::NodeId;
 use tokio::sync::watch;
 
-pub use self::responder::AnswerSender;
+pub use self::responder::Responder;
 pub use self::health::{Evidence, Health, PeerState};
 pub use self::net::Net;
 #[cfg(feature = "simulation")]
@@ -64,7 +63,7 @@ use quorate_common::tasks::TaskMonitor;
 /// snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Raft messages, forwarded requests and questions.
+    /// Raft messages, forwarded requests and administrative RPCs.
     Control,
     /// Snapshot chunks.
     Bulk,
@@ -73,14 +72,14 @@ pub enum Lane {
 /// The kind of a call. The layer above assigns the numbers.
 pub type Service = u8;
 
-/// The reason why a call has no answer.
+/// The reason why a call got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The call never left this node: there was no connection, or the queue was full.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The call may have arrived, but the connection broke or no answer came in time.
-    #[error("no answer: {0}")]
+    /// The call may have arrived, but the connection broke or the call timed out.
+    #[error("no response: {0}")]
     Lost(String),
     /// The peer belongs to another cluster, has another id, or speaks another protocol version.
     #[error("refused: {0}")]
@@ -89,7 +88,7 @@ pub enum CallError {
 
 /// The sender of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct From {
+pub struct CallOrigin {
     /// The sender's node id.
     pub node: NodeId,
     /// Whether the sender proved that it belongs to the cluster of this node. A fresh node has no cluster
@@ -102,21 +101,21 @@ pub struct From {
 /// Handles the calls of all peers.
 pub trait Handler: Send + Sync + 'static {
     /// Handles one call. The calls of each connection come in the order of their arrival. Must not block.
-    fn handle(&self, from: From, service: Service, body: Bytes, answer: AnswerSender);
+    fn handle(&self, from: CallOrigin, service: Service, body: Bytes, responder: Responder);
 }
 
 /// The configuration of a transport.
 #[derive(Debug, Clone)]
 pub struct TransportConfig {
-    /// The id of this node. It is never 0, which means "any node" in a hello.
+    /// The id of this node. It is never 0, which means "any node" in a handshake.
     pub node: NodeId,
     /// The address to listen on.
     pub listen: SocketAddr,
     /// The network to use.
     pub net: Net,
-    /// The interval at which this node sends something to every peer. It makes silence a sign of failure
+    /// The interval of heartbeats to every peer, which lets the failure detector treat silence as a failure
     /// ([`Health`]).
-    pub pulse: Duration,
+    pub heartbeat: Duration,
 }
 
 /// The transport of one node. It is cheap to clone. Its tasks run on the runtime on which it was bound, until
@@ -154,7 +153,7 @@ impl Transport {
     }
 
     /// Sets or changes the address of a node. A change closes the connections to the old address, and calls
-    /// under way are lost.
+    /// in flight are lost.
     pub fn set_peer(&self, node: NodeId, addr: &str) {
         self.shared.peers.set(&self.shared.context, node, addr);
     }
@@ -165,7 +164,7 @@ impl Transport {
         self.shared.remove_peer(node);
     }
 
-    /// Calls a node and waits for its answer, at most `timeout`. The frame is queued before this future first
+    /// Calls a node and waits up to `timeout` for its response. The frame is queued before this future first
     /// yields, so calls to one node and lane arrive in the order in which their futures were first polled.
     ///
     /// The first call to a peer waits for the connection. While a peer cannot be reached, calls fail at once.
@@ -207,9 +206,9 @@ impl Transport {
         dial::call_once(context, addr, hello, (service, body), timeout).await
     }
 
-    /// Returns the time since this node last received anything from another one, on a connection in either
-    /// direction. Returns `None` if nothing came since [`Self::set_peer`]. Peers send something with every
-    /// pulse, so the time stays near one pulse while a node is up and connected.
+    /// Returns the time since this node last received anything from a peer, on a connection in either
+    /// direction, or `None` if nothing has arrived since [`Self::set_peer`]. It stays near one heartbeat
+    /// interval while the peer is up and connected.
     pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
         if node == self.shared.context.node {
             return Some(Duration::ZERO);
@@ -242,8 +241,8 @@ impl Transport {
         self.shared.stats()
     }
 
-    /// Closes the listener and all connections, and waits until every task of this transport has ended. Calls
-    /// under way fail, answers not yet written are dropped, and later calls fail.
+    /// Closes the listener and all connections, and waits for all tasks of this transport to end. Calls in
+    /// flight and later calls fail, and unwritten responses are dropped.
     pub async fn shutdown(&self) {
         self.shared.shutdown().await;
     }

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "simulation")]
 use super::simulated::{SimulatedListener, SimulatedNet, SimulatedStream};
-use crate::tls::{Identity, NotTls, Port, TlsStream};
+use crate::tls::{Identity, AcceptError, Port, TlsStream};
 
 /// A network.
 #[derive(Debug, Clone, Default)]
@@ -55,10 +55,10 @@ impl Net {
 
     /// Prepares an accepted connection for its first frame: with TLS, does the handshake. Takes at most
     /// `within`.
-    pub(super) async fn secure(&self, accepted: PeerStream, within: Duration) -> Result<PeerStream, NotTls> {
+    pub(super) async fn secure(&self, accepted: PeerStream, within: Duration) -> Result<PeerStream, AcceptError> {
         match (self, accepted) {
             (Self::Tls(identity), PeerStream::Tcp(tcp)) => {
-                tcp.set_nodelay(true).map_err(NotTls::Failed)?;
+                tcp.set_nodelay(true).map_err(AcceptError::Failed)?;
                 identity.accept(tcp, Port::Peer, within).await.map(PeerStream::Tls)
             }
             (_, as_it_is) => Ok(as_it_is),

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use quorate_base::NodeId;
 
 use super::context::TransportContext;
-use super::failure_detector::Detector;
+use super::failure_detector::FailureDetector;
 use super::health::Health;
 use super::link::Link;
 use super::stats::PeerStats;
@@ -16,13 +16,13 @@ use super::{CallError, Lane};
 #[derive(Debug)]
 struct Peer {
     addr: String,
-    detector: Arc<Detector>,
+    detector: Arc<FailureDetector>,
     control: Arc<Link>,
     bulk: Arc<Link>,
 }
 
 impl Peer {
-    fn new(context: &Arc<TransportContext>, detector: Arc<Detector>, node: NodeId, addr: &str) -> Self {
+    fn new(context: &Arc<TransportContext>, detector: Arc<FailureDetector>, node: NodeId, addr: &str) -> Self {
         let link = |lane| Arc::new(Link::new(Arc::clone(context), Arc::clone(&detector), node, addr, lane));
         Self { addr: addr.to_owned(), control: link(Lane::Control), bulk: link(Lane::Bulk), detector }
     }
@@ -48,7 +48,7 @@ impl Peers {
         if context.is_stopped() || old.is_some_and(|peer| peer.addr == addr) {
             return;
         }
-        let detector = old.map_or_else(|| Arc::new(Detector::new()), |peer| Arc::clone(&peer.detector));
+        let detector = old.map_or_else(|| Arc::new(FailureDetector::new()), |peer| Arc::clone(&peer.detector));
         if let Some(old) = peers.insert(node, Peer::new(context, detector, node, addr)) {
             old.close("the peer moved to another address");
         }
@@ -80,7 +80,7 @@ impl Peers {
     }
 
     /// Returns the failure detector of a peer.
-    pub(super) fn detector(&self, node: NodeId) -> Option<Arc<Detector>> {
+    pub(super) fn detector(&self, node: NodeId) -> Option<Arc<FailureDetector>> {
         self.0.read().get(&node).map(|peer| Arc::clone(&peer.detector))
     }
 
@@ -89,12 +89,11 @@ impl Peers {
         self.0.read().iter().map(|(&node, peer)| (node, peer.detector.health())).collect()
     }
 
-    /// Sends a beat to every peer, and counts a silent pulse for those from which nothing came since the last
-    /// one.
-    pub(super) fn pulse(&self, context: &TransportContext) {
+    /// Sends a heartbeat to every peer, and counts a miss for each peer that was silent since the last one.
+    pub(super) fn send_heartbeats(&self, context: &TransportContext) {
         for peer in self.0.read().values() {
-            let dial = peer.detector.pulse(context);
-            peer.control.pulse(dial);
+            let dial = peer.detector.tick(context);
+            peer.control.send_heartbeat(dial);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The unanswered calls on one lane to one peer. Pure, except that it hands results over to the callers.
+//! The pending calls of one link, and the delivery of their results.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::frame::{FrameKind, PeerFrame};
 /// The result of a call.
 pub(super) type CallResult = Result<Bytes, CallError>;
 
-/// Returns the result in a frame that ends a call: an answer, or the notice that there will be none.
+/// Returns the result in a frame that ends a call: a response, or the notice that there will be none.
 pub(super) fn result_of(frame: PeerFrame) -> CallResult {
     match frame.kind {
         FrameKind::Dropped => Err(CallError::Lost(String::from_utf8_lossy(&frame.body).into_owned())),
@@ -21,45 +21,45 @@ pub(super) fn result_of(frame: PeerFrame) -> CallResult {
 
 #[derive(Debug)]
 struct PendingCall {
-    answer: oneshot::Sender<CallResult>,
+    result_tx: oneshot::Sender<CallResult>,
     /// Whether the frame was handed to the socket. From then on the call may have arrived.
     sent: bool,
 }
 
-/// The unanswered calls, by number.
+/// The calls that await a response, by number.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     calls: BTreeMap<u64, PendingCall>,
 }
 
 impl Pending {
-    /// Returns the number of unanswered calls.
+    /// Returns the number of pending calls.
     pub(super) fn len(&self) -> usize {
         self.calls.len()
     }
 
     /// Adds a call that is not sent yet.
     pub(super) fn add(&mut self, call: u64) -> oneshot::Receiver<CallResult> {
-        let (answer, result) = oneshot::channel();
-        self.calls.insert(call, PendingCall { answer, sent: false });
+        let (result_tx, result) = oneshot::channel();
+        self.calls.insert(call, PendingCall { result_tx, sent: false });
         result
     }
 
-    /// Notes that the frame of a call is about to go to the socket. Returns `false` if the caller no longer
-    /// waits: then the frame must not be sent.
+    /// Marks a call as sent, just before its frame is written. Returns `false` if the call was cancelled, in
+    /// which case the frame must not be sent.
     pub(super) fn mark_sent(&mut self, call: u64) -> bool {
         self.calls.get_mut(&call).map(|call| call.sent = true).is_some()
     }
 
-    /// Ends one call. The answer to a call that was given up is dropped.
+    /// Completes one call. The response to a cancelled call is dropped.
     pub(super) fn finish(&mut self, call: u64, result: CallResult) {
         if let Some(call) = self.calls.remove(&call) {
-            let _ = call.answer.send(result);
+            let _ = call.result_tx.send(result);
         }
     }
 
-    /// Forgets a call. Returns `Some(sent)` if it was still unanswered.
-    pub(super) fn give_up(&mut self, call: u64) -> Option<bool> {
+    /// Cancels a call. Returns `Some(sent)` if it was still pending.
+    pub(super) fn cancel(&mut self, call: u64) -> Option<bool> {
         self.calls.remove(&call).map(|call| call.sent)
     }
 
@@ -68,7 +68,7 @@ impl Pending {
     pub(super) fn fail_all(&mut self, reason: &str, unsent: &CallError) {
         for call in std::mem::take(&mut self.calls).into_values() {
             let error = if call.sent { CallError::Lost(reason.to_owned()) } else { unsent.clone() };
-            let _ = call.answer.send(Err(error));
+            let _ = call.result_tx.send(Err(error));
         }
     }
 }
@@ -90,12 +90,12 @@ mod tests {
     }
 
     #[test]
-    fn a_call_given_up_in_the_queue_is_never_sent() {
+    fn call_cancelled_in_the_queue_is_never_sent() {
         let mut pending = Pending::default();
         let _result = pending.add(1);
-        assert_eq!(pending.give_up(1), Some(false));
+        assert_eq!(pending.cancel(1), Some(false));
         assert!(!pending.mark_sent(1));
         pending.finish(1, Ok(Bytes::new()));
-        assert_eq!(pending.give_up(1), None);
+        assert_eq!(pending.cancel(1), None);
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct SendQueue {
 }
 
 impl SendQueue {
-    /// Returns an empty queue with these bounds.
+    /// Returns an empty queue with these limits.
     pub(super) fn new(messages_max: usize, bytes_max: usize) -> Self {
         Self { frames: VecDeque::new(), bytes: 0, messages_max, bytes_max }
     }
@@ -45,21 +45,21 @@ impl SendQueue {
         Ok(())
     }
 
-    /// Adds a small frame in front of all others and ignores the bounds. This is for control frames.
+    /// Adds a control frame at the front of the queue, ignoring the limits.
     pub(super) fn push_first(&mut self, frame: PeerFrame) {
         self.bytes += frame.wire_bytes();
         self.frames.push_front(frame);
     }
 
-    /// Moves the next frames to `batch`, about [`WRITE_BATCH_BYTES`] of them. Frames for which `wanted` is
-    /// `false` are dropped.
-    pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut wanted: impl FnMut(&PeerFrame) -> bool) {
+    /// Moves about [`WRITE_BATCH_BYTES`] of frames to `batch`, dropping those for which `keep` returns
+    /// `false`.
+    pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
             && let Some(frame) = self.frames.pop_front()
         {
             self.bytes -= frame.wire_bytes();
-            if wanted(&frame) {
+            if keep(&frame) {
                 taken += frame.wire_bytes();
                 batch.push(frame);
             }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn both_bounds_hold_and_room_comes_back() {
+    fn enforces_both_limits_and_frees_capacity() {
         let mut queue = SendQueue::new(2, 2 * HEADER_BYTES + 10);
         assert_eq!(queue.push(frame(1, 5)), Ok(()));
         assert_eq!(queue.push(frame(2, 6)), Err(Full), "one byte too many");

@@ -1,4 +1,5 @@
-//! Answers: the handle with which a handler answers a call, and the queue of answers that wait to be written.
+//! RPC responses: the handle with which a handler responds to a call, and the queue of responses waiting to
+//! be written.
 
 use std::sync::Arc;
 
@@ -7,16 +8,16 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::CallError;
-use super::connection::Ended;
+use super::connection::CloseReason;
 use super::frame::{FrameKind, PeerFrame};
 use super::pending::CallResult;
 use super::queue::SendQueue;
 use quorate_common::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
-/// The handle that answers one call, now or later, from any task. If it is dropped unused, the caller learns
-/// at once that there will be no answer ([`CallError::Lost`]).
+/// The handle for responding to one call, now or later, from any task. If it is dropped unused, the caller
+/// gets [`CallError::Lost`] at once.
 #[derive(Debug)]
-pub struct AnswerSender {
+pub struct Responder {
     route: Option<Route>,
 }
 
@@ -26,7 +27,7 @@ enum Route {
     Peer { outbox: Arc<Outbox>, call: u64 },
 }
 
-impl AnswerSender {
+impl Responder {
     /// Returns the handle for a call of this node to itself.
     pub fn here(result: oneshot::Sender<CallResult>) -> Self {
         Self { route: Some(Route::Here(result)) }
@@ -37,35 +38,34 @@ impl AnswerSender {
         Self { route: Some(Route::Peer { outbox, call }) }
     }
 
-    /// Sends the answer. If it is too large for a frame, that is logged, and the caller learns that there is
-    /// no answer.
+    /// Sends the response. If it is too large for a frame, that is logged and the call fails.
     pub fn send(mut self, body: Bytes) {
         if super::too_large(&body) {
-            tracing::error!(bytes = body.len(), max = FRAME_BYTES_MAX, "an answer is too large to send");
-            return self.finish(Err("the answer was too large"));
+            tracing::error!(bytes = body.len(), max = FRAME_BYTES_MAX, "a response is too large to send");
+            return self.finish(Err("the response was too large"));
         }
         self.finish(Ok(body));
     }
 
     fn finish(&mut self, result: Result<Bytes, &'static str>) {
         match self.route.take() {
-            // Sending fails if the caller has stopped waiting. Then no one needs the answer.
+            // Sending fails only if the caller has stopped waiting.
             Some(Route::Here(caller)) => {
                 let _ = caller.send(result.map_err(|reason| CallError::Lost(reason.to_owned())));
             }
-            Some(Route::Peer { outbox, call }) => outbox.answer(call, result),
+            Some(Route::Peer { outbox, call }) => outbox.respond(call, result),
             None => {}
         }
     }
 }
 
-impl Drop for AnswerSender {
+impl Drop for Responder {
     fn drop(&mut self) {
         self.finish(Err("the peer dropped the call"));
     }
 }
 
-/// The answers that wait to be written to one connection.
+/// The responses waiting to be written to one connection.
 #[derive(Debug)]
 pub(super) struct Outbox {
     state: Mutex<OutboxState>,
@@ -91,17 +91,17 @@ impl Outbox {
         Self { state: Mutex::new(OutboxState { queue, closed: None }), wake: Notify::new() }
     }
 
-    fn answer(&self, call: u64, result: Result<Bytes, &'static str>) {
+    fn respond(&self, call: u64, result: Result<Bytes, &'static str>) {
         let (kind, body) = match result {
-            Ok(body) => (FrameKind::Answer, body),
+            Ok(body) => (FrameKind::Response, body),
             Err(reason) => (FrameKind::Dropped, Bytes::from_static(reason.as_bytes())),
         };
         let mut state = self.state.lock();
         if state.closed.is_some() {
             return;
         }
-        // If a peer does not read its answers, the connection ends. Leaving out single answers would leave
-        // their callers waiting.
+        // If a peer does not read its responses, close the connection. Dropping individual responses would
+        // leave their callers waiting.
         if state.queue.push(PeerFrame { kind, service: 0, call, body }).is_err() {
             state.close(Closed::Full);
         }
@@ -109,28 +109,28 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Queues a beat unless the queue has something to write anyway.
-    pub(super) fn beat(&self) {
+    /// Queues a heartbeat, unless other frames are queued.
+    pub(super) fn heartbeat(&self) {
         let mut state = self.state.lock();
         if state.queue.len() == 0 {
-            state.queue.push_first(PeerFrame::control(FrameKind::Beat, Bytes::new()));
+            state.queue.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
             self.wake.notify_one();
         }
     }
 
-    /// Drops the queued answers and all later ones, and ends the connection.
+    /// Drops the queued responses and all later ones, and ends the connection.
     pub(super) fn close(&self) {
         self.state.lock().close(Closed::Here);
         self.wake.notify_one();
     }
 
-    /// Moves the next answers to `batch`.
-    pub(super) fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), Ended> {
+    /// Moves the next responses to `batch`.
+    pub(super) fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         let mut state = self.state.lock();
         match state.closed {
             None => state.queue.take(batch, |_| true),
-            Some(Closed::Full) => return Err(Ended::AnswersFull),
-            Some(Closed::Here) => return Err(Ended::ClosedHere),
+            Some(Closed::Full) => return Err(CloseReason::ResponsesFull),
+            Some(Closed::Here) => return Err(CloseReason::ClosedHere),
         }
         Ok(())
     }
@@ -142,8 +142,8 @@ impl Outbox {
 }
 
 impl OutboxState {
-    fn close(&mut self, why: Closed) {
-        self.closed.get_or_insert(why);
+    fn close(&mut self, reason: Closed) {
+        self.closed.get_or_insert(reason);
         self.queue.clear();
     }
 }

@@ -1,4 +1,4 @@
-//! The caller's handle of a call under way.
+//! The caller's handle for a call in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::CallError;
 use super::link::Link;
 use super::pending::CallResult;
 
-/// A queued call. Dropping it gives up the call: if its frame is still queued, it is not sent.
+/// A queued call. Dropping it cancels the call: if its frame is still queued, it is not sent.
 #[derive(Debug)]
 pub(super) struct WaitingCall {
     link: Arc<Link>,
@@ -25,7 +25,7 @@ impl WaitingCall {
         Self { link, call, result, done: false }
     }
 
-    /// Waits for the answer, at most `timeout`.
+    /// Waits up to `timeout` for the response.
     pub(super) async fn wait(mut self, timeout: Duration) -> Result<Bytes, CallError> {
         let result = tokio::time::timeout(timeout, &mut self.result).await;
         self.done = result.is_ok();
@@ -37,12 +37,12 @@ impl WaitingCall {
 
     fn timed_out(&mut self) -> Result<Bytes, CallError> {
         self.done = true;
-        match self.link.give_up(self.call) {
-            Some(true) => Err(CallError::Lost("no answer in time".into())),
+        match self.link.cancel(self.call) {
+            Some(true) => Err(CallError::Lost("response timed out".into())),
             Some(false) => Err(CallError::NotSent("not sent in time".into())),
             // The result arrived just as the time ran out.
             None => {
-                self.result.try_recv().unwrap_or_else(|_| Err(CallError::Lost("no answer in time".into())))
+                self.result.try_recv().unwrap_or_else(|_| Err(CallError::Lost("response timed out".into())))
             }
         }
     }
@@ -51,7 +51,7 @@ impl WaitingCall {
 impl Drop for WaitingCall {
     fn drop(&mut self) {
         if !self.done {
-            self.link.give_up(self.call);
+            self.link.cancel(self.call);
         }
     }
 }

@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 use quorate_base::NodeId;
 use tokio::sync::oneshot;
 
-use super::responder::{AnswerSender, Outbox};
+use super::responder::{Responder, Outbox};
 use super::context::TransportContext;
 use super::net::Listener;
 use super::peers::Peers;
 use super::options::Tuning;
-use super::{CallError, From, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound};
+use super::{CallError, CallOrigin, Handler, Service, TransportConfig, TransportStats, failure_detector, inbound};
 
 /// The complete state of one transport.
 pub(super) struct TransportShared {
@@ -48,7 +48,7 @@ impl TransportShared {
         let listener = config.net.listen(config.listen).await.map_err(taken)?;
         Ok(Self {
             local_addr: listener.local_addr()?,
-            context: Arc::new(TransportContext::new(config.node, config.net, config.pulse, tuning)),
+            context: Arc::new(TransportContext::new(config.node, config.net, config.heartbeat, tuning)),
             peers: Peers::default(),
             inbound: Mutex::default(),
             last_connection: AtomicU64::new(0),
@@ -63,15 +63,15 @@ impl TransportShared {
         *self.handler.lock() = Some(Arc::clone(&handler));
         self.context
             .spawn_essential("peer listener", inbound::accept_all(Arc::clone(self), listener, handler));
-        self.context.spawn_essential("heartbeats", failure_detector::keep_pulse(Arc::clone(self)));
+        self.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(Arc::clone(self)));
     }
 
     /// Sets the cluster id and announces it to the peers.
     pub(super) fn set_cluster(&self, cluster: u128) {
         if !self.context.set_cluster(cluster) {
-            let (ours, asked) = (self.context.cluster(), cluster);
+            let (ours, requested) = (self.context.cluster(), cluster);
             return tracing::error!(
-                "cluster {ours:032x} cannot become {asked:032x}: it is set once, never to 0"
+                "cluster {ours:032x} cannot become {requested:032x}: it is set once, never to 0"
             );
         }
         self.peers.announce_cluster();
@@ -83,10 +83,10 @@ impl TransportShared {
         self.inbound.lock().values().filter(|peer| peer.node == node).for_each(|peer| peer.outbox.close());
     }
 
-    /// Notes that something was received from a node.
-    pub(super) fn note_contact(&self, node: NodeId) {
+    /// Records that something was received from a node.
+    pub(super) fn record_contact(&self, node: NodeId) {
         if let Some(detector) = self.peers.detector(node) {
-            detector.hear(&self.context);
+            detector.record_contact(&self.context);
         }
     }
 
@@ -99,13 +99,13 @@ impl TransportShared {
     ) -> Result<Bytes, CallError> {
         let handler = self.handler.lock().clone();
         let handler = handler.ok_or_else(|| CallError::NotSent("this node does not serve".into()))?;
-        let (answer, result) = oneshot::channel();
+        let (result_tx, result) = oneshot::channel();
         let member = self.context.cluster() != 0;
-        let from = From { node: self.context.node, member, connection: 0 };
-        handler.handle(from, service, body, AnswerSender::here(answer));
+        let from = CallOrigin { node: self.context.node, member, connection: 0 };
+        handler.handle(from, service, body, Responder::here(result_tx));
         match tokio::time::timeout(timeout, result).await {
             Ok(result) => result.unwrap_or_else(|_| Err(CallError::Lost("the call was dropped".into()))),
-            Err(_) => Err(CallError::Lost("no answer in time".into())),
+            Err(_) => Err(CallError::Lost("response timed out".into())),
         }
     }
 
@@ -120,7 +120,7 @@ impl TransportShared {
             writes: counters.writes.get(),
             connects: counters.connects.get(),
             inbound: self.inbound.lock().len() as u64,
-            pulse_late: *counters.pulse_late.lock(),
+            event_loop_lag: *counters.event_loop_lag.lock(),
             peers: self.peers.stats(),
         }
     }

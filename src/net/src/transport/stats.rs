@@ -11,9 +11,9 @@ use super::Lane;
 /// The counters of a transport since it was bound, and its present state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransportStats {
-    /// Frames received, except beats and hellos.
+    /// Frames received, except heartbeats and handshakes.
     pub frames_in: u64,
-    /// Frames handed to a socket, including beats.
+    /// Frames handed to a socket, including heartbeats.
     pub frames_out: u64,
     /// Bytes received.
     pub bytes_in: u64,
@@ -25,8 +25,8 @@ pub struct TransportStats {
     pub connects: u64,
     /// Connections from peers that are open now.
     pub inbound: u64,
-    /// The delay of each pulse, in ns.
-    pub pulse_late: Durations,
+    /// Event-loop lag: the delay of each heartbeat tick, in ns.
+    pub event_loop_lag: Durations,
     /// The state of each lane to each peer.
     pub peers: Vec<PeerStats>,
 }
@@ -44,7 +44,7 @@ pub struct PeerStats {
     pub queued_messages: usize,
     /// Bytes waiting to be written.
     pub queued_bytes: usize,
-    /// Calls without an answer, including queued ones.
+    /// Calls that await a response, including queued ones.
     pub outstanding: usize,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Counters {
     pub(super) bytes_out: Counter,
     pub(super) writes: Counter,
     pub(super) connects: Counter,
-    pub(super) pulse_late: Mutex<Durations>,
+    pub(super) event_loop_lag: Mutex<Durations>,
 }
 
 /// A number that only grows.

@@ -1,5 +1,5 @@
-//! Groups as they were at one moment, for backups that read them page by page. A page is read from the node that led the group at that
-//! moment, whoever leads it now.
+//! Checkpoints: frozen views of groups that a backup reads page by page. Pages are served by the node that
+//! took the checkpoint, even if it has since lost leadership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,134 +17,134 @@ use tokio::time::{Instant, sleep_until};
 use crate::backup::repository::SavedSlots;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::HotKeys;
-use quorate_common::limits::{BACKUPS_AT_ONCE_MAX, CUT_KEPT};
+use quorate_common::limits::{CONCURRENT_BACKUPS_MAX, CHECKPOINT_IDLE_TIMEOUT};
 
-/// The number of a backup, and one of its groups.
-pub(crate) type CutName = (u64, GroupId);
+/// Identifies a checkpoint by backup id and group.
+pub(crate) type CheckpointId = (u64, GroupId);
 
-/// A group at one moment.
+/// A frozen view of one group.
 #[derive(Debug)]
-struct GroupCut {
+struct GroupCheckpoint {
     map: TtlMap,
-    /// The keys that were read lately, if that is known.
+    /// Recently read keys, if tracked.
     hot: Option<HotKeys>,
-    /// The versions up to which another backup has the entries, by slots.
-    known: Vec<SavedSlots>,
-    used: Mutex<Instant>,
+    /// For each slot range, the version up to which the base backup already contains the entries.
+    base_versions: Vec<SavedSlots>,
+    last_used: Mutex<Instant>,
 }
 
-/// What is to be known of a group's cut.
+/// Describes a group's checkpoint to the node that coordinates the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CutView {
-    /// The node that keeps it.
+pub(crate) struct CheckpointInfo {
+    /// The node that stores the checkpoint.
     pub(crate) node: quorate_base::NodeId,
     pub(crate) slots: Vec<SlotSpan>,
     pub(crate) version: u64,
 }
 
-/// The request for a page: where it begins, and the last slot.
+/// A request for one page of a checkpoint: its start position and the last slot to include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WantedPage {
-    pub(crate) cut: CutName,
+pub(crate) struct PageRequest {
+    pub(crate) checkpoint: CheckpointId,
     pub(crate) from: Position,
     pub(crate) last: Slot,
 }
 
-/// The cuts that this node keeps.
+/// The checkpoints stored on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Cuts(Mutex<BTreeMap<CutName, Arc<GroupCut>>>);
+pub(crate) struct Checkpoints(Mutex<BTreeMap<CheckpointId, Arc<GroupCheckpoint>>>);
 
-impl Cuts {
-    /// Keeps a map until [`Self::forget`], or until nobody has read it for [`CUT_KEPT`].
-    pub(crate) fn keep(
+impl Checkpoints {
+    /// Stores a checkpoint until [`Self::release`] is called or it has not been read for [`CHECKPOINT_IDLE_TIMEOUT`].
+    pub(crate) fn insert(
         self: &Arc<Self>,
-        name: CutName,
+        checkpoint_id: CheckpointId,
         (map, hot): (TtlMap, Option<HotKeys>),
-        known: Vec<SavedSlots>,
+        base_versions: Vec<SavedSlots>,
     ) -> Result<()> {
-        let cut = Arc::new(GroupCut { map, hot, known, used: Mutex::new(Instant::now()) });
-        let (cuts, unread) = (Arc::downgrade(self), Arc::downgrade(&cut));
+        let checkpoint = Arc::new(GroupCheckpoint { map, hot, base_versions, last_used: Mutex::new(Instant::now()) });
+        let (checkpoints, weak) = (Arc::downgrade(self), Arc::downgrade(&checkpoint));
         {
-            let mut cuts = self.0.lock();
-            let others = cuts.keys().filter(|(id, group)| *group == name.1 && *id != name.0).count();
-            if others >= BACKUPS_AT_ONCE_MAX {
-                let detail = format!("{BACKUPS_AT_ONCE_MAX} backups are under way; try again later");
+            let mut checkpoints = self.0.lock();
+            let others = checkpoints.keys().filter(|(id, group)| *group == checkpoint_id.1 && *id != checkpoint_id.0).count();
+            if others >= CONCURRENT_BACKUPS_MAX {
+                let detail = format!("{CONCURRENT_BACKUPS_MAX} backups are already in progress; try again later");
                 return Err(Error::of_read(ErrorKind::OperationRunning, detail));
             }
-            cuts.insert(name, cut);
+            checkpoints.insert(checkpoint_id, checkpoint);
         }
         tokio::spawn(async move {
-            while let Some(until) = unread.upgrade().map(|cut| *cut.used.lock() + CUT_KEPT) {
+            while let Some(until) = weak.upgrade().map(|checkpoint| *checkpoint.last_used.lock() + CHECKPOINT_IDLE_TIMEOUT) {
                 if until <= Instant::now() {
                     break;
                 }
                 sleep_until(until).await;
             }
-            if let Some(cuts) = cuts.upgrade() {
-                blocking::free(cuts.0.lock().remove(&name));
+            if let Some(checkpoints) = checkpoints.upgrade() {
+                blocking::free(checkpoints.0.lock().remove(&checkpoint_id));
             }
         });
         Ok(())
     }
 
-    /// Forgets all groups of a backup.
-    pub(crate) fn forget(&self, id: u64) {
-        let mut cuts = self.0.lock();
-        let mut gone = cuts.split_off(&(id, 0));
-        cuts.append(&mut gone.split_off(&(id, GroupId::MAX)));
+    /// Releases all checkpoints of a backup.
+    pub(crate) fn release(&self, id: u64) {
+        let mut checkpoints = self.0.lock();
+        let mut gone = checkpoints.split_off(&(id, 0));
+        checkpoints.append(&mut gone.split_off(&(id, GroupId::MAX)));
         blocking::free(gone);
     }
 
-    /// Returns a page.
+    /// Reads a page of a checkpoint.
     pub(crate) async fn page(
         &self,
-        WantedPage { cut, from, last }: WantedPage,
+        PageRequest { checkpoint, from, last }: PageRequest,
     ) -> Result<BackupPage> {
-        let kept = self.0.lock().get(&cut).cloned();
-        let gone = || Error::of_read(ErrorKind::Timeout, "the backup was not read on in time; take it again");
-        let kept = kept.ok_or_else(gone)?;
-        *kept.used.lock() = Instant::now();
+        let stored = self.0.lock().get(&checkpoint).cloned();
+        let gone = || Error::of_read(ErrorKind::Timeout, "the backup expired because it was not read in time; start it again");
+        let stored = stored.ok_or_else(gone)?;
+        *stored.last_used.lock() = Instant::now();
         let page = move || {
-            let is_hot = |position| kept.hot.as_ref().is_some_and(|hot| hot.has(position));
-            BackupPage::of(&kept.map, from, last, |slot| kept.known_in(slot), is_hot)
+            let is_hot = |position| stored.hot.as_ref().is_some_and(|hot| hot.has(position));
+            BackupPage::of(&stored.map, from, last, |slot| stored.base_version(slot), is_hot)
         };
         let page = blocking::run(page).await;
         page.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))
     }
 }
 
-impl GroupCut {
-    /// Returns the version up to which another backup has the entries of a slot, or 0.
-    fn known_in(&self, slot: Slot) -> u64 {
-        let at = self.known.partition_point(|slots| slots.last < slot);
-        self.known.get(at).filter(|slots| slots.first <= slot).map_or(0, |slots| slots.version)
+impl GroupCheckpoint {
+    /// Returns the version up to which the base backup contains a slot's entries, or 0.
+    fn base_version(&self, slot: Slot) -> u64 {
+        let at = self.base_versions.partition_point(|slots| slots.last < slot);
+        self.base_versions.get(at).filter(|slots| slots.first <= slot).map_or(0, |slots| slots.version)
     }
 }
 
-/// Appends a request for a page.
-pub(crate) fn put_wanted(out: &mut Vec<u8>, wanted: WantedPage) {
-    put_u64(out, wanted.cut.0);
-    put_u32(out, wanted.cut.1);
-    put_u64(out, wanted.from.to_number());
-    put_varint(out, wanted.last.into());
+/// Encodes a page request.
+pub(crate) fn put_page_request(out: &mut Vec<u8>, request: PageRequest) {
+    put_u64(out, request.checkpoint.0);
+    put_u32(out, request.checkpoint.1);
+    put_u64(out, request.from.to_number());
+    put_varint(out, request.last.into());
 }
 
-/// Reads what [`put_wanted`] wrote.
-pub(crate) fn wanted(input: &mut Decoder) -> Result<WantedPage, DecodeError> {
-    let cut = (input.u64()?, input.u32()?);
+/// Decodes a page request.
+pub(crate) fn page_request(input: &mut Decoder) -> Result<PageRequest, DecodeError> {
+    let checkpoint = (input.u64()?, input.u32()?);
     let from = Position::from_number(input.u64()?).ok_or(DecodeError::Invalid("position"))?;
     let last = input.varint()?.try_into().map_err(|_| DecodeError::Invalid("slot"))?;
-    Ok(WantedPage { cut, from, last })
+    Ok(PageRequest { checkpoint, from, last })
 }
 
-/// Appends a page.
+/// Encodes a page.
 pub(crate) fn put_page(out: &mut Vec<u8>, page: &BackupPage) {
     put_option(out, page.next.map(Position::to_number), put_u64);
     put_varint(out, page.keys);
     put_bytes(out, &page.records);
 }
 
-/// Reads what [`put_page`] wrote.
+/// Decodes a page.
 pub(crate) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
     let next =
         input.option(|input| Position::from_number(input.u64()?).ok_or(DecodeError::Invalid("position")))?;

@@ -1,4 +1,4 @@
-//! Takes over entries from a backup or from another store, many with each log entry.
+//! Bulk import of entries from a backup or another store, batched into log entries.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,25 @@ use quorate_state::map::{CopiedKey, Position};
 use tokio::time::{Instant, sleep};
 
 use crate::routing::Requests;
-use crate::txn::held_too_long;
-use crate::routing::router::{is_again, moving};
+use crate::txn::contention_timeout;
+use crate::routing::router::{should_reroute, moving};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_group::Batch;
-use quorate_common::limits::{IMPORT_PART_BYTES, ROUTE_PAUSE};
+use quorate_common::limits::{IMPORT_CHUNK_BYTES, ROUTE_PAUSE};
 
-/// What became of entries that were to be stored. Those that had expired are not counted.
+/// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ImportCounts {
     /// Keys that were written or removed.
     pub written: u64,
-    /// Keys that were there already and stayed.
+    /// Existing keys that were left unchanged.
     pub kept: u64,
 }
 
 impl Requests {
-    /// Stores entries, whose times are in ms since 1970. If this fails, some may have been stored. It does no harm to try again, unless
-    /// somebody has changed the keys since.
+    /// Imports entries whose timestamps are Unix time in ms. On failure, some may have been stored. Retrying
+    /// is safe unless the keys have been modified since.
     pub(crate) async fn import(
         &self,
         keys: Vec<CopiedKey>,
@@ -36,14 +36,14 @@ impl Requests {
     ) -> Result<ImportCounts> {
         let (mut left, mut counts) = (keys, ImportCounts::default());
         while !left.is_empty() {
-            let parts = self.parts_of(std::mem::take(&mut left))?;
-            let done = parts.into_iter().map(async |(group, keys)| {
+            let chunks = self.import_chunks(std::mem::take(&mut left))?;
+            let writes = chunks.into_iter().map(async |(group, keys)| {
                 let import = Command::Import(Import { replaces, keys });
                 let batch = Batch::new(&[&import]);
                 (group, import, self.write_group(group, batch, deadline).await)
             });
-            for (group, import, answer) in join_all(done).await {
-                match counts_of(group, answer, deadline).map_err(in_part)? {
+            for (group, import, response) in join_all(writes).await {
+                match counts_of(group, response, deadline).map_err(partly_applied)? {
                     Some(ImportCounts { written, kept }) => {
                         counts.written += written;
                         counts.kept += kept;
@@ -62,43 +62,43 @@ impl Requests {
         Ok(counts)
     }
 
-    /// Divides keys by their groups, and into parts that make good log entries.
-    fn parts_of(&self, mut keys: Vec<CopiedKey>) -> Result<Vec<(GroupId, Vec<CopiedKey>)>> {
-        // A map takes entries that come in its own order several times as fast.
+    /// Splits keys by group, into chunks of one log entry each.
+    fn import_chunks(&self, mut keys: Vec<CopiedKey>) -> Result<Vec<(GroupId, Vec<CopiedKey>)>> {
+        // Inserting in the map's own order is several times faster.
         keys.sort_by_cached_key(|copied| Position::of(&copied.key));
-        let mut parts: Vec<(GroupId, Vec<CopiedKey>)> = Vec::new();
-        // For each group, the part that is not full, and its size.
+        let mut chunks: Vec<(GroupId, Vec<CopiedKey>)> = Vec::new();
+        // For each group, the index and size of the chunk being filled.
         let mut open: BTreeMap<GroupId, (usize, usize)> = BTreeMap::new();
         for copied in keys {
             let (group, bytes) = (self.group_of(copied.key.slot())?, copied.bytes());
-            let part = match open.get_mut(&group) {
-                Some((part, size)) if *size + bytes <= IMPORT_PART_BYTES => {
+            let chunk = match open.get_mut(&group) {
+                Some((chunk, size)) if *size + bytes <= IMPORT_CHUNK_BYTES => {
                     *size += bytes;
-                    *part
+                    *chunk
                 }
                 _ => {
-                    parts.push((group, Vec::new()));
-                    open.insert(group, (parts.len() - 1, bytes));
-                    parts.len() - 1
+                    chunks.push((group, Vec::new()));
+                    open.insert(group, (chunks.len() - 1, bytes));
+                    chunks.len() - 1
                 }
             };
-            parts[part].1.push(copied);
+            chunks[chunk].1.push(copied);
         }
-        Ok(parts)
+        Ok(chunks)
     }
 }
 
-/// Returns what a group has done, or `None` if it has to be asked again: it did not own all slots, or a transaction held a key.
-fn counts_of(group: GroupId, answer: Result<Replies>, deadline: Instant) -> Result<Option<ImportCounts>> {
-    let reply = match answer {
-        Ok(mut answer) => answer.replies.pop(),
-        Err(error) if is_again(&error, deadline) => return Ok(None),
+/// Returns a group's import counts, or `None` to retry because it did not own all slots or a key was locked.
+fn counts_of(group: GroupId, response: Result<Replies>, deadline: Instant) -> Result<Option<ImportCounts>> {
+    let reply = match response {
+        Ok(mut response) => response.replies.pop(),
+        Err(error) if should_reroute(&error, deadline) => return Ok(None),
         Err(error) => return Err(error),
     };
     let again = match reply {
-        Some(Reply::Imported { written, kept }) => return Ok(Some(ImportCounts { written, kept })),
+        Some(Reply::Imported { written, skipped: kept }) => return Ok(Some(ImportCounts { written, kept })),
         Some(Reply::Rejected(Rejection::NotOwner)) => moving(group, deadline),
-        Some(Reply::Rejected(Rejection::Held)) => (Instant::now() >= deadline).then(held_too_long),
+        Some(Reply::Rejected(Rejection::Locked)) => (Instant::now() >= deadline).then(contention_timeout),
         Some(Reply::Rejected(rejection)) => {
             Some(Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()).group(group))
         }
@@ -107,7 +107,7 @@ fn counts_of(group: GroupId, answer: Result<Replies>, deadline: Instant) -> Resu
     again.map_or(Ok(None), Err)
 }
 
-/// Returns the error of a request of which other parts may have been carried out.
-fn in_part(error: Error) -> Error {
+/// Marks the outcome as unknown, because other chunks may have been applied.
+fn partly_applied(error: Error) -> Error {
     Error { outcome: Some(Outcome::Unknown), ..error }
 }

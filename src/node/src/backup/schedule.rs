@@ -1,4 +1,4 @@
-//! Backups that the cluster takes by itself. The leader of the meta group takes them; where it writes is the same for all nodes.
+//! Scheduled backups. The meta group's leader takes them, and every node uses the same destination.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,31 +6,31 @@ use std::time::Duration;
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
 
-use crate::backup::repository::{BackupPlace, BackupResult, BackupSchedule, SavedBackup, expired, save};
+use crate::backup::repository::{BackupStorage, BackupResult, BackupSchedule, SavedBackup, expired, save};
 use quorate_util::clock::wall_ms;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{BACKUP_LOOK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
+use quorate_common::limits::{BACKUP_CHECK_INTERVAL, BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use crate::Cluster;
-use crate::cluster::{DocChange, META_GROUP};
+use crate::cluster::{MetadataChange, META_GROUP};
 
 impl Cluster {
-    /// Takes the backups that are due, for ever.
-    pub(crate) async fn take_backups(self: Arc<Self>) {
-        let mut pause = BACKUP_LOOK_INTERVAL;
+    /// Background task that takes each scheduled backup when it is due.
+    pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
+        let mut pause = BACKUP_CHECK_INTERVAL;
         loop {
-            sleep(std::mem::replace(&mut pause, BACKUP_LOOK_INTERVAL)).await;
+            sleep(std::mem::replace(&mut pause, BACKUP_CHECK_INTERVAL)).await;
             if !self.storage.leads(META_GROUP) || self.is_draining() {
                 continue;
             }
-            let Some(schedule) = self.doc().and_then(|doc| doc.backups.clone()) else { continue };
+            let Some(schedule) = self.metadata().and_then(|metadata| metadata.backups.clone()) else { continue };
             if !schedule.is_due(wall_ms()) {
                 continue;
             }
-            let began_ms = wall_ms();
+            let started_ms = wall_ms();
             match self.take_backup(&schedule).await {
                 Ok(saved) => {
                     tracing::info!(name = saved.name, bytes = saved.bytes, keys = saved.keys, "backup taken");
-                    self.note_backup(&schedule, began_ms).await;
+                    self.record_backup(&schedule, started_ms).await;
                 }
                 Err(error) => {
                     let operation = self.new_operation("backup", None, None);
@@ -42,54 +42,54 @@ impl Cluster {
     }
 
     async fn take_backup(self: &Arc<Self>, schedule: &BackupSchedule) -> BackupResult<SavedBackup> {
-        let place = BackupPlace::new(&schedule.place)?;
+        let destination = BackupStorage::new(&schedule.location)?;
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
-        // A folder that does not exist yet has no backups.
-        let all = place.list().await.unwrap_or_default();
-        let whole =
+        // A directory that does not exist yet contains no backups.
+        let all = destination.list().await.unwrap_or_default();
+        let full =
             all.iter().rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
         let since =
-            whole.filter(|whole| wall_ms().saturating_sub(whole.head.taken_ms) < schedule.whole_every_ms);
-        let begun = self
-            .backup(since.map(|whole| whole.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT)
+            full.filter(|full| wall_ms().saturating_sub(full.head.taken_ms) < schedule.full_every_ms);
+        let backup_stream = self
+            .backup(since.map(|full| full.head.clone()), Instant::now() + REQUEST_TIMEOUT_DEFAULT)
             .await;
-        let begun = begun.map_err(|error| crate::backup::repository::BackupFailure::Cluster(error.detail))?;
-        let frames = stream::unfold(begun, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
-        let saved = save(&place, Box::pin(frames)).await?;
+        let backup_stream = backup_stream.map_err(|error| crate::backup::repository::BackupStorageError::Cluster(error.detail))?;
+        let frames = stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
+        let saved = save(&destination, Box::pin(frames)).await?;
         for old in
-            expired(&place.list().await?, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms())
+            expired(&destination.list().await?, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms())
         {
-            place.remove(&old.name).await?;
+            destination.remove(&old.name).await?;
         }
         Ok(saved)
     }
 
-    /// Notes when the last backup began, unless the schedule has changed since.
-    async fn note_backup(&self, schedule: &BackupSchedule, began_ms: u64) {
-        let noted = self.change_doc(|doc| match &mut doc.backups {
-            Some(known) if known.place == schedule.place => {
-                known.last_ms = Some(began_ms);
-                Ok(DocChange::Write(()))
+    /// Records the start time of the last backup, unless the destination has changed since.
+    async fn record_backup(&self, schedule: &BackupSchedule, started_ms: u64) {
+        let recorded = self.update_metadata(|metadata| match &mut metadata.backups {
+            Some(current) if current.location == schedule.location => {
+                current.last_ms = Some(started_ms);
+                Ok(MetadataChange::Write(()))
             }
-            _ => Ok(DocChange::Keep(())),
+            _ => Ok(MetadataChange::Keep(())),
         });
-        if let Err(error) = noted.await {
-            tracing::warn!(%error, "the time of a backup was not noted, so another one follows");
+        if let Err(error) = recorded.await {
+            tracing::warn!(%error, "failed to record the time of the backup; it will be repeated");
         }
     }
 
-    /// Sets when backups are taken, or that none are.
+    /// Sets or clears the backup schedule.
     pub(crate) async fn schedule_backups(
         &self,
         schedule: Option<BackupSchedule>,
     ) -> Result<Option<BackupSchedule>> {
         if let Some(schedule) = &schedule {
-            schedule.check().map_err(|wrong| Error::not_applied(ErrorKind::InvalidValue, wrong))?;
+            schedule.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
         }
-        self.change_doc(|doc| {
-            let last = |place: &str| doc.backups.as_ref().filter(|known| known.place == place)?.last_ms;
-            doc.backups = schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.place), ..new });
-            Ok(DocChange::Write(doc.backups.clone()))
+        self.update_metadata(|metadata| {
+            let last = |destination: &str| metadata.backups.as_ref().filter(|current| current.location == destination)?.last_ms;
+            metadata.backups = schedule.clone().map(|new| BackupSchedule { last_ms: last(&new.location), ..new });
+            Ok(MetadataChange::Write(metadata.backups.clone()))
         })
         .await
     }

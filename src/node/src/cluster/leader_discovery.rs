@@ -1,5 +1,5 @@
-//! Asks the other nodes which groups they lead, for the groups without a replica here. Clients that route by themselves
-//! need to know (`CLUSTER SLOTS`).
+//! Leader discovery for groups without a local replica. Cluster-aware clients need this information (`CLUSTER
+//! SLOTS`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,23 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use quorate_common::limits::LEADERS_INTERVAL;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 
-/// A group that the answering node leads.
+/// A group that the responding node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LedGroup {
     pub(crate) group: GroupId,
     pub(crate) term: u64,
-    /// The operations in the last period of the node's history, or `None` if the node has led for less than that.
+    /// The number of operations in the last history period, or `None` if the node has led for less than one
+    /// period.
     #[serde(default)]
     pub(crate) operations: Option<u64>,
-    /// The bytes that the group's map takes.
+    /// The size of the group's map in bytes.
     #[serde(default)]
     pub(crate) bytes: u64,
-    /// The voters. A node of the program before names none.
+    /// The group's voters. Empty if the responding node runs an older version.
     #[serde(default)]
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Whether no majority has answered lately. A leader does not step down for that.
+    /// Whether the leader has recently lost contact with a majority. It does not step down in that case.
     #[serde(default)]
     pub(crate) lacks_quorum: bool,
 }
@@ -45,68 +46,67 @@ impl Cluster {
         led.collect()
     }
 
-    /// Asks the other nodes for ever: at every change of the document and whenever a client wants to know, but at most
-    /// once in [`LEADERS_INTERVAL`].
-    pub(crate) async fn learn_leaders(self: Arc<Self>) {
-        let mut changed = self.doc.subscribe();
+    /// Background task that queries the other nodes for the groups they lead. Runs when the metadata changes
+    /// or a client needs the information, at most once per [`LEADERS_INTERVAL`].
+    pub(crate) async fn discover_leaders(self: Arc<Self>) {
+        let mut changed = self.metadata.subscribe();
         loop {
-            self.learn_who_leads().await;
+            self.refresh_leaders().await;
             tokio::time::sleep(LEADERS_INTERVAL).await;
-            if self.groups_elsewhere().into_iter().any(|group| self.requests.known_leader(group).is_none()) {
+            if self.remote_groups().into_iter().any(|group| self.requests.known_leader(group).is_none()) {
                 continue;
             }
             tokio::select! {
                 _ = changed.changed() => {}
-                () = self.requests.leaders_wanted() => {}
+                () = self.requests.leader_refresh_requested() => {}
             }
         }
     }
 
-    /// Returns the groups that these nodes lead, of those that answer soon.
-    pub(crate) async fn ask_who_leads(
+    /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
+    pub(crate) async fn query_led_groups(
         self: &Arc<Self>,
         nodes: impl Iterator<Item = &NodeId>,
     ) -> BTreeMap<NodeId, Vec<LedGroup>> {
-        let asked = nodes.map(async |&node| (node, self.ask(node, &Ask::Led, LEADERS_INTERVAL).await.ok()));
-        let answers = join_all(asked).await.into_iter();
-        answers.filter_map(|(node, led)| Some((node, led?))).collect()
+        let requests = nodes.map(async |&node| (node, self.call_node(node, &AdminRequest::Led, LEADERS_INTERVAL).await.ok()));
+        let responses = join_all(requests).await.into_iter();
+        responses.filter_map(|(node, led)| Some((node, led?))).collect()
     }
 
-    async fn learn_who_leads(self: &Arc<Self>) {
-        let elsewhere = self.groups_elsewhere();
-        let (Some(doc), false) = (self.doc(), elsewhere.is_empty()) else { return };
-        let answers = self.ask_who_leads(doc.nodes.keys().filter(|&&node| node != self.id)).await;
+    async fn refresh_leaders(self: &Arc<Self>) {
+        let elsewhere = self.remote_groups();
+        let (Some(metadata), false) = (self.metadata(), elsewhere.is_empty()) else { return };
+        let responses = self.query_led_groups(metadata.nodes.keys().filter(|&&node| node != self.id)).await;
         for group in elsewhere {
-            match leader_of(group, &answers) {
-                Some((leader, _)) => self.requests.note_leader(group, Some(leader)),
-                // The known leader says that it leads no longer, and its successor has not answered.
+            match leader_of(group, &responses) {
+                Some((leader, _)) => self.requests.cache_leader(group, Some(leader)),
+                // The cached leader reports that it no longer leads, and its successor has not responded.
                 None if self
                     .requests
                     .known_leader(group)
-                    .is_some_and(|known| answers.contains_key(&known)) =>
+                    .is_some_and(|known| responses.contains_key(&known)) =>
                 {
-                    self.requests.note_leader(group, None);
+                    self.requests.cache_leader(group, None);
                 }
                 None => {}
             }
         }
     }
 
-    /// Returns the data groups without a replica here.
-    fn groups_elsewhere(&self) -> Vec<GroupId> {
-        let doc = self.doc();
-        let groups = doc.iter().flat_map(|doc| doc.groups.keys().copied());
+    /// Returns the data groups without a local replica.
+    fn remote_groups(&self) -> Vec<GroupId> {
+        let metadata = self.metadata();
+        let groups = metadata.iter().flat_map(|metadata| metadata.groups.keys().copied());
         groups.filter(|&group| self.storage.replicas.get(group).is_none()).collect()
     }
 }
 
-/// Returns the leader of a group by the answers of nodes, and what it says of the group. If two say that they lead, the one
-/// with the higher term counts.
+/// Returns a group's leader and its report. If several nodes claim leadership, the highest term wins.
 pub(crate) fn leader_of(
     group: GroupId,
-    answers: &BTreeMap<NodeId, Vec<LedGroup>>,
+    responses: &BTreeMap<NodeId, Vec<LedGroup>>,
 ) -> Option<(NodeId, &LedGroup)> {
-    let all = answers.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
+    let all = responses.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
     let leading = all.filter(|(_, led)| led.group == group);
     leading.max_by_key(|(_, led)| led.term)
 }
@@ -116,11 +116,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_leaders_the_later_one_counts() {
+    fn leader_with_highest_term_wins() {
         let one = |group, term| LedGroup { group, term, ..LedGroup::default() };
         let led = |term| vec![one(5, 1), one(7, term)];
-        let answers = BTreeMap::from([(1, led(3)), (2, led(4)), (3, led(2)), (4, Vec::new())]);
-        assert_eq!(leader_of(7, &answers), Some((2, &one(7, 4))));
-        assert_eq!(leader_of(9, &answers), None);
+        let responses = BTreeMap::from([(1, led(3)), (2, led(4)), (3, led(2)), (4, Vec::new())]);
+        assert_eq!(leader_of(7, &responses), Some((2, &one(7, 4))));
+        assert_eq!(leader_of(9, &responses), None);
     }
 }

@@ -1,5 +1,5 @@
-//! What happened in the last hour, for charts. Each node remembers its own part, and the node that is asked adds them
-//! up.
+//! One hour of metrics history for charts. Each node records its own, and the node that serves the request
+//! sums them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,26 +12,26 @@ use quorate_util::clock::wall_ms;
 use quorate_common::error::Result;
 use quorate_common::limits::{HISTORY_PERIOD, HISTORY_PERIODS, VIEW_TIMEOUT};
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 use quorate_common::api_types::{HistoryView, PeriodView};
 
 const PERIOD_MS: u64 = HISTORY_PERIOD.as_millis() as u64;
 
-/// The last periods of this node, the oldest first.
+/// This node's recent periods, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History(Mutex<VecDeque<PeriodView>>);
 
 impl Cluster {
-    /// Remembers what happens here, for ever.
+    /// Background task that records this node's metrics once per period.
     pub(crate) async fn record_history(self: Arc<Self>) {
-        let mut before = self.figures();
+        let mut before = self.sample();
         loop {
-            // All nodes end their periods at the same moments, as far as their clocks agree. No period is shorter than a
-            // half: a clock that was set back a little must not end the same one twice.
+            // Align periods to the wall clock so that they end simultaneously on all nodes. Sleep at least
+            // half a period, so that a small backward clock step cannot end the same period twice.
             let half_ms = PERIOD_MS / 2;
             let left_ms = PERIOD_MS + half_ms - (wall_ms() + half_ms) % PERIOD_MS;
             tokio::time::sleep(Duration::from_millis(left_ms)).await;
-            let now = self.figures();
+            let now = self.sample();
             let led = self.storage.data_groups().filter(|group| group.leads());
             self.loads.end_period(led.map(|group| (group.id(), group.operations())));
             let at_ms = (wall_ms() + PERIOD_MS / 2) / PERIOD_MS * PERIOD_MS;
@@ -45,23 +45,23 @@ impl Cluster {
         }
     }
 
-    /// Returns what this node remembers.
+    /// Returns this node's recorded periods.
     pub(crate) fn own_history(&self) -> Vec<PeriodView> {
         self.history.0.lock().iter().cloned().collect()
     }
 
-    /// Returns the last hour of all nodes that answer.
+    /// Returns the last hour of history, summed over all reachable nodes.
     pub(crate) async fn history(self: &Arc<Self>) -> Result<HistoryView> {
-        let doc = self.requests.member_doc()?;
-        let asked =
-            doc.nodes.keys().map(|&node| self.ask::<Vec<PeriodView>>(node, &Ask::History, VIEW_TIMEOUT));
-        let nodes = join_all(asked).await.into_iter().flatten().collect();
+        let metadata = self.requests.require_metadata()?;
+        let requests =
+            metadata.nodes.keys().map(|&node| self.call_node::<Vec<PeriodView>>(node, &AdminRequest::History, VIEW_TIMEOUT));
+        let nodes = join_all(requests).await.into_iter().flatten().collect();
         let latency_bounds_us = self.requests.operations.latency_bounds_us().to_vec();
-        Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: joined(nodes) })
+        Ok(HistoryView { period_ms: PERIOD_MS, latency_bounds_us, periods: sum_periods(nodes) })
     }
 
-    /// Returns this node's counters, and what it holds of the groups that it leads.
-    fn figures(&self) -> PeriodView {
+    /// Samples this node's counters, its memory use and the key count of the groups it leads.
+    fn sample(&self) -> PeriodView {
         let [hits, misses] = self.requests.lookups.counts();
         let led = self.storage.data_groups().filter(|group| group.leads());
         PeriodView {
@@ -74,7 +74,7 @@ impl Cluster {
     }
 }
 
-/// Returns what happened between two readings of the counters.
+/// Returns the difference between two samples. Gauges keep their latest value.
 fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
     PeriodView {
         http: now.http - before.http,
@@ -87,8 +87,8 @@ fn since(before: &PeriodView, now: &PeriodView) -> PeriodView {
     }
 }
 
-/// Adds up the periods of all nodes. The last ones are left out until every node has them.
-fn joined(nodes: Vec<Vec<PeriodView>>) -> Vec<PeriodView> {
+/// Sums the periods of all nodes, omitting the latest ones until every node has reported them.
+fn sum_periods(nodes: Vec<Vec<PeriodView>>) -> Vec<PeriodView> {
     let last_ms = nodes.iter().filter_map(|periods| Some(periods.last()?.at_ms)).min().unwrap_or(0);
     let mut all: BTreeMap<u64, PeriodView> = BTreeMap::new();
     for period in nodes.into_iter().flatten().filter(|period| period.at_ms <= last_ms) {
@@ -121,11 +121,11 @@ mod tests {
     fn periods_are_added_up_once_all_nodes_have_them() {
         let nodes = vec![vec![period(10, 1), period(20, 2)], vec![period(20, 5), period(30, 9)], vec![]];
         let expected = vec![period(10, 1), PeriodView { latency: vec![7, 2], ..period(20, 7) }];
-        assert_eq!(joined(nodes), expected);
+        assert_eq!(sum_periods(nodes), expected);
     }
 
     #[test]
-    fn a_period_counts_what_came_and_holds_what_is_there() {
+    fn period_has_counter_deltas_and_latest_gauges() {
         let expected = PeriodView { http: 3, latency: vec![3, 0], keys: 7, ..PeriodView::default() };
         assert_eq!(since(&period(0, 4), &period(0, 7)), expected);
     }

@@ -1,4 +1,4 @@
-//! The cluster's shape: its document, the members and groups in it, and everything that changes them.
+//! Cluster management: the cluster metadata (members, groups, slots) and the operations that change it.
 
 mod quotas;
 mod full_disks;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::routing::Requests;
 use crate::storage::{Storage, random_id};
-use quorate_net::auth::Gate;
+use quorate_net::auth::Authenticator;
 use quorate_common::config::Config;
 use crate::placement::Uptime;
 use quorate_net::tls::Security;
@@ -29,88 +29,89 @@ use quorate_net::transport::Transport;
 use quorate_common::api_types::MemberSpec;
 use metrics_history::History;
 use crate::placement::load_stats::GroupLoads;
-use crate::membership::address_discovery::MovedNodes;
+use crate::membership::address_discovery::DiscoveredAddresses;
 
 #[cfg(test)]
 pub(crate) use crate::metadata::Member;
-pub(crate) use crate::metadata::{ClusterDoc, Founding, META_GROUP};
-pub(crate) use crate::metadata::store::{DocChange, metadata_in};
-pub(crate) use crate::membership::address_discovery::Whereabouts;
+pub(crate) use crate::metadata::{ClusterMetadata, BootstrapPlan, META_GROUP};
+pub(crate) use crate::metadata::store::{MetadataChange, metadata_in};
+pub(crate) use crate::membership::address_discovery::AddressReport;
 #[cfg(test)]
 pub(crate) use operations::new_operation;
 pub use crate::metadata::tokens::TokenRequest;
-pub(crate) use crate::metadata::tokens::gate;
-pub use topology::{ServedSlots, Sign, Topology};
+pub(crate) use crate::metadata::tokens::authenticator;
+pub use topology::{ServedSlots, PeerHealth, Topology};
 
-/// This node's part in the cluster.
+/// The cluster management state of this node.
 pub(crate) struct Cluster {
     pub(crate) id: NodeId,
     pub(crate) config: Arc<Config>,
     pub(crate) me: MemberSpec,
-    /// With this begin the ids of the operations of this process. No other operation goes on here.
-    run: String,
+    /// Prefix of the ids of operations started by this process. Operations with another prefix are not
+    /// running here.
+    run_id: String,
     pub(crate) transport: Transport,
     pub(crate) storage: Arc<Storage>,
     pub(crate) requests: Arc<Requests>,
-    /// The cluster's document as this node's replica of the meta group has it.
-    pub(crate) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
-    /// The addresses of members that moved.
-    pub(crate) moved: Mutex<MovedNodes>,
-    /// The groups whose members this node is changing now.
-    pub(crate) changing: TakenGroups,
-    /// The groups whose slots this node is giving away now.
-    pub(crate) giving: TakenGroups,
-    /// Since when replicas here have had no leader.
+    /// The cluster metadata according to the local meta group replica.
+    pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
+    /// The new addresses of members whose address has changed.
+    pub(crate) moved: Mutex<DiscoveredAddresses>,
+    /// Groups for which this node is running a membership change.
+    pub(crate) changing: GroupLocks,
+    /// Groups from which this node is migrating slots.
+    pub(crate) migrating: GroupLocks,
+    /// When each leaderless local replica lost its leader.
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
-    /// The node with which this fresh node has promised to found a cluster, and until when.
+    /// The node whose bootstrap this fresh node has promised to join, and when the promise expires.
     pub(crate) promise: Mutex<Option<(NodeId, Instant)>>,
-    /// Held while this node founds a cluster or enters a founded one.
-    pub(crate) founding: tokio::sync::Mutex<()>,
+    /// Locked while this node bootstraps or joins a cluster.
+    pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
     /// Since when each node has been up or down, while this node leads the meta group.
     pub(crate) uptimes: Mutex<BTreeMap<NodeId, Uptime>>,
     /// The last refresh of each running operation, and the time at which this node saw it.
     operations_seen: Mutex<BTreeMap<String, (u64, Instant)>>,
     history: History,
     pub(crate) loads: GroupLoads,
-    /// Decides for the adapters who may do what.
-    pub(crate) gate: Arc<Gate>,
+    /// Authenticates and authorises client requests.
+    pub(crate) authenticator: Arc<Authenticator>,
     /// This node's certificates.
     pub(crate) security: Security,
     pub(crate) reconcile_soon: Notify,
-    /// Whether the node is about to stop.
+    /// Whether the node is preparing to shut down.
     draining: AtomicBool,
     pub(crate) tasks: Mutex<Vec<AbortHandle>>,
 }
 
-/// How much of an operation's id names the process that began it.
-const RUN_CHARS: usize = 16;
+/// Length of the operation id prefix that identifies the process that started the operation.
+const RUN_ID_CHARS: usize = 16;
 
-/// The resources that [`Cluster`] needs besides the other parts of the node.
+/// The dependencies of [`Cluster`] other than storage and request routing.
 pub(crate) struct ClusterDeps {
     pub(crate) me: MemberSpec,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) security: Security,
-    pub(crate) doc: watch::Sender<Option<Arc<ClusterDoc>>>,
+    pub(crate) metadata: watch::Sender<Option<Arc<ClusterMetadata>>>,
 }
 
-/// The groups for which some task does what only one at a time may.
+/// Per-group locks, for tasks that must not run concurrently on one group.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct TakenGroups(Arc<Mutex<BTreeSet<GroupId>>>);
+pub(crate) struct GroupLocks(Arc<Mutex<BTreeSet<GroupId>>>);
 
-impl TakenGroups {
-    /// Takes a group until the result is dropped; `None` if another task has it.
-    pub(crate) fn take(&self, group: GroupId) -> Option<TakenGroup> {
+impl GroupLocks {
+    /// Locks a group until the guard is dropped. Returns `None` if it is already locked.
+    pub(crate) fn try_lock(&self, group: GroupId) -> Option<GroupLockGuard> {
         let first = self.0.lock().insert(group);
-        first.then(|| TakenGroup { group, all: self.clone() })
+        first.then(|| GroupLockGuard { group, all: self.clone() })
     }
 }
 
-pub(crate) struct TakenGroup {
+pub(crate) struct GroupLockGuard {
     group: GroupId,
-    all: TakenGroups,
+    all: GroupLocks,
 }
 
-impl Drop for TakenGroup {
+impl Drop for GroupLockGuard {
     fn drop(&mut self) {
         self.all.0.lock().remove(&self.group);
     }
@@ -123,27 +124,27 @@ impl Cluster {
         requests: Arc<Requests>,
         deps: ClusterDeps,
     ) -> Self {
-        let ClusterDeps { me, gate, security, doc } = deps;
+        let ClusterDeps { me, authenticator, security, metadata } = deps;
         Self {
             id: config.id,
             config,
             me,
-            run: random_id()[..RUN_CHARS].to_owned(),
+            run_id: random_id()[..RUN_ID_CHARS].to_owned(),
             transport: storage.replicas.deps().transport.clone(),
             storage,
             requests,
-            doc,
+            metadata,
             moved: Mutex::default(),
-            changing: TakenGroups::default(),
-            giving: TakenGroups::default(),
+            changing: GroupLocks::default(),
+            migrating: GroupLocks::default(),
             leaderless: Mutex::default(),
             promise: Mutex::default(),
-            founding: tokio::sync::Mutex::default(),
+            bootstrap_lock: tokio::sync::Mutex::default(),
             uptimes: Mutex::default(),
             operations_seen: Mutex::default(),
             history: History::default(),
             loads: GroupLoads::default(),
-            gate,
+            authenticator,
             security,
             reconcile_soon: Notify::new(),
             draining: AtomicBool::new(false),
@@ -151,12 +152,12 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster's document as this node has it. It may be a moment old.
-    pub(crate) fn doc(&self) -> Option<Arc<ClusterDoc>> {
-        self.doc.borrow().clone()
+    /// Returns the local copy of the cluster metadata, which may be slightly stale.
+    pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.metadata.borrow().clone()
     }
 
-    /// Notes whether a replica has no leader, and returns since when.
+    /// Records whether a replica is leaderless and, if so, returns since when.
     pub(crate) fn leaderless_since(&self, group: GroupId, is_leaderless: bool) -> Option<Instant> {
         let mut all = self.leaderless.lock();
         if is_leaderless {
@@ -166,12 +167,12 @@ impl Cluster {
         None
     }
 
-    /// Tells load balancers from now on that this node is about to stop.
+    /// Makes readiness checks fail from now on, so that load balancers stop routing to this node.
     pub(crate) fn drain(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Returns whether the node is about to stop.
+    /// Returns whether the node is preparing to shut down.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }

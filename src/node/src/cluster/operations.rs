@@ -1,16 +1,16 @@
-//! Long operations. They are written into the cluster's document when they begin, while they run and when
-//! they end, so that any node can report their state.
+//! Long-running admin operations. Their start, progress and result are recorded in the cluster metadata, so
+//! any node can report their state.
 
 use std::collections::BTreeMap;
 
 use quorate_base::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterDoc, MOVE_SLOTS};
-use crate::metadata::store::DocChange;
+use crate::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS};
+use crate::metadata::store::MetadataChange;
 use quorate_util::clock::wall_ms;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{OPERATION_ABANDONED, OPERATION_BEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
+use quorate_common::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
 use crate::Cluster;
 use crate::storage::random_id;
 use quorate_common::api_types::{Operation, OperationState};
@@ -18,10 +18,10 @@ use quorate_common::api_types::{Operation, OperationState};
 impl Cluster {
     /// Returns the current state of an operation.
     pub(crate) async fn operation(&self, id: &str) -> Result<Operation> {
-        let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
-        let found = doc.operations.into_iter().find(|operation| operation.id == id);
+        let (metadata, _) = self.read_metadata().await.map_err(Error::without_outcome)?;
+        let found = metadata.operations.into_iter().find(|operation| operation.id == id);
         found.ok_or_else(|| {
-            Error::of_read(ErrorKind::UnknownOperation, format!("no operation {id} is remembered"))
+            Error::of_read(ErrorKind::UnknownOperation, format!("operation {id} not found"))
         })
     }
 
@@ -37,99 +37,99 @@ impl Cluster {
     }
 
     pub(crate) async fn record(&self, operation: Operation) -> Result<()> {
-        self.change_doc(|doc| {
-            doc.record(operation.clone());
-            Ok(DocChange::Write(()))
+        self.update_metadata(|metadata| {
+            metadata.record(operation.clone());
+            Ok(MetadataChange::Write(()))
         })
         .await
     }
 
-    /// Refreshes the record of an operation while `work` runs, so that the operation does not count as
+    /// Runs `work` while periodically refreshing the operation's record, so that it is not considered
     /// abandoned.
-    pub(crate) async fn beat_while<T>(
+    pub(crate) async fn with_heartbeat<T>(
         &self,
         operation: &Operation,
         work: impl Future<Output = T>,
     ) -> T {
         tokio::select! {
             result = work => result,
-            never = self.beat(operation) => match never {},
+            never = self.heartbeat(operation) => match never {},
         }
     }
 
-    async fn beat(&self, operation: &Operation) -> std::convert::Infallible {
+    async fn heartbeat(&self, operation: &Operation) -> std::convert::Infallible {
         loop {
-            tokio::time::sleep(OPERATION_BEAT).await;
+            tokio::time::sleep(OPERATION_HEARTBEAT).await;
             if let Err(error) = self.refresh(&operation.id, None).await {
                 tracing::debug!(%error, "operation not refreshed");
             }
         }
     }
 
-    /// Notes that an operation is still under way, and perhaps what it does now. Returns `false` if somebody has ended it.
+    /// Refreshes an operation's heartbeat and optionally its progress text. Returns `false` if it is no
+    /// longer running, for example because it was cancelled.
     pub(crate) async fn refresh(&self, id: &str, detail: Option<&str>) -> Result<bool> {
-        self.change_doc(|doc| {
-            if !doc.is_running(id) {
-                return Ok(DocChange::Keep(false));
+        self.update_metadata(|metadata| {
+            if !metadata.is_running(id) {
+                return Ok(MetadataChange::Keep(false));
             }
-            for operation in doc.operations.iter_mut().filter(|operation| operation.id == id) {
+            for operation in metadata.operations.iter_mut().filter(|operation| operation.id == id) {
                 operation.updated_ms = wall_ms();
                 detail.into_iter().for_each(|detail| detail.clone_into(&mut operation.detail));
             }
-            Ok(DocChange::Write(true))
+            Ok(MetadataChange::Write(true))
         })
         .await
     }
 
-    /// Ends an operation that can end between two steps: one that moves slots.
+    /// Cancels a slot migration, the only kind of operation that can stop between steps.
     pub(crate) async fn cancel(&self, id: &str) -> Result<Operation> {
-        self.change_doc(|doc| {
-            let found = doc.operations.iter_mut().find(|operation| operation.id == id);
-            let detail = || format!("no operation {id} is remembered");
+        self.update_metadata(|metadata| {
+            let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
+            let detail = || format!("operation {id} not found");
             let operation = found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownOperation, detail()))?;
-            if operation.state != OperationState::Running || !MOVE_SLOTS.contains(&operation.kind.as_str()) {
-                let detail = "only an operation that moves slots can be cancelled, while it is under way";
+            if operation.state != OperationState::Running || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str()) {
+                let detail = "only a running slot migration can be cancelled";
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
             operation.state = OperationState::Failed;
             "cancelled".clone_into(&mut operation.detail);
             let cancelled = operation.clone();
-            doc.slots_stay = true;
-            Ok(DocChange::Write(cancelled))
+            metadata.slots_stay = true;
+            Ok(MetadataChange::Write(cancelled))
         })
         .await
     }
 
-    /// Ends the operations that nobody carries out any more. This node knows that of its own, and in charge of the
-    /// cluster also judges those of others.
-    pub(crate) async fn fail_abandoned(&self, doc: &ClusterDoc, in_charge: bool) -> Result<()> {
+    /// Marks operations that are no longer being executed as failed. Every node checks its own; the meta
+    /// leader also checks those of other nodes.
+    pub(crate) async fn fail_abandoned(&self, metadata: &ClusterMetadata, is_meta_leader: bool) -> Result<()> {
         let is_silent =
             |node| self.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
         let is_over = |operation: &&Operation| match operation.by {
-            Some(node) if node == self.id => !operation.id.starts_with(&self.run),
-            node => in_charge && node.is_some_and(is_silent),
+            Some(node) if node == self.id => !operation.id.starts_with(&self.run_id),
+            node => is_meta_leader && node.is_some_and(is_silent),
         };
         let mut abandoned: Vec<String> =
-            doc.running().filter(is_over).map(|known| known.id.clone()).collect();
-        if in_charge {
-            abandoned.extend(self.not_refreshed(doc));
+            metadata.running().filter(is_over).map(|known| known.id.clone()).collect();
+        if is_meta_leader {
+            abandoned.extend(self.not_refreshed(metadata));
         }
         if abandoned.is_empty() {
             return Ok(());
         }
-        self.change_doc(|doc| {
-            Ok(if doc.fail_abandoned(&abandoned) { DocChange::Write(()) } else { DocChange::Keep(()) })
+        self.update_metadata(|metadata| {
+            Ok(if metadata.fail_abandoned(&abandoned) { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
         })
         .await
     }
 
-    /// Returns the running operations that were not refreshed for [`OPERATION_ABANDONED`] while this node
-    /// watched them. The time is measured by this node's own clock, because the wall clocks of others may
-    /// differ.
-    fn not_refreshed(&self, doc: &ClusterDoc) -> Vec<String> {
+    /// Returns the running operations that this node has seen unrefreshed for [`OPERATION_ABANDONED`]. Uses
+    /// the local clock, because other nodes' wall clocks may be skewed.
+    fn not_refreshed(&self, metadata: &ClusterMetadata) -> Vec<String> {
         let mut seen = self.operations_seen.lock();
         let mut now_running = BTreeMap::new();
-        for Operation { id, updated_ms, .. } in doc.running() {
+        for Operation { id, updated_ms, .. } in metadata.running() {
             let known = seen.remove(id).filter(|(at, _)| at == updated_ms);
             now_running.insert(id.clone(), known.unwrap_or((*updated_ms, Instant::now())));
         }
@@ -149,16 +149,16 @@ impl Cluster {
             node = operation.node,
             reason = operation.reason,
             detail,
-            "ended"
+            "operation finished"
         );
-        let ended = Operation { state, detail, error: result.err(), updated_ms: wall_ms(), ..operation };
-        if let Err(error) = self.record(ended).await {
-            tracing::warn!(%error, "the end of an operation was not recorded");
+        let finished = Operation { state, detail, error: result.err(), updated_ms: wall_ms(), ..operation };
+        if let Err(error) = self.record(finished).await {
+            tracing::warn!(%error, "failed to record the result of an operation");
         }
     }
 
-    /// Returns an operation that this process begins now. Its id begins with that of the process, since no clock tells for certain
-    /// what was before a start.
+    /// Creates an operation run by this process. Its id is prefixed with the run id, because timestamps
+    /// cannot reliably show whether an operation predates a restart.
     pub(crate) fn new_operation(
         &self,
         kind: &str,
@@ -166,11 +166,11 @@ impl Cluster {
         node: Option<NodeId>,
     ) -> Operation {
         let operation = new_operation(self.id, kind, group, node);
-        Operation { id: format!("{}{}", self.run, &operation.id[self.run.len()..]), ..operation }
+        Operation { id: format!("{}{}", self.run_id, &operation.id[self.run_id.len()..]), ..operation }
     }
 }
 
-/// Returns an operation that begins now on the node `by`.
+/// Creates an operation that starts now on node `by`.
 pub(crate) fn new_operation(
     by: NodeId,
     kind: &str,
@@ -185,7 +185,7 @@ pub(crate) fn new_operation(
         node,
         by: Some(by),
         state: OperationState::Running,
-        detail: "under way".to_owned(),
+        detail: "in progress".to_owned(),
         reason: None,
         error: None,
         started_ms: now_ms,

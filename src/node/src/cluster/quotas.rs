@@ -1,8 +1,7 @@
-//! Tells the groups on this node what they may hold and for how long, and this node how many operations it may let
-//! through.
+//! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
 //!
-//! A group has a share of what each of its nodes may hold, by its slots, and keeps to the smallest of these shares. So the
-//! replicas of a group need no more than the node with the least memory has for them.
+//! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
+//! smallest share on any of its nodes, so it fits on every replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,42 +13,42 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use tokio::time::timeout;
 
-use crate::metadata::ClusterDoc;
-use quorate_group::{Bounds, Group, HeatPart, NamespaceBounds};
+use crate::metadata::ClusterMetadata;
+use quorate_group::{GroupQuotas, Group, FrequencyChunk, GroupNamespaceQuota};
 use quorate_common::limits::{RECONCILE_INTERVAL, log_memory_max};
-use quorate_common::namespace::{NamespaceSettings, Replication};
+use quorate_common::namespace::{NamespaceSettings, ReplicationMode};
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 
-/// A node leaves this part of its bound to what is neither in its maps nor in its log.
-const SPARE_PARTS: u64 = 32;
+/// One part in this many of a node's memory limit is reserved for everything other than maps and log.
+const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
 impl Cluster {
-    /// Keeps the groups on this node within their bounds, for ever.
-    pub(crate) async fn keep_bounds(self: Arc<Self>) {
-        let (mut changed, cluster) = (self.doc.subscribe(), &self);
-        for turn in 0.. {
-            let doc = self.doc();
-            if let Some(doc) = &doc {
-                self.requests.rates.set(doc.rates());
-                let has_loaders = doc.settings.values().any(|settings| settings.loader.is_some());
+    /// Background task that keeps this node's groups within their quotas.
+    pub(crate) async fn enforce_quotas(self: Arc<Self>) {
+        let (mut changed, cluster) = (self.metadata.subscribe(), &self);
+        for iteration in 0.. {
+            let metadata = self.metadata();
+            if let Some(metadata) = &metadata {
+                self.requests.rates.set(metadata.rates());
+                let has_loaders = metadata.settings.values().any(|settings| settings.loader.is_some());
                 self.requests.has_loaders.store(has_loaders, Ordering::Relaxed);
             }
             let others = self.requests.memory_max.lock().clone();
             let memory_max = others.into_iter().chain([(self.id, self.config.memory_max)]).collect();
-            let shares = doc.as_deref().map(|doc| Shares::of(doc, &memory_max));
+            let shares = metadata.as_deref().map(|metadata| Shares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
-            let kept = groups.iter().filter_map(|group| {
-                let bounds = shares.as_ref()?.bounds_of(group.id())?;
+            let enforcements = groups.iter().filter_map(|group| {
+                let quotas = shares.as_ref()?.quotas_of(group.id())?;
                 Some(async move {
-                    // A group that is written to all the time is never done, and must not hold up the others.
-                    let _ = timeout(RECONCILE_INTERVAL, group.keep_to(bounds)).await;
-                    cluster.tell_reads(group).await;
+                    // Under constant writes a group never finishes evicting, and must not block the others.
+                    let _ = timeout(RECONCILE_INTERVAL, group.enforce_quotas(quotas)).await;
+                    cluster.report_reads(group).await;
                 })
             });
             let round = async {
-                join_all(kept).await;
-                cluster.share_heat(&groups, turn).await;
+                join_all(enforcements).await;
+                cluster.exchange_frequencies(&groups, iteration).await;
                 tokio::time::sleep(RECONCILE_INTERVAL).await;
             };
             tokio::select! {
@@ -61,7 +60,7 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Gives back the memory of what was invalidated, for ever.
+    /// Background task that frees the memory of invalidated keys.
     pub(crate) async fn remove_invalidated(self: Arc<Self>) {
         loop {
             let groups: Vec<_> = self.storage.data_groups().collect();
@@ -70,96 +69,98 @@ impl Cluster {
         }
     }
 
-    /// Lets keys go that nobody used for a while, or tells the leader, who does, what was read here.
-    async fn tell_reads(self: &Arc<Self>, group: &Arc<Group>) {
-        let news = group.evict_idle().await;
-        if news.is_empty() {
+    /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
+    /// do not count as idle.
+    async fn report_reads(self: &Arc<Self>, group: &Arc<Group>) {
+        let report = group.evict_idle().await;
+        if report.is_empty() {
             return;
         }
         let (cluster, group) = (self.clone(), group.clone());
-        // A changed document ends the round, and must not lose the news.
+        // Spawned because a metadata change cancels the current round, which must not lose the report.
         tokio::spawn(async move {
-            let ask = Ask::Reads { group: group.id(), news: news.clone() };
+            let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
             let is_delivered = match group.leader() {
-                Some(leader) => cluster.ask::<()>(leader, &ask, RECONCILE_INTERVAL).await.is_ok(),
+                Some(leader) => cluster.call_node::<()>(leader, &request, RECONCILE_INTERVAL).await.is_ok(),
                 None => false,
             };
             if !is_delivered {
-                group.note_news_lost(&news);
+                group.record_report_lost(&report);
             }
         });
     }
 }
 
 impl Cluster {
-    /// Tells the leader of one group how keys were used here, and learns what the leader knows of that. So a new leader
-    /// knows which keys have to stay. Each turn takes the next group, or the next part of what is known.
-    async fn share_heat(self: &Arc<Self>, groups: &[Arc<Group>], turn: usize) {
+    /// Exchanges access frequencies with the leader of one group, so that a future leader knows which keys
+    /// are hot. Successive iterations cycle through the groups and through the chunks of each group's data.
+    async fn exchange_frequencies(self: &Arc<Self>, groups: &[Arc<Group>], iteration: usize) {
         let followed: Vec<_> = groups.iter().filter(|group| !group.leads()).collect();
-        let Some(group) = followed.get(turn % followed.len().max(1)) else { return };
-        let (Some(part), Some(leader)) = (group.heat_part(turn / followed.len()), group.leader()) else {
+        let Some(group) = followed.get(iteration % followed.len().max(1)) else { return };
+        let (Some(chunk), Some(leader)) = (group.frequency_chunk(iteration / followed.len()), group.leader()) else {
             return;
         };
-        let ask = Ask::Heat { group: group.id(), part };
-        // If that fails, the part's turn comes again.
-        if let Ok(Some(joined)) = self.ask::<Option<HeatPart>>(leader, &ask, RECONCILE_INTERVAL).await {
-            group.join_heat(&joined);
+        let request = AdminRequest::Frequencies { group: group.id(), chunk };
+        // On failure, the chunk is sent again in a later iteration.
+        if let Ok(Some(merged)) = self.call_node::<Option<FrequencyChunk>>(leader, &request, RECONCILE_INTERVAL).await {
+            group.merge_frequencies(&merged);
         }
     }
 }
 
 /// How much of the cluster's memory each group may use.
 struct Shares<'a> {
-    doc: &'a ClusterDoc,
+    metadata: &'a ClusterMetadata,
     /// The number of slots of each group.
     slots: BTreeMap<GroupId, u64>,
-    /// What all keys on a node may take, and the number of slots that it holds.
+    /// For each node, the memory available for keys and the number of slots it stores.
     nodes: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl<'a> Shares<'a> {
-    /// `memory_max` has the bound of each node, as far as it is known.
-    fn of(doc: &'a ClusterDoc, memory_max: &BTreeMap<NodeId, u64>) -> Self {
+    /// `memory_max` contains the memory limit of each node for which it is known.
+    fn of(metadata: &'a ClusterMetadata, memory_max: &BTreeMap<NodeId, u64>) -> Self {
         let mut slots: BTreeMap<GroupId, u64> = BTreeMap::new();
-        for range in &doc.slots {
+        for range in &metadata.slots {
             *slots.entry(range.group).or_default() += u64::from(range.last - range.first) + 1;
         }
-        let held = |node: &NodeId| -> u64 {
-            let here = doc.groups.iter().filter(|(_, nodes)| nodes.contains(node));
+        let node_slots = |node: &NodeId| -> u64 {
+            let here = metadata.groups.iter().filter(|(_, nodes)| nodes.contains(node));
             here.filter_map(|(group, _)| slots.get(group)).sum()
         };
         let nodes =
-            memory_max.iter().map(|(node, max)| (*node, (keys_bytes_max(*max), held(node)))).collect();
-        Self { doc, slots, nodes }
+            memory_max.iter().map(|(node, max)| (*node, (keys_bytes_max(*max), node_slots(node)))).collect();
+        Self { metadata, slots, nodes }
     }
 
-    /// Returns what a group may hold. Returns `None` if the group has no slots, or the nodes that hold it are not known.
-    fn bounds_of(&self, group: GroupId) -> Option<Bounds> {
+    /// Returns a group's quotas, or `None` if it has no slots or the limits of its nodes are unknown.
+    fn quotas_of(&self, group: GroupId) -> Option<GroupQuotas> {
         let slots = *self.slots.get(&group)?;
-        let nodes = self.doc.groups.get(&group)?.iter().filter_map(|node| self.nodes.get(node));
-        let bytes_max = nodes.map(|&(max, held)| share(max, slots, held.max(slots))).min()?;
+        let nodes = self.metadata.groups.get(&group)?.iter().filter_map(|node| self.nodes.get(node));
+        let bytes_max = nodes.map(|&(max, node_slots)| share(max, slots, node_slots.max(slots))).min()?;
         let own = |(&id, settings): (&NamespaceId, &NamespaceSettings)| {
-            let bound = |max: Option<u64>| max.map_or(u64::MAX, |max| share(max, slots, SLOTS.into()));
-            let (bytes_max, keys_max) = (bound(settings.max_bytes), bound(settings.max_keys));
+            let limit = |max: Option<u64>| max.map_or(u64::MAX, |max| share(max, slots, SLOTS.into()));
+            let (bytes_max, keys_max) = (limit(settings.max_bytes), limit(settings.max_keys));
             (
                 id,
-                NamespaceBounds {
-                    eviction: self.doc.eviction_of(id),
+                GroupNamespaceQuota {
+                    eviction: self.metadata.eviction_of(id),
                     bytes_max,
                     keys_max,
                     idle_ms: settings.idle_ttl_ms,
-                    is_sync: self.doc.replication_of(id) == Replication::Sync,
+                    is_sync: self.metadata.replication_of(id) == ReplicationMode::Sync,
                 },
             )
         };
-        let namespaces = self.doc.settings.iter().map(own).collect();
-        Some(Bounds { bytes_max, eviction: self.doc.eviction_of(DEFAULT_NAMESPACE), namespaces })
+        let namespaces = self.metadata.settings.iter().map(own).collect();
+        Some(GroupQuotas { bytes_max, eviction: self.metadata.eviction_of(DEFAULT_NAMESPACE), namespaces })
     }
 }
 
-/// Returns what all keys on a node with this bound may take. The rest is for its log.
+/// Returns the memory available for keys under a node's memory limit, after subtracting the log and the
+/// reserve.
 fn keys_bytes_max(memory_max: u64) -> u64 {
-    memory_max - log_memory_max(memory_max) - memory_max / SPARE_PARTS
+    memory_max - log_memory_max(memory_max) - memory_max / MEMORY_RESERVE_DIVISOR
 }
 
 /// Returns `part / of` of `max`, but at least 1.
@@ -169,39 +170,39 @@ fn share(max: u64, part: u64, of: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::tests::founding;
+    use crate::metadata::tests::bootstrap;
     use super::*;
-    use quorate_common::namespace::Eviction;
+    use quorate_common::namespace::EvictionPolicy;
 
     #[test]
-    fn a_group_keeps_to_its_share_of_the_smallest_node() {
-        let mut doc = founding(4, 4).document();
+    fn group_quota_is_its_share_of_the_smallest_node() {
+        let mut metadata = bootstrap(4, 4).initial_metadata();
         let own = NamespaceSettings { max_keys: Some(1000), ..Default::default() };
-        doc.settings.insert(7, own);
+        metadata.settings.insert(7, own);
         let memory_max = BTreeMap::from([(1, 4 << 30), (2, 8 << 30), (3, 8 << 30), (4, 8 << 30)]);
-        let shares = Shares::of(&doc, &memory_max);
+        let shares = Shares::of(&metadata, &memory_max);
         // Each node holds three of the four groups. Group 2 is on the nodes 2, 3 and 4.
-        let bytes_max = |group| shares.bounds_of(group).unwrap().bytes_max;
+        let bytes_max = |group| shares.quotas_of(group).unwrap().bytes_max;
         let third = |memory_max: u64| keys_bytes_max(memory_max) / 3;
         assert_eq!((bytes_max(1), bytes_max(2)), (third(4 << 30), third(8 << 30)));
-        let bounds = shares.bounds_of(1).unwrap();
-        assert_eq!(bounds.eviction, Eviction::S3Fifo);
-        let expected = NamespaceBounds {
-            eviction: Eviction::S3Fifo,
+        let quotas = shares.quotas_of(1).unwrap();
+        assert_eq!(quotas.eviction, EvictionPolicy::S3Fifo);
+        let expected = GroupNamespaceQuota {
+            eviction: EvictionPolicy::S3Fifo,
             bytes_max: u64::MAX,
             keys_max: 250,
             idle_ms: None,
             is_sync: true,
         };
-        assert_eq!(bounds.namespaces[&7], expected);
-        assert_eq!(shares.bounds_of(9), None);
+        assert_eq!(quotas.namespaces[&7], expected);
+        assert_eq!(shares.quotas_of(9), None);
     }
 
     #[test]
-    fn a_cluster_from_before_evicts_nothing() {
-        let mut doc = founding(1, 1).document();
-        doc.settings.clear();
-        let shares = Shares::of(&doc, &BTreeMap::from([(1, 1 << 30)]));
-        assert_eq!(shares.bounds_of(1).unwrap().eviction, Eviction::None);
+    fn metadata_without_settings_disables_eviction() {
+        let mut metadata = bootstrap(1, 1).initial_metadata();
+        metadata.settings.clear();
+        let shares = Shares::of(&metadata, &BTreeMap::from([(1, 1 << 30)]));
+        assert_eq!(shares.quotas_of(1).unwrap().eviction, EvictionPolicy::None);
     }
 }

@@ -1,31 +1,32 @@
-//! Brings the actual state of the cluster in line with its document, again and again.
+//! The reconciliation loop, which drives the actual cluster state towards the cluster metadata.
 //!
-//! Every step may fail, and is then tried again in the next round. A step that is already done does nothing.
+//! Every step is idempotent. A step that fails is retried in the next round.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_state::command::{AssignSlots, Command, Condition, SetLifetimes};
+use quorate_state::command::{AssignSlots, Command, Condition, SetTtlPolicies};
 use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_state::map::SlotSet;
 use quorate_base::{NodeId, blocking};
 use quorate_alloc;
 
-use crate::metadata::{ClusterDoc, META_GROUP};
-use crate::metadata::store::DocChange;
+use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::metadata::store::MetadataChange;
 use quorate_common::error::Result;
 use quorate_group::{Batch, Group};
 use quorate_common::limits::*;
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 use crate::start_progress::{StartPhase, StartProgress};
 use crate::storage::NodeIdentity;
 use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 
 impl Cluster {
-    /// Reconciles for ever, at every change of the document and at least every [`RECONCILE_INTERVAL`].
+    /// Background task that reconciles whenever the metadata changes, and at least every
+    /// [`RECONCILE_INTERVAL`].
     pub(crate) async fn reconcile(self: Arc<Self>) {
-        let mut changed = self.doc.subscribe();
+        let mut changed = self.metadata.subscribe();
         loop {
             self.reconcile_once().await;
             tokio::select! {
@@ -37,22 +38,22 @@ impl Cluster {
         }
     }
 
-    /// Watches this node's replicas and memory, and hands over its leaderships if its disk is full, for ever.
-    /// This runs apart from the other steps, because they may have to wait for other nodes.
-    pub(crate) async fn watch_itself(self: Arc<Self>) {
-        // What the process took beside its maps and log, at the least since it gave memory back.
-        let mut least = u64::MAX;
+    /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
+    /// full. It is separate from reconciliation, which may block on other nodes.
+    pub(crate) async fn monitor_local(self: Arc<Self>) {
+        // The lowest resident memory outside maps and log since memory was last returned to the OS.
+        let mut overhead_min = u64::MAX;
         loop {
             self.storage.watch_replicas();
-            quorate_alloc::free_spare_blocks();
-            let held = self.storage.measure_memory();
-            let beside = quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(held));
-            least = least.min(beside);
-            if beside - least >= (held / GIVEN_BACK_PARTS).clamp(GIVEN_BACK_BYTES_MIN, GIVEN_BACK_BYTES_MAX) {
-                least = u64::MAX;
-                blocking::begin(quorate_alloc::give_back);
+            quorate_alloc::free_cached_blocks();
+            let used = self.storage.measure_memory();
+            let overhead = quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
+            overhead_min = overhead_min.min(overhead);
+            if overhead - overhead_min >= (used / MEMORY_RELEASE_DIVISOR).clamp(MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_BYTES_MAX) {
+                overhead_min = u64::MAX;
+                blocking::spawn(quorate_alloc::trim);
             }
-            self.flee_full_disk().await;
+            self.transfer_leaders_if_disk_full().await;
             tokio::time::sleep(RECONCILE_INTERVAL).await;
         }
     }
@@ -60,39 +61,39 @@ impl Cluster {
     async fn reconcile_once(self: &Arc<Self>) {
         self.clear_diverged().await;
         self.end_joint_changes().await;
-        let doc = self.doc();
-        if let Some(doc) = &doc {
-            self.learn_addresses(doc);
-            self.forget_removed(doc);
-            self.found_groups(doc).await;
-            // After a majority was lost, `alone.rs` does this.
-            if !doc.has_lost_quorum && self.storage.cluster_id().as_ref() == Some(&doc.cluster_id) {
-                self.assign_slots(doc).await;
-                self.correct_table(doc).await;
-                self.correct_replicas(doc).await;
+        let metadata = self.metadata();
+        if let Some(metadata) = &metadata {
+            self.learn_addresses(metadata);
+            self.forget_removed(metadata);
+            self.initialize_new_groups(metadata).await;
+            // After quorum loss, forced recovery assigns the slots instead.
+            if !metadata.has_lost_quorum && self.storage.cluster_id().as_ref() == Some(&metadata.cluster_id) {
+                self.assign_slots(metadata).await;
+                self.correct_table(metadata).await;
+                self.correct_replicas(metadata).await;
             }
-            self.retire_removed(doc).await;
-            self.set_lifetimes(doc).await;
+            self.retire_removed(metadata).await;
+            self.set_ttl_policies(metadata).await;
         }
         if self.storage.cluster_id().is_some() {
-            self.tell_own_address(doc.as_deref()).await;
+            self.publish_own_address(metadata.as_deref()).await;
         }
         let meta = self.storage.replicas.get(META_GROUP).filter(|meta| meta.leads());
-        if let Some(doc) = &doc
-            && let Err(error) = self.fail_abandoned(doc, meta.is_some()).await
+        if let Some(metadata) = &metadata
+            && let Err(error) = self.fail_abandoned(metadata, meta.is_some()).await
         {
-            tracing::debug!(%error, "abandoned operations not ended this time");
+            tracing::debug!(%error, "failed to mark abandoned operations; will retry");
         }
         if let Some(meta) = meta
             && let Err(error) = self.lead_cluster(&meta).await
         {
-            tracing::debug!(%error, "cluster not reconciled this time");
+            tracing::debug!(%error, "reconciliation failed; will retry");
         }
         self.retire_leftovers().await;
     }
 
-    /// Opens every group on this disk before the node takes messages from peers. An open replica knows its
-    /// earlier votes, so it grants no vote that contradicts them.
+    /// Opens every group on disk before the node accepts peer messages, so that each replica knows its
+    /// earlier votes and cannot contradict them.
     pub(crate) async fn recover(
         self: Arc<Self>,
         identity: NodeIdentity,
@@ -106,8 +107,8 @@ impl Cluster {
         groups.push(META_GROUP);
         groups.sort_unstable();
         groups.dedup();
-        // Groups that this node has left hold nothing to open. If a leader sends to one of them again, it is
-        // opened then.
+        // Groups that this node has left have no state. They are opened on demand if a leader contacts them
+        // again.
         let left: Vec<_> = groups
             .iter()
             .map(|&group| self.storage.replicas.has_left(group))
@@ -121,114 +122,115 @@ impl Cluster {
         if let Err(error) = blocking::run(move || deps.snapshots.sweep()).await? {
             tracing::warn!(%error, "old snapshots could not be removed");
         }
-        if let Some(founding) = cluster.founding {
-            self.begin_founded(&founding).await?;
+        if let Some(plan) = cluster.bootstrap {
+            self.open_initial_groups(&plan).await?;
         }
         Ok(())
     }
 
-    /// Forgets removed nodes once they are silent. Until then, they can still be told that they were removed.
-    fn forget_removed(&self, doc: &ClusterDoc) {
+    /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
+    /// removal.
+    fn forget_removed(&self, metadata: &ClusterMetadata) {
         let silent =
-            |node: &&NodeId| self.transport.last_contact(**node).is_some_and(|for_| for_ > LONELY_FOR);
-        doc.removed.iter().filter(silent).for_each(|&node| self.transport.remove_peer(node));
+            |node: &&NodeId| self.transport.last_contact(**node).is_some_and(|for_| for_ > ORPHAN_CHECK_AFTER);
+        metadata.removed.iter().filter(silent).for_each(|&node| self.transport.remove_peer(node));
     }
 
-    /// Gives every group that this node leads its first slots. Later the groups decide who has which slots, and the slot
-    /// table follows them.
-    async fn assign_slots(&self, doc: &ClusterDoc) {
+    /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
+    /// ownership, and the slot table follows.
+    async fn assign_slots(&self, metadata: &ClusterMetadata) {
         let outdated = |group: &Arc<Group>| {
             group.id() != META_GROUP && group.leads() && group.map().read().owned().0 == 0
         };
         let groups = self.storage.replicas.all().into_iter().filter(outdated);
         futures_util::future::join_all(groups.map(async |group| {
-            let ranges = doc.slots.iter().filter(|range| range.group == group.id());
+            let ranges = metadata.slots.iter().filter(|range| range.group == group.id());
             let slots: SlotSet = ranges.flat_map(|range| range.first..=range.last).collect();
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
-            // Without a quorum, a leader would wait for ever. The next round proposes the same again, which
-            // does no harm.
-            let assigned = tokio::time::timeout(ASK_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
+            // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
+            let assigned = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
             tracing::debug!(group = group.id(), ?assigned, "slots assigned");
         }))
         .await;
     }
 
-    /// Tells every group that this node leads how long keys live.
-    async fn set_lifetimes(&self, doc: &ClusterDoc) {
-        let lifetimes = doc.lifetimes();
+    /// Replicates the namespaces' TTL policies to each group that this node leads.
+    async fn set_ttl_policies(&self, metadata: &ClusterMetadata) {
+        let policies = metadata.ttl_policies();
         let outdated = |group: &Arc<Group>| {
-            group.id() != META_GROUP && group.leads() && *group.map().read().lifetimes() != lifetimes
+            group.id() != META_GROUP && group.leads() && *group.map().read().ttl_policies() != policies
         };
         let groups = self.storage.replicas.all().into_iter().filter(outdated);
         futures_util::future::join_all(groups.map(async |group| {
-            let set = Command::SetLifetimes(SetLifetimes { lifetimes: lifetimes.clone() });
-            let written = tokio::time::timeout(ASK_TIMEOUT, group.propose(Batch::new(&[set]))).await;
-            tracing::debug!(group = group.id(), ?written, "lifetimes set");
+            let set = Command::SetTtlPolicies(SetTtlPolicies { policies: policies.clone() });
+            let written = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
+            tracing::debug!(group = group.id(), ?written, "TTL policies set");
         }))
         .await;
     }
 
-    /// Writes this node's addresses into the document if they have changed. A node without a document does
-    /// this too, because the leader of the meta group looks for it at the old address.
-    async fn tell_own_address(&self, doc: Option<&ClusterDoc>) {
-        let current = |doc: &ClusterDoc| doc.nodes.get(&self.id).is_none_or(|me| me.spec(self.id) == self.me);
-        if doc.is_some_and(current) {
+    /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
+    /// the metadata, because the meta leader would otherwise keep sending to the old address.
+    async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>) {
+        let current = |metadata: &ClusterMetadata| metadata.nodes.get(&self.id).is_none_or(|me| me.spec(self.id) == self.me);
+        if metadata.is_some_and(current) {
             return;
         }
-        let written = self.change_doc(|doc| {
-            if current(doc) || doc.admit(&self.me, Some(self.storage.store_id())).is_err() {
-                return Ok(DocChange::Keep(()));
+        let written = self.update_metadata(|metadata| {
+            if current(metadata) || metadata.admit(&self.me, Some(self.storage.store_id())).is_err() {
+                return Ok(MetadataChange::Keep(()));
             }
-            Ok(DocChange::Write(()))
+            Ok(MetadataChange::Write(()))
         });
         if let Err(error) = written.await {
-            tracing::debug!(%error, "own addresses not told yet");
+            tracing::debug!(%error, "failed to publish this node's addresses; will retry");
         }
     }
 
-    /// Does the work of the meta group's leader: writes the first document, updates the members of the meta
-    /// group, and ends abandoned operations.
+    /// The meta leader's duties: writing the initial metadata, completing forced recovery and updating the
+    /// meta group's membership.
     async fn lead_cluster(self: &Arc<Self>, meta: &Arc<Group>) -> Result<()> {
-        let Some(doc) = self.doc() else { return self.write_first_doc().await };
-        self.stand_alone(&doc).await?;
-        self.member_the_meta_group(meta, &doc).await;
+        let Some(metadata) = self.metadata() else { return self.write_first_metadata().await };
+        self.finish_forced_recovery(&metadata).await?;
+        self.reconcile_meta_members(meta, &metadata).await;
         Ok(())
     }
 
-    async fn write_first_doc(self: &Arc<Self>) -> Result<()> {
-        let founding =
-            self.storage.identity.lock().identity.cluster.clone().and_then(|cluster| cluster.founding);
-        let Some(founding) = founding else { return Ok(()) };
-        // Another node may have written the document while this replica lagged. In that case, this changes
-        // nothing.
-        if self.write_doc(&founding.document(), Condition::Absent).await? {
-            let eviction = founding.document().eviction_of(DEFAULT_NAMESPACE).name();
+    async fn write_first_metadata(self: &Arc<Self>) -> Result<()> {
+        let plan =
+            self.storage.identity.lock().identity.cluster.clone().and_then(|cluster| cluster.bootstrap);
+        let Some(plan) = plan else { return Ok(()) };
+        // Another node may have written the metadata while this replica lagged. The condition then makes this
+        // a no-op.
+        if self.write_metadata(&plan.initial_metadata(), Condition::Absent).await? {
+            let eviction = plan.initial_metadata().eviction_of(DEFAULT_NAMESPACE).name();
             tracing::info!(
-                cluster = founding.cluster_id,
+                cluster = plan.cluster_id,
                 eviction,
-                "cluster founded: when memory is full, keys make room; `quorate namespace set` changes that"
+                "cluster bootstrapped; keys are evicted when memory is full (change the eviction policy \
+                 with `quorate namespace set`)"
             );
         }
         Ok(())
     }
 
-    /// Updates the members of the meta group, of which every node holds a replica. New nodes become learners,
-    /// and votes move as [`MetaGroup`] decides.
-    async fn member_the_meta_group(self: &Arc<Self>, meta: &Arc<Group>, doc: &ClusterDoc) {
-        // This keeps others from changing the members meanwhile, for example by an operation on group 0.
-        let Some(_changing) = self.changing.take(META_GROUP) else { return };
+    /// Updates the membership of the meta group, which has a replica on every node. New nodes join as
+    /// learners, and [`MetaGroup`] chooses the voters.
+    async fn reconcile_meta_members(self: &Arc<Self>, meta: &Arc<Group>, metadata: &ClusterMetadata) {
+        // Excludes concurrent membership changes, such as an admin operation on group 0.
+        let Some(_changing) = self.changing.try_lock(META_GROUP) else { return };
         let summary = meta.summary();
         let voters: BTreeSet<NodeId> = summary.voters.into_iter().collect();
         let learners: BTreeSet<NodeId> = summary.learners.into_iter().collect();
         let known = |node: &NodeId| voters.contains(node) || learners.contains(node);
-        if let Some(&gone) = voters.iter().chain(&learners).find(|node| doc.removed.contains(node)) {
-            return self.leave_the_meta_group(meta, gone, voters.contains(&gone)).await;
+        if let Some(&gone) = voters.iter().chain(&learners).find(|node| metadata.removed.contains(node)) {
+            return self.remove_from_meta_group(meta, gone, voters.contains(&gone)).await;
         }
-        let started = |node: &&NodeId| doc.nodes[node].store.is_some();
-        if let Some(&node) = doc.nodes.keys().filter(started).find(|node| !known(node)) {
-            let added = tokio::time::timeout(ASK_TIMEOUT, meta.add_learner(node)).await;
+        let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
+        if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
+            let added = tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.add_learner(node)).await;
             tracing::info!(node, ?added, "node added to the meta group");
-            // An addition that failed may fail again at once, so it waits for the next round.
+            // After a failure, wait for the next round instead of retrying immediately.
             if matches!(added, Ok(Ok(()))) {
                 self.reconcile_soon.notify_one();
             }
@@ -236,36 +238,37 @@ impl Cluster {
         }
         let close = |node: &NodeId| meta.lag_of(*node).is_some_and(|lag| lag <= CAUGHT_UP_LAG);
         let caught_up = learners.into_iter().filter(close).collect();
-        let nodes = self.placed_nodes(doc, |_| true);
-        self.move_vote(meta, doc, MetaGroup { nodes, leader: self.id, voters, caught_up }).await;
+        let nodes = self.placed_nodes(metadata, |_| true);
+        self.change_meta_voters(meta, metadata, MetaGroup { nodes, leader: self.id, voters, caught_up }).await;
     }
 
-    /// Makes the next change of the meta group's voters. While nothing moves by itself, it only gets those that it lacks.
-    async fn move_vote(&self, meta: &Group, doc: &ClusterDoc, mut placed: MetaGroup) {
-        if !doc.rebalances {
-            placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Unsure);
+    /// Makes the next change to the meta group's voters. While rebalancing is paused, only missing voters are
+    /// added.
+    async fn change_meta_voters(&self, meta: &Group, metadata: &ClusterMetadata, mut placed: MetaGroup) {
+        if !metadata.rebalances {
+            placed.nodes.values_mut().for_each(|node| node.trust = NodeTrust::Suspect);
         }
         let Some((change, reason)) = placed.next_change() else { return };
         let changed = match change {
-            VoteChange::Promote(node) => tokio::time::timeout(ASK_TIMEOUT, meta.promote(node)).await,
-            VoteChange::Demote(node) => tokio::time::timeout(ASK_TIMEOUT, meta.demote(node)).await,
+            VoteChange::Promote(node) => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.promote(node)).await,
+            VoteChange::Demote(node) => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.demote(node)).await,
         };
-        tracing::info!(?change, reason, ?changed, "voters of the meta group");
+        tracing::info!(?change, reason, ?changed, "changing the voters of the meta group");
     }
 
-    /// Removes a node that is no longer in the document from the meta group, and tells the node.
-    async fn leave_the_meta_group(self: &Arc<Self>, meta: &Arc<Group>, gone: NodeId, votes: bool) {
+    /// Removes a former cluster member from the meta group and notifies it.
+    async fn remove_from_meta_group(self: &Arc<Self>, meta: &Arc<Group>, gone: NodeId, votes: bool) {
         if gone == self.id {
             // The next leader removes this node.
-            meta.hand_over(HAND_OVER_TIMEOUT, &self.nodes_with_room().await).await;
+            meta.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.nodes_with_free_space().await).await;
             return;
         }
         let removed = match votes {
-            true => tokio::time::timeout(ASK_TIMEOUT, meta.remove_voter(gone)).await,
-            false => tokio::time::timeout(ASK_TIMEOUT, meta.remove_learner(gone)).await,
+            true => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.remove_voter(gone)).await,
+            false => tokio::time::timeout(ADMIN_RPC_TIMEOUT, meta.remove_learner(gone)).await,
         };
         tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
-        // This may fail. A node that cannot be reached finds out by itself.
-        let _: Result<()> = self.ask(gone, &Ask::Retire { group: META_GROUP }, ASK_TIMEOUT).await;
+        // Best effort: an unreachable node detects its removal later.
+        let _: Result<()> = self.call_node(gone, &AdminRequest::Retire { group: META_GROUP }, ADMIN_RPC_TIMEOUT).await;
     }
 }

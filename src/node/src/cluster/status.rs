@@ -6,13 +6,13 @@ use quorate_base::NodeId;
 use quorate_base::key::DEFAULT_NAMESPACE;
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterDoc, META_GROUP, Member};
+use crate::metadata::{ClusterMetadata, META_GROUP, Member};
 use quorate_common::error::{Error, Result};
 use quorate_group::Group;
 use quorate_common::limits::{CAUGHT_UP_LAG, VIEW_TIMEOUT};
-use quorate_common::namespace::Eviction;
+use quorate_common::namespace::EvictionPolicy;
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 use quorate_net::transport::Health;
 use quorate_common::api_types::*;
 
@@ -43,64 +43,63 @@ impl Cluster {
         }
     }
 
-    /// Returns whether keys of the default namespace make room for others.
+    /// Returns whether the default namespace has eviction enabled.
     pub(crate) fn evicts(&self) -> bool {
-        self.doc().is_some_and(|doc| doc.eviction_of(DEFAULT_NAMESPACE) != Eviction::None)
+        self.metadata().is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
     }
 
-    /// Returns the bytes that the log and the snapshots take. The size of the snapshots is the last measured
-    /// one, because their store may have to wait for the disk.
+    /// Returns the disk usage of the log and snapshots. The snapshot size is cached, because the snapshot
+    /// store may block on I/O.
     fn disk_bytes(&self) -> u64 {
         self.storage.replicas.deps().log.stats().disk_bytes + self.storage.snapshots.disk_bytes()
     }
 
-    /// Returns the state of every node. Nodes that do not answer soon are `down`.
+    /// Returns the state of every node. Nodes that do not respond in time are reported as `down`.
     pub(crate) async fn members(self: &Arc<Self>) -> Result<Vec<NodeView>> {
-        let doc = self.requests.member_doc()?;
-        let views = doc.nodes.iter().map(|(&node, member)| self.view_of(node, member));
+        let metadata = self.requests.require_metadata()?;
+        let views = metadata.nodes.iter().map(|(&node, member)| self.view_of(node, member));
         Ok(futures_util::future::join_all(views).await)
     }
 
     async fn view_of(self: &Arc<Self>, node: NodeId, member: &Member) -> NodeView {
-        let down = || NodeView::unheard(member.spec(node), "down");
-        let view: NodeView = self.ask(node, &Ask::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
-        // The addresses are those in the document, to which clients are sent. A node that moved may not have
-        // written its new ones yet.
+        let down = || NodeView::from_member(member.spec(node), "down");
+        let view: NodeView = self.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
+        // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
+        // have published its new ones yet.
         let MemberSpec { http, peer, zone, .. } = member.spec(node);
-        let is_drained = self.doc().is_some_and(|doc| doc.drained.contains(&node)) && view.state == "active";
+        let is_drained = self.metadata().is_some_and(|metadata| metadata.drained.contains(&node)) && view.state == "active";
         let state = if is_drained { "drained".to_owned() } else { view.state };
         NodeView { http, peer, zone, state, seen: self.transport.health(node).map(seen), ..view }
     }
 
-    /// Returns every group as its leader sees it. If a group has no leader, returns what this node's replica
-    /// or the document knows.
+    /// Returns every group as seen by its leader, falling back to the local replica or the metadata.
     pub(crate) async fn group_views(self: &Arc<Self>) -> Result<Vec<GroupView>> {
-        let doc = self.requests.member_doc()?;
-        let ids = [META_GROUP].into_iter().chain(doc.groups.keys().copied());
-        let views = ids.map(|group| self.group_view_or_hint(&doc, group));
+        let metadata = self.requests.require_metadata()?;
+        let ids = [META_GROUP].into_iter().chain(metadata.groups.keys().copied());
+        let views = ids.map(|group| self.group_view_or_hint(&metadata, group));
         Ok(futures_util::future::join_all(views).await)
     }
 
-    async fn group_view_or_hint(self: &Arc<Self>, doc: &ClusterDoc, group: u32) -> GroupView {
+    async fn group_view_or_hint(self: &Arc<Self>, metadata: &ClusterMetadata, group: u32) -> GroupView {
         match self.group_view(group, false).await {
             Ok(view) => view,
             Err(_) => self
                 .storage
                 .replicas
                 .get(group)
-                .map_or_else(|| hinted(doc, group, self.id), |own| own.view(false)),
+                .map_or_else(|| view_from_metadata(metadata, group, self.id), |own| own.view(false)),
         }
     }
 
-    /// Returns one group as its leader sees it or, if there is no leader, as this node's own replica or another one does.
+    /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
     pub(crate) async fn group_view(self: &Arc<Self>, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
-        let led = self.ask_leader::<GroupView>(group, &Ask::LedGroup { group, digest }, within()).await;
+        let led = self.call_leader::<GroupView>(group, &AdminRequest::LedGroup { group, digest }, within()).await;
         let mut view = match (led, self.storage.replicas.get(group)) {
             (Ok(view), _) => return Ok(view),
             (Err(_), Some(own)) => own.view(digest),
             (Err(_), None) => {
-                let any = self.ask_leader::<GroupView>(group, &Ask::Group { group, digest }, within()).await;
+                let any = self.call_leader::<GroupView>(group, &AdminRequest::Group { group, digest }, within()).await;
                 any.map_err(Error::without_outcome)?
             }
         };
@@ -110,7 +109,7 @@ impl Cluster {
 
     /// Returns the state of the whole cluster.
     pub(crate) async fn cluster_view(self: &Arc<Self>) -> Result<ClusterView> {
-        let doc = self.requests.member_doc()?;
+        let metadata = self.requests.require_metadata()?;
         let (nodes, groups) = futures_util::future::join(self.members(), self.group_views()).await;
         let nodes = nodes?;
         let groups: Vec<GroupSummary> = groups?.into_iter().map(|view| view.summary).collect();
@@ -127,11 +126,11 @@ impl Cluster {
                     .sum::<u32>(),
         };
         Ok(ClusterView {
-            cluster_id: doc.cluster_id.clone(),
-            epoch: doc.epoch,
+            cluster_id: metadata.cluster_id.clone(),
+            epoch: metadata.epoch,
             nodes,
             groups,
-            slots: doc.slots.clone(),
+            slots: metadata.slots.clone(),
             health,
         })
     }
@@ -151,7 +150,7 @@ impl Cluster {
         let (near, near_detail) = behind(&|group| group.caught_up_within(CAUGHT_UP_LAG));
         let (owning, owning_detail) =
             behind(&|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
-        let member = self.doc().is_some();
+        let member = self.metadata().is_some();
         let member_detail = match (member, self.storage.cluster_id()) {
             (true, _) => "in a cluster",
             (false, Some(_)) => "waits for a quorum of its cluster",
@@ -200,25 +199,25 @@ impl Cluster {
         }
     }
 
-    /// Fails with the reason if the state of the disk keeps clients from writing here.
+    /// Fails with the reason if the disk cannot accept client writes.
     fn disk_check(&self) -> std::result::Result<(), String> {
         self.storage.replicas.deps().log.health().map_err(|error| error.to_string())?;
         self.storage.disk.state().full.map_or(Ok(()), |why| Err(format!("full, writes are refused: {why}")))
     }
 }
 
-fn seen(health: Health) -> SeenView {
-    SeenView {
+fn seen(health: Health) -> LivenessView {
+    LivenessView {
         state: health.state.name().into(),
         reason: health.evidence.reason().into(),
-        for_ms: health.lasts().as_millis() as u64,
+        for_ms: health.time_in_state().as_millis() as u64,
     }
 }
 
-/// Returns what the document alone says about a group for which no node answers.
-fn hinted(doc: &ClusterDoc, group: u32, seen_by: NodeId) -> GroupView {
-    let voters = doc.groups.get(&group).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default();
-    let owned = doc.slots.iter().filter(|range| range.group == group);
+/// Describes a group from the metadata alone, for when no replica is reachable.
+fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -> GroupView {
+    let voters = metadata.groups.get(&group).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default();
+    let owned = metadata.slots.iter().filter(|range| range.group == group);
     let slots = owned.map(|range| u32::from(range.last - range.first) + 1).sum();
     GroupView {
         summary: GroupSummary { id: group, leader: None, term: None, voters, learners: Vec::new(), slots },

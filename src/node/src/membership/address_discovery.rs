@@ -1,12 +1,12 @@
-//! Finds members whose addresses have changed. Nodes may come back under other addresses, and even all at
-//! once, as pods do.
+//! Address discovery: finds members whose addresses have changed. All nodes may restart with new addresses at
+//! once, as Kubernetes pods do.
 //!
-//! The document contains the addresses of the nodes. But it takes a quorum to change the document, and nodes
-//! that do not know each other's addresses cannot form one. So while this node does not reach a member, it
-//! asks for addresses. It asks at its seeds, at the known and reported addresses of that member, and at one
-//! of the members that it reaches. Only members of this cluster answer (`transport::hello`). Each answer is
-//! trusted for the sender's own address. The other addresses in it only show where to ask next. Once there is
-//! a quorum, each node writes its own addresses into the document (`reconcile`).
+//! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
+//! without knowing each other's addresses. So while a member is unreachable, this node queries its seeds, the
+//! known and reported addresses of that member, and one reachable member. The transport handshake ensures
+//! that only members of this cluster respond. A response is trusted only for the sender's own address; the
+//! other addresses in it are hints for the next round. Once there is a quorum, each node writes its own
+//! addresses to the metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,112 +15,110 @@ use futures_util::future::{join, join_all};
 use quorate_base::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::ClusterDoc;
-use quorate_common::limits::{MOVED_INTERVAL, MOVED_INTERVAL_MAX, PROBE_TIMEOUT};
+use crate::metadata::ClusterMetadata;
+use quorate_common::limits::{ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, PROBE_TIMEOUT};
 use crate::Cluster;
 use crate::rpc;
-use crate::rpc::{Ask, JsonAnswer};
+use crate::rpc::{AdminRequest, JsonResponse};
 use crate::storage::{Addresses, ClusterMembership};
 use quorate_util::random;
 
-/// The addresses of members, as one of them knows them.
+/// The peer addresses known to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Whereabouts {
-    /// The member that sends this.
+pub(crate) struct AddressReport {
+    /// The sender.
     of: NodeId,
     /// Its own address, and the last known addresses of the others.
     nodes: Addresses,
 }
 
-/// The addresses that are not in the document.
+/// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]
-pub(crate) struct MovedNodes {
-    /// The addresses that members reported for themselves.
+pub(crate) struct DiscoveredAddresses {
+    /// Addresses that members reported as their own.
     found: Addresses,
-    /// The addresses that others reported for members that this node does not reach. They are asked next.
-    said: BTreeSet<String>,
+    /// Second-hand addresses of unreachable members, to be queried in the next round.
+    hints: BTreeSet<String>,
 }
 
 impl Cluster {
-    /// Asks for addresses whenever a member cannot be reached, for ever.
-    pub(crate) async fn find_moved(self: Arc<Self>) {
-        let mut pause = MOVED_INTERVAL;
+    /// Background task that runs address discovery while any member is unreachable.
+    pub(crate) async fn discover_addresses(self: Arc<Self>) {
+        let mut pause = ADDRESS_DISCOVERY_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
-            if self.storage.unreached().is_empty() {
-                pause = MOVED_INTERVAL;
+            if self.storage.unreachable_peers().is_empty() {
+                pause = ADDRESS_DISCOVERY_INTERVAL;
             } else {
-                self.ask_around().await;
-                pause = (pause * 5 / 4).min(MOVED_INTERVAL_MAX);
+                self.query_addresses().await;
+                pause = (pause * 5 / 4).min(ADDRESS_DISCOVERY_INTERVAL_MAX);
             }
         }
     }
 
-    fn whereabouts(&self) -> Whereabouts {
+    fn address_report(&self) -> AddressReport {
         let mut nodes = self.storage.peers();
         nodes.insert(self.id, self.me.peer.clone());
-        Whereabouts { of: self.id, nodes }
+        AddressReport { of: self.id, nodes }
     }
 
-    async fn ask_around(self: &Arc<Self>) {
-        let question = Ask::Whereabouts(self.whereabouts());
+    async fn query_addresses(self: &Arc<Self>) {
+        let request = AdminRequest::Addresses(self.address_report());
         let reached: Vec<(NodeId, String)> =
             self.storage.peers().into_iter().filter(|(node, _)| self.transport.reaches(*node)).collect();
-        let mut places = std::mem::take(&mut self.moved.lock().said);
-        let unreached = self.storage.unreached();
-        // A member may have moved again after it was found, and written its new address into the document.
-        if let Some(doc) = self.doc() {
-            places.extend(unreached.keys().filter_map(|node| Some(doc.nodes.get(node)?.peer.clone())));
+        let mut candidates = std::mem::take(&mut self.moved.lock().hints);
+        let unreached = self.storage.unreachable_peers();
+        // A member may have moved again since it was discovered, and written its new address to the metadata.
+        if let Some(metadata) = self.metadata() {
+            candidates.extend(unreached.keys().filter_map(|node| Some(metadata.nodes.get(node)?.peer.clone())));
         }
-        places.extend(unreached.into_values());
-        places.extend(self.config.seeds.iter().cloned());
-        places.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
+        candidates.extend(unreached.into_values());
+        candidates.extend(self.config.seeds.iter().cloned());
+        candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
         let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
-        let one = async { self.ask(one?, &question, PROBE_TIMEOUT).await.ok() };
-        let there = join_all(places.iter().map(|addr| self.ask_at(addr, &question)));
+        let one = async { self.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
+        let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));
         let (one, there) = join(one, there).await;
         there.into_iter().chain([one]).flatten().for_each(|report| self.learn(&report));
     }
 
-    async fn ask_at(&self, addr: &str, question: &Ask) -> Option<Whereabouts> {
-        let answer = self.transport.call_addr(addr, rpc::ASK, rpc::json(question), PROBE_TIMEOUT).await;
-        let report: JsonAnswer = rpc::from_json(&answer.ok()?).ok()?;
+    async fn query_address(&self, addr: &str, request: &AdminRequest) -> Option<AddressReport> {
+        let response = self.transport.call_addr(addr, rpc::ADMIN, rpc::json(request), PROBE_TIMEOUT).await;
+        let report: JsonResponse = rpc::from_json(&response.ok()?).ok()?;
         serde_json::from_value(report.ok()?).ok()
     }
 
-    /// Takes over the address that a member reports for itself, if the member is not reached at its known
-    /// address.
-    fn learn(&self, report: &Whereabouts) {
+    /// Adopts the sender's own address if it is unreachable at the known one.
+    fn learn(&self, report: &AddressReport) {
         if let (Some(was), Some(is)) =
-            (self.storage.unreached().get(&report.of), report.nodes.get(&report.of))
+            (self.storage.unreachable_peers().get(&report.of), report.nodes.get(&report.of))
             && was != is
         {
-            tracing::info!(node = report.of, was, is, "a node is at another address");
+            tracing::info!(node = report.of, was, is, "a node's address has changed");
             self.moved.lock().found.insert(report.of, is.clone());
             let mut others = self.storage.peers();
             others.insert(report.of, is.clone());
-            self.keep_addresses(others);
+            self.save_addresses(others);
         }
-        self.note_said(report);
+        self.record_hints(report);
     }
 
-    fn note_said(&self, report: &Whereabouts) {
-        let unreached = self.storage.unreached();
+    fn record_hints(&self, report: &AddressReport) {
+        let unreached = self.storage.unreachable_peers();
         let elsewhere =
             report.nodes.iter().filter(|(node, addr)| unreached.get(node).is_some_and(|was| was != *addr));
-        self.moved.lock().said.extend(elsewhere.map(|(_, addr)| addr.clone()));
+        self.moved.lock().hints.extend(elsewhere.map(|(_, addr)| addr.clone()));
     }
 
-    /// Answers a member that asks for addresses. That member may have moved itself.
-    pub(crate) fn answer_whereabouts(&self, of_asker: &Whereabouts) -> Whereabouts {
-        self.note_said(of_asker);
-        self.whereabouts()
+    /// Handles an address query. The sender may have moved too.
+    pub(crate) fn handle_address_query(&self, sender: &AddressReport) -> AddressReport {
+        self.record_hints(sender);
+        self.address_report()
     }
 
-    /// Takes over the addresses in the document, except for members that were found at another address since
-    /// they wrote theirs.
-    pub(crate) fn learn_addresses(&self, doc: &ClusterDoc) {
-        let others = doc.nodes.iter().filter(|(node, _)| **node != self.id);
+    /// Adopts the addresses in the metadata, except where a newer one has been discovered.
+    pub(crate) fn learn_addresses(&self, metadata: &ClusterMetadata) {
+        let others = metadata.nodes.iter().filter(|(node, _)| **node != self.id);
         let mut others: Addresses = others.map(|(&node, member)| (node, member.peer.clone())).collect();
         let found = {
             let found = &mut self.moved.lock().found;
@@ -128,18 +126,18 @@ impl Cluster {
             found.clone()
         };
         others.extend(found);
-        self.keep_addresses(others);
+        self.save_addresses(others);
     }
 
-    /// Uses these addresses for the other members from now on, and also after a restart.
-    fn keep_addresses(&self, others: Addresses) {
+    /// Starts using these peer addresses and persists them.
+    fn save_addresses(&self, others: Addresses) {
         others.iter().for_each(|(&node, addr)| self.transport.set_peer(node, addr));
         let mut file = self.storage.identity.lock();
         let Some(cluster) = file.identity.cluster.clone().filter(|cluster| cluster.peers != others) else {
             return;
         };
         if let Err(error) = file.set_cluster(ClusterMembership { peers: others, ..cluster }) {
-            tracing::warn!("peers' addresses not kept: {error:#}");
+            tracing::warn!("failed to save peer addresses: {error:#}");
         }
     }
 }

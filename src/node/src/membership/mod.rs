@@ -1,8 +1,8 @@
-//! Changes of members, voters and learners that people request.
+//! Membership changes: adding and removing nodes, voters and learners.
 //!
-//! The leader of a group carries out its changes. Each operation is written into the cluster's document when
-//! it begins, progresses and ends, so that any node can report its state. Every change can be requested
-//! again: steps that are already done are skipped.
+//! A group's leader executes its membership changes. Each operation's start, progress and result are recorded
+//! in the cluster metadata, so any node can report its state. Changes are idempotent: a repeated request
+//! skips the completed steps.
 
 mod bootstrap;
 pub(crate) mod address_discovery;
@@ -16,13 +16,13 @@ use quorate_state::command::Condition;
 use quorate_base::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::metadata::{ClusterDoc, META_GROUP};
-use crate::metadata::store::DocChange;
+use crate::metadata::{ClusterMetadata, META_GROUP};
+use crate::metadata::store::MetadataChange;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
-use quorate_group::{ChangeError, Group, Proof};
-use quorate_common::limits::{ASK_TIMEOUT, CATCH_UP_TIMEOUT, HAND_OVER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL, VOTER_ACKED_WITHIN};
-use crate::rpc::Ask;
+use quorate_group::{ChangeError, Group, LeadershipProof};
+use quorate_common::limits::{ADMIN_RPC_TIMEOUT, CATCH_UP_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT, META_REMOVAL_TIMEOUT, OPERATION_POLL, VOTER_ACKED_WITHIN};
+use crate::rpc::AdminRequest;
 use crate::{Cluster, GroupChange};
 use quorate_common::api_types::{GroupView, MemberSpec, NodeView, Operation, OperationState};
 
@@ -52,35 +52,34 @@ impl GroupChange {
 }
 
 impl Cluster {
-    /// Starts a change of a group at its leader. The reason is given if the cluster makes the change by itself.
+    /// Starts a membership change on the group's leader. `reason` is set for changes made by the rebalancer.
     pub(crate) async fn change_group(
         self: &Arc<Self>,
         group: GroupId,
         change: GroupChange,
         reason: Option<String>,
     ) -> Result<Operation> {
-        // The node may have joined a moment ago, and this node's own copy of the document may lag.
-        let doc = self.doc_to_change().await?;
-        if !doc.groups.contains_key(&group) && group != META_GROUP {
+        // Read the latest metadata: the node may have just joined, and the local copy may lag.
+        let metadata = self.metadata_for_update().await?;
+        if !metadata.groups.contains_key(&group) && group != META_GROUP {
             return Err(unknown_group(group));
         }
-        if !doc.nodes.contains_key(&change.node()) {
+        if !metadata.nodes.contains_key(&change.node()) {
             let detail = format!("no node {} in this cluster", change.node());
             return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
         }
-        self.ask_leader(group, &Ask::Change { group, change, reason }, Instant::now() + ASK_TIMEOUT).await
+        self.call_leader(group, &AdminRequest::Change { group, change, reason }, Instant::now() + ADMIN_RPC_TIMEOUT).await
     }
 
-    /// Returns the newest document, for a request that will change something. If it cannot be read, the
-    /// request is not applied.
-    async fn doc_to_change(&self) -> Result<ClusterDoc> {
-        let read = self.read_doc().await;
-        read.map(|(doc, _)| doc).map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
+    /// Reads the latest metadata before a change. A failure is reported as not applied.
+    async fn metadata_for_update(&self) -> Result<ClusterMetadata> {
+        let read = self.read_metadata().await;
+        read.map(|(metadata, _)| metadata).map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
     }
 
-    /// Starts a change of a group that this node leads. A change that has to be refused is refused now. Any
-    /// other goes on in the background.
-    pub(crate) async fn change_here(
+    /// Starts a membership change of a group that this node leads. Invalid changes are rejected immediately;
+    /// valid ones run in the background.
+    pub(crate) async fn change_group_local(
         self: &Arc<Self>,
         group: GroupId,
         change: GroupChange,
@@ -93,8 +92,8 @@ impl Cluster {
         if let GroupChange::RemoveVoter(node) = change {
             replica.may_remove_voter(node).await.map_err(|error| change_error(group, error))?;
             if node == self.id {
-                // The next leader carries out the removal. This error sends the request there.
-                if replica.hand_over(HAND_OVER_TIMEOUT, &self.nodes_with_room().await).await {
+                // The next leader executes the removal. This error makes the caller retry there.
+                if replica.transfer_leadership(LEADERSHIP_TRANSFER_TIMEOUT, &self.nodes_with_free_space().await).await {
                     return Err(change_error(group, ChangeError::NotLeader(None)));
                 }
             }
@@ -102,30 +101,30 @@ impl Cluster {
         if let GroupChange::RemoveLearner(node) = change {
             replica.may_remove_learner(node).map_err(|error| change_error(group, error))?;
         }
-        let Some(lock) = self.changing.take(group) else {
+        let Some(lock) = self.changing.try_lock(group) else {
             return Err(change_error(group, ChangeError::InProgress));
         };
         let operation =
             Operation { reason, ..self.new_operation(change.name(), Some(group), Some(change.node())) };
-        self.change_doc(|doc| {
-            if change.adds() && !doc.may_join_groups(change.node()) {
+        self.update_metadata(|metadata| {
+            if change.adds() && !metadata.may_join_groups(change.node()) {
                 return Err(conflict(format!("node {} is leaving the cluster", change.node())));
             }
-            doc.record(operation.clone());
-            Ok(DocChange::Write(()))
+            metadata.record(operation.clone());
+            Ok(MetadataChange::Write(()))
         })
         .await?;
-        let (inner, begun) = (self.clone(), operation.clone());
+        let (inner, started) = (self.clone(), operation.clone());
         tokio::spawn(async move {
-            let result = inner.beat_while(&begun, inner.carry_out(&replica, change)).await;
-            // Whoever hears of the end may ask for the next change at once.
+            let result = inner.with_heartbeat(&started, inner.execute_change(&replica, change)).await;
+            // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
-            inner.finish(begun, result.map_err(|error| change_error(group, error))).await;
+            inner.finish(started, result.map_err(|error| change_error(group, error))).await;
         });
         Ok(operation)
     }
 
-    async fn carry_out(
+    async fn execute_change(
         self: &Arc<Self>,
         replica: &Arc<Group>,
         change: GroupChange,
@@ -134,7 +133,7 @@ impl Cluster {
         let catch_up = async {
             tokio::time::timeout(CATCH_UP_TIMEOUT, replica.add_learner(node))
                 .await
-                .unwrap_or_else(|_| Err(ChangeError::Late(format!("node {node} did not catch up in time"))))
+                .unwrap_or_else(|_| Err(ChangeError::TimedOut(format!("node {node} did not catch up in time"))))
         };
         match change {
             GroupChange::AddVoter(_) if replica.voters().contains(&node) => {}
@@ -146,112 +145,113 @@ impl Cluster {
             GroupChange::RemoveVoter(_) => replica.remove_voter(node).await?,
             GroupChange::RemoveLearner(_) => replica.remove_learner(node).await?,
         }
-        self.note_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
+        self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
-            // This may fail. A node that cannot be reached finds out by itself.
-            let _: Result<()> = self.ask(node, &Ask::Retire { group: replica.id() }, ASK_TIMEOUT).await;
+            // Best effort: an unreachable node detects its removal later.
+            let _: Result<()> = self.call_node(node, &AdminRequest::Retire { group: replica.id() }, ADMIN_RPC_TIMEOUT).await;
         }
         Ok(())
     }
 
-    async fn note_replica(self: &Arc<Self>, group: GroupId, change: GroupChange) -> Result<()> {
-        self.change_doc(|doc| {
-            let Some(replicas) = doc.groups.get_mut(&group) else { return Ok(DocChange::Keep(())) };
+    async fn record_replica(self: &Arc<Self>, group: GroupId, change: GroupChange) -> Result<()> {
+        self.update_metadata(|metadata| {
+            let Some(replicas) = metadata.groups.get_mut(&group) else { return Ok(MetadataChange::Keep(())) };
             let changed = match change.adds() {
                 true => replicas.insert(change.node()),
                 false => replicas.remove(&change.node()),
             };
-            Ok(if changed { DocChange::Write(()) } else { DocChange::Keep(()) })
+            Ok(if changed { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
         })
         .await
     }
 
-    /// Completes the changes of voters that were cut off halfway, in the groups that this node leads.
+    /// Completes interrupted joint-consensus changes in the groups that this node leads.
     pub(crate) async fn end_joint_changes(&self) {
         let halfway =
             self.storage.replicas.all().into_iter().filter(|group| group.leads() && group.is_joint());
         join_all(halfway.map(async |group| {
-            let Some(_changing) = self.changing.take(group.id()) else { return };
+            let Some(_changing) = self.changing.try_lock(group.id()) else { return };
             // Every node keeps a replica of the meta group.
-            let ended = tokio::time::timeout(ASK_TIMEOUT, group.end_joint(group.id() == META_GROUP)).await;
-            tracing::info!(group = group.id(), ?ended, "second step of an interrupted change of voters");
+            let ended = tokio::time::timeout(ADMIN_RPC_TIMEOUT, group.leave_joint(group.id() == META_GROUP)).await;
+            tracing::info!(group = group.id(), ?ended, "completing an interrupted joint-consensus change");
         }))
         .await;
     }
 
-    /// Corrects the document where a group that this node leads has other members. A leader that ends in the middle of a
-    /// change leaves it so.
-    pub(crate) async fn correct_replicas(&self, doc: &ClusterDoc) {
+    /// Updates the metadata where it disagrees with the Raft membership of a group that this node leads. This
+    /// happens when a leader fails in the middle of a change.
+    pub(crate) async fn correct_replicas(&self, metadata: &ClusterMetadata) {
         let wrong =
-            self.storage.data_groups().filter(|group| group.leads() && corrected(doc, group).is_some());
+            self.storage.data_groups().filter(|group| group.leads() && corrected(metadata, group).is_some());
         join_all(wrong.map(async |group| {
-            let noted = tokio::time::timeout(ASK_TIMEOUT, self.note_replicas(&group)).await;
-            tracing::debug!(group = group.id(), ?noted, "replicas noted");
+            let recorded = tokio::time::timeout(ADMIN_RPC_TIMEOUT, self.record_replicas(&group)).await;
+            tracing::debug!(group = group.id(), ?recorded, "replicas recorded");
         }))
         .await;
     }
 
-    async fn note_replicas(&self, group: &Arc<Group>) -> Result<()> {
-        // The members must be newer than the document that is changed, or a later change would be undone.
-        let (mut doc, version) = self.read_doc().await?;
-        let confirmed = group.confirm(Proof::Quorum).await;
+    async fn record_replicas(&self, group: &Arc<Group>) -> Result<()> {
+        // Read the metadata before confirming leadership. The membership is then at least as new as the
+        // metadata, so the compare-and-set cannot undo a later change.
+        let (mut metadata, version) = self.read_metadata().await?;
+        let confirmed = group.confirm(LeadershipProof::Quorum).await;
         confirmed.map_err(|error| Error::not_applied(ErrorKind::NoLeader, error.to_string()))?;
-        if let Some(replicas) = corrected(&doc, group) {
-            doc.groups.insert(group.id(), replicas);
-            self.write_doc(&doc, Condition::Version(version)).await?;
+        if let Some(replicas) = corrected(&metadata, group) {
+            metadata.groups.insert(group.id(), replicas);
+            self.write_metadata(&metadata, Condition::Version(version)).await?;
         }
         Ok(())
     }
 
-    /// Removes a node from every group, and then from the cluster. This node carries out the operation.
+    /// Removes a node from every group and then from the cluster. This node coordinates the operation.
     pub(crate) async fn remove_member(self: &Arc<Self>, node: NodeId) -> Result<Operation> {
-        let doc = self.doc_to_change().await?;
+        let metadata = self.metadata_for_update().await?;
         if node == self.id
-            && let Some(&other) = doc.nodes.keys().find(|&&other| other != node)
+            && let Some(&other) = metadata.nodes.keys().find(|&&other| other != node)
         {
             // This node will stop once it is removed, so it could not complete the operation.
-            return self.ask(other, &Ask::RemoveMember { node }, ASK_TIMEOUT).await;
+            return self.call_node(other, &AdminRequest::RemoveMember { node }, ADMIN_RPC_TIMEOUT).await;
         }
         // A node that is already removed is accepted, so that a new request completes an interrupted removal.
-        if !doc.nodes.contains_key(&node) && !doc.removed.contains(&node) {
+        if !metadata.nodes.contains_key(&node) && !metadata.removed.contains(&node) {
             return Err(Error::not_applied(
                 ErrorKind::UnknownMember,
                 format!("no node {node} in this cluster"),
             ));
         }
-        if doc.nodes.len() == 1 && doc.nodes.contains_key(&node) {
+        if metadata.nodes.len() == 1 && metadata.nodes.contains_key(&node) {
             let detail = format!("node {node} is the last one");
             return Err(Error::not_applied(ErrorKind::WouldLoseQuorum, detail));
         }
-        for group in doc.groups.keys().copied().chain([META_GROUP]) {
-            self.await_spared(group, node).await?;
+        for group in metadata.groups.keys().copied().chain([META_GROUP]) {
+            self.await_removable(group, node).await?;
         }
         let operation = self.new_operation("remove-member", None, Some(node));
         self.record(operation.clone()).await?;
-        let (inner, begun) = (self.clone(), operation.clone());
+        let (inner, started) = (self.clone(), operation.clone());
         tokio::spawn(async move {
-            let result = inner.beat_while(&begun, inner.remove_everywhere(node)).await;
-            inner.finish(begun, result).await;
+            let result = inner.with_heartbeat(&started, inner.remove_everywhere(node)).await;
+            inner.finish(started, result).await;
         });
         Ok(operation)
     }
 
-    /// Removes a node from the data groups and from the document. Only the leader of the meta group removes
-    /// it from that group, once it is no longer in the document (`reconcile`). This function waits for that.
+    /// Removes a node from the data groups and the metadata, then waits for the meta group's leader to remove
+    /// it from the meta group during reconciliation.
     async fn remove_everywhere(self: &Arc<Self>, node: NodeId) -> Result<()> {
         loop {
-            let groups: Vec<GroupId> = self.read_doc().await?.0.groups.keys().copied().collect();
+            let groups: Vec<GroupId> = self.read_metadata().await?.0.groups.keys().copied().collect();
             for group in groups {
                 self.remove_from(group, node).await?;
             }
-            let expel = |doc: &mut ClusterDoc| {
-                Ok(if doc.expel(node) { DocChange::Write(true) } else { DocChange::Keep(false) })
+            let expel = |metadata: &mut ClusterMetadata| {
+                Ok(if metadata.remove_node(node) { MetadataChange::Write(true) } else { MetadataChange::Keep(false) })
             };
-            if self.change_doc(expel).await? {
+            if self.update_metadata(expel).await? {
                 return self.await_out_of_meta(node).await;
             }
-            // An addition that had begun before may put it into a group that was looked at already. It ends by itself, or
-            // counts as abandoned after a while.
+            // An addition that started earlier may put the node into a group that was already checked. It
+            // will finish or be marked abandoned, so retry.
             tokio::time::sleep(OPERATION_POLL).await;
         }
     }
@@ -259,7 +259,7 @@ impl Cluster {
     async fn await_out_of_meta(self: &Arc<Self>, node: NodeId) -> Result<()> {
         let deadline = Instant::now() + META_REMOVAL_TIMEOUT;
         while Instant::now() < deadline {
-            if let Ok(view) = self.leaders_word(META_GROUP).await {
+            if let Ok(view) = self.view_from_leader(META_GROUP).await {
                 let mut members = view.summary.voters.iter().chain(&view.summary.learners);
                 if !members.any(|&member| member == node) {
                     return Ok(());
@@ -267,26 +267,26 @@ impl Cluster {
             }
             tokio::time::sleep(OPERATION_POLL).await;
         }
-        let detail = format!("node {node} is still in the meta group; its leader goes on trying");
+        let detail = format!("node {node} is still in the meta group; the meta leader will keep trying to remove it");
         Err(Error::unknown(ErrorKind::Timeout, detail).group(META_GROUP))
     }
 
-    /// Waits until a group can do without a node. A new leader may not have an answer from every voter yet,
-    /// so it is asked for a while before the node counts as needed.
-    async fn await_spared(self: &Arc<Self>, group: GroupId, node: NodeId) -> Result<()> {
+    /// Waits until a node can be removed from a group without losing quorum. Retries for a while, because a
+    /// new leader may not have contacted every voter yet.
+    async fn await_removable(self: &Arc<Self>, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + VOTER_ACKED_WITHIN;
         loop {
-            match spares(&self.leaders_word(group).await?, node) {
+            match check_removable(&self.view_from_leader(group).await?, node) {
                 Err(_) if Instant::now() < until => tokio::time::sleep(OPERATION_POLL).await,
-                judged => return judged,
+                result => return result,
             }
         }
     }
 
-    /// Returns a group as its leader sees it.
-    pub(crate) async fn leaders_word(self: &Arc<Self>, group: GroupId) -> Result<GroupView> {
+    /// Returns a group's state as reported by its leader.
+    pub(crate) async fn view_from_leader(self: &Arc<Self>, group: GroupId) -> Result<GroupView> {
         let view = self
-            .ask_leader(group, &Ask::LedGroup { group, digest: false }, Instant::now() + ASK_TIMEOUT)
+            .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, Instant::now() + ADMIN_RPC_TIMEOUT)
             .await;
         view.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })
     }
@@ -294,7 +294,7 @@ impl Cluster {
     async fn remove_from(self: &Arc<Self>, group: GroupId, node: NodeId) -> Result<()> {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
         let operation = loop {
-            let view = self.leaders_word(group).await?;
+            let view = self.view_from_leader(group).await?;
             let change = if view.summary.voters.contains(&node) {
                 GroupChange::RemoveVoter(node)
             } else if view.summary.learners.contains(&node) {
@@ -302,33 +302,33 @@ impl Cluster {
             } else {
                 return Ok(());
             };
-            let begin = Ask::Change { group, change, reason: None };
-            match self.ask_leader::<Operation>(group, &begin, Instant::now() + ASK_TIMEOUT).await {
-                // The group may be getting or losing another replica just now.
+            let begin = AdminRequest::Change { group, change, reason: None };
+            match self.call_leader::<Operation>(group, &begin, Instant::now() + ADMIN_RPC_TIMEOUT).await {
+                // Another membership change may be in progress.
                 Err(error) if error.kind == ErrorKind::OperationRunning && Instant::now() < until => {
                     tokio::time::sleep(OPERATION_POLL).await;
                 }
-                begun => break begun?,
+                started => break started?,
             }
         };
-        let ended = self.await_operation(&operation.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
-        match (ended.state, ended.error) {
+        let finished = self.await_operation(&operation.id, Instant::now() + CATCH_UP_TIMEOUT).await?;
+        match (finished.state, finished.error) {
             (OperationState::Done, _) => Ok(()),
             (_, Some(error)) => Err(error.group(group)),
-            (_, None) => Err(Error::unknown(ErrorKind::Conflict, ended.detail).group(group)),
+            (_, None) => Err(Error::unknown(ErrorKind::Conflict, finished.detail).group(group)),
         }
     }
 
-    /// Admits a node before it starts.
+    /// Registers a node before it starts.
     pub(crate) async fn add_member(self: &Arc<Self>, spec: MemberSpec) -> Result<NodeView> {
         let spec_ok =
             spec.id > 0 && is_host_port(&spec.http) && is_host_port(&spec.peer) && spec.http != spec.peer;
         if !spec_ok {
-            let detail = "a member has an id from 1 on, and two addresses like host:port that differ";
+            let detail = "a member needs an id of at least 1 and two different host:port addresses";
             return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
         }
-        self.change_doc(|doc| {
-            let taken = doc.nodes.iter().find(|(id, member)| {
+        self.update_metadata(|metadata| {
+            let taken = metadata.nodes.iter().find(|(id, member)| {
                 let same =
                     [&member.http, &member.peer].into_iter().any(|a| *a == spec.http || *a == spec.peer);
                 **id == spec.id || same
@@ -338,33 +338,33 @@ impl Cluster {
                     "node {id} is a member already, or has one of these addresses"
                 )));
             }
-            doc.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
-            Ok(DocChange::Write(()))
+            metadata.admit(&spec, None).map_err(|refusal| conflict(refusal.to_string()))?;
+            Ok(MetadataChange::Write(()))
         })
         .await?;
-        Ok(NodeView::unheard(spec, "admitted"))
+        Ok(NodeView::from_member(spec, "admitted"))
     }
 
     /// Fails if a group does not exist.
     pub(crate) fn check_group(&self, group: quorate_base::GroupId) -> Result<()> {
-        let known = group == META_GROUP || self.requests.member_doc()?.groups.contains_key(&group);
+        let known = group == META_GROUP || self.requests.require_metadata()?.groups.contains_key(&group);
         if known { Ok(()) } else { Err(unknown_group(group)) }
     }
 }
 
-/// Returns the nodes that the document should name for a group, if it names others. A learner that it does not name is still
-/// catching up.
-fn corrected(doc: &ClusterDoc, group: &Group) -> Option<BTreeSet<NodeId>> {
-    let (named, mut replicas) = (doc.groups.get(&group.id())?, group.voters());
+/// Returns the correct replica set for a group if the metadata differs from it. Learners that the metadata
+/// does not list are still catching up, and are left out.
+fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
+    let (named, mut replicas) = (metadata.groups.get(&group.id())?, group.voters());
     if *named != replicas {
         replicas.extend(group.summary().learners.into_iter().filter(|node| named.contains(node)));
     }
     (*named != replicas).then_some(replicas)
 }
 
-/// Fails if a group cannot do without a node, as its leader sees it. This is checked again when the node is
-/// removed.
-fn spares(view: &GroupView, node: NodeId) -> Result<()> {
+/// Fails if removing a node would cost the group its quorum, according to the leader's view. The check is
+/// repeated during the removal.
+fn check_removable(view: &GroupView, node: NodeId) -> Result<()> {
     let voters = &view.summary.voters;
     if !voters.contains(&node) {
         return Ok(());
@@ -384,13 +384,13 @@ fn spares(view: &GroupView, node: NodeId) -> Result<()> {
 
 pub(crate) fn unknown_group(group: GroupId) -> Error {
     let detail = match group {
-        META_GROUP => "group 0 holds the cluster's own state: it has no slots, and stays".to_owned(),
+        META_GROUP => "group 0 stores the cluster metadata: it cannot own slots or be removed".to_owned(),
         _ => format!("no group {group} in this cluster"),
     };
     Error::not_applied(ErrorKind::UnknownGroup, detail)
 }
 
-/// Returns the error that a client sees if a group refuses a change.
+/// Converts a group's membership error to a client error.
 pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
     let detail = error.to_string();
     let error = match error {
@@ -399,9 +399,9 @@ pub(crate) fn change_error(group: GroupId, error: ChangeError) -> Error {
         }
         ChangeError::WouldLoseQuorum(_) => Error::not_applied(ErrorKind::WouldLoseQuorum, detail),
         ChangeError::InProgress => Error::not_applied(ErrorKind::OperationRunning, detail),
-        ChangeError::Silent(_) => Error::not_applied(ErrorKind::Conflict, detail),
+        ChangeError::Unresponsive(_) => Error::not_applied(ErrorKind::Conflict, detail),
         ChangeError::NotAMember(_) => Error::not_applied(ErrorKind::UnknownMember, detail),
-        ChangeError::Late(_) => Error::unknown(ErrorKind::Timeout, detail),
+        ChangeError::TimedOut(_) => Error::unknown(ErrorKind::Timeout, detail),
         ChangeError::Unknown(_) => Error::unknown(ErrorKind::Internal, detail),
     };
     error.group(group)

@@ -1,15 +1,16 @@
-//! Retires replicas of groups that no longer include this node. They are stopped, and their data is removed
-//! from the disk, except for their votes.
+//! Replica garbage collection: stops the replicas of groups that no longer include this node, and deletes
+//! their data except for the vote.
 //!
-//! The group may still count on entries that a voter has acknowledged, and these must not be lost. So the
-//! replica is closed first, and acknowledges nothing any more. Then the group's leader is asked. It agrees
-//! only after a quorum has confirmed it, and only if the node is in no configuration that is committed or
-//! under way ([`Group::excludes`]). All entries committed before are then held by a majority of the remaining
-//! voters, and a replica that is added later starts from nothing. Three steps follow, each durable before the
-//! next: the end of the log is noted ([`Floor`]), the log is cleared, and the snapshot is removed. A crash in
-//! between leaves a replica that is whole, one that lags, or none.
+//! The group may still rely on entries that a voter acknowledged. So the replica is first closed, which stops
+//! acknowledgements, and then the leader is consulted. The leader agrees only after confirming its leadership
+//! with a quorum, and only if the node is in no committed or pending configuration ([`Group::excludes`]). All
+//! earlier committed entries are then on a majority of the remaining voters, and a replica added later starts
+//! empty.
 //!
-//! [`Floor`]: quorate_group::Floor
+//! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear the
+//! log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
+//!
+//! [`LogFloor`]: crate::group::LogFloor
 
 use std::sync::Arc;
 
@@ -18,19 +19,19 @@ use tokio::time::Instant;
 
 use crate::metadata::META_GROUP;
 use quorate_group::Group;
-use quorate_common::limits::{ASK_TIMEOUT, LONELY_FOR};
+use quorate_common::limits::{ADMIN_RPC_TIMEOUT, ORPHAN_CHECK_AFTER};
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 use quorate_common::api_types::GroupView;
 
 impl Cluster {
-    /// Retires the replicas of groups that have removed this node without its knowledge. Also continues with
-    /// replicas that were stopped but not cleared.
+    /// Retires the replicas of groups that removed this node without notifying it, and resumes unfinished
+    /// deletions.
     pub(crate) async fn retire_leftovers(self: &Arc<Self>) {
-        let lonely = |group: &Arc<Group>| group.leader().is_none() || group.names_this_node() == Some(false);
+        let is_orphaned = |group: &Arc<Group>| group.leader().is_none() || group.is_member() == Some(false);
         for group in self.storage.replicas.all() {
-            let since = self.leaderless_since(group.id(), lonely(&group));
-            if since.is_some_and(|since| since.elapsed() > LONELY_FOR) {
+            let since = self.leaderless_since(group.id(), is_orphaned(&group));
+            if since.is_some_and(|since| since.elapsed() > ORPHAN_CHECK_AFTER) {
                 self.retire(group.id()).await;
             }
         }
@@ -39,37 +40,38 @@ impl Cluster {
         }
     }
 
-    /// Clears the replicas that have applied what their group lost with its power. Their leaders then fill them anew.
+    /// Clears replicas that applied entries which their group lost in a power failure. The leader then
+    /// rebuilds them.
     pub(crate) async fn clear_diverged(&self) {
         let diverged = self.storage.data_groups().filter(|group| group.recovery().has_diverged());
         for group in diverged.map(|group| group.id()).collect::<Vec<_>>() {
-            tracing::error!(group, "this replica holds writes that its group has lost, and begins anew");
-            let note = |floor| self.storage.identity.lock().set_floor(group, floor);
-            if let Err(error) = self.storage.replicas.retire(group, async { true }, note).await {
+            tracing::error!(group, "this replica contains writes that its group has lost; rebuilding it");
+            let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+            if let Err(error) = self.storage.replicas.retire(group, async { true }, save_floor).await {
                 tracing::error!(group, "the replica was not cleared: {error:#}");
             }
         }
     }
 
-    /// Returns a group as its leader sees it, if the leader is another node and answers.
-    async fn leaders_view(self: &Arc<Self>, group: GroupId) -> Option<GroupView> {
-        let ask = Ask::Group { group, digest: false };
-        let view: GroupView = self.ask_leader(group, &ask, Instant::now() + ASK_TIMEOUT).await.ok()?;
+    /// Returns a group's state as reported by its leader, if the leader is another node and is reachable.
+    async fn remote_leader_view(self: &Arc<Self>, group: GroupId) -> Option<GroupView> {
+        let request = AdminRequest::Group { group, digest: false };
+        let view: GroupView = self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.ok()?;
         let leader = view.summary.leader.filter(|&leader| leader != self.id)?;
         if view.seen_by == leader {
             return Some(view);
         }
-        // The leader may be a node that joined after this one left, so this node cannot find it. The node
-        // that answered can.
+        // The leader may have joined after this node left and be unknown here. Relay through the node that
+        // responded.
         let view: GroupView =
-            self.ask(view.seen_by, &Ask::GroupAtLeader { group }, ASK_TIMEOUT).await.ok()?;
+            self.call_node(view.seen_by, &AdminRequest::GroupAtLeader { group }, ADMIN_RPC_TIMEOUT).await.ok()?;
         (view.summary.leader == Some(view.seen_by)).then_some(view)
     }
 
-    /// Stops this node's replica of a group and removes its data, if the group's leader says that the node is
-    /// not a member of the group. A node that is not in the meta group is not in the cluster, and stops.
+    /// Stops and deletes the local replica if the leader confirms that this node is not in the group. A node
+    /// that is not in the meta group has been removed from the cluster, and stops.
     pub(crate) async fn retire(self: &Arc<Self>, group: GroupId) {
-        let Some(view) = self.leaders_view(group).await else { return };
+        let Some(view) = self.remote_leader_view(group).await else { return };
         let mut members = view.summary.voters.iter().chain(&view.summary.learners);
         if members.any(|&node| node == self.id) {
             return;
@@ -79,16 +81,16 @@ impl Cluster {
             return self.storage.replicas.close(group).await;
         }
         let excluded = self.is_excluded(group);
-        let note = |floor| self.storage.identity.lock().set_floor(group, floor);
-        match self.storage.replicas.retire(group, excluded, note).await {
-            Ok(true) => tracing::info!(group, "this node holds no replica of the group any more"),
-            Ok(false) => tracing::info!(group, "replica stopped; its space is kept, since it may be needed"),
-            Err(error) => tracing::warn!(group, "a replica's space was not given back: {error:#}"),
+        let save_floor = |floor| self.storage.identity.lock().set_floor(group, floor);
+        match self.storage.replicas.retire(group, excluded, save_floor).await {
+            Ok(true) => tracing::info!(group, "deleted the local replica"),
+            Ok(false) => tracing::info!(group, "replica stopped; its data is kept because the group may still need it"),
+            Err(error) => tracing::warn!(group, "failed to delete the replica's data: {error:#}"),
         }
     }
 
     async fn is_excluded(self: &Arc<Self>, group: GroupId) -> bool {
-        let ask = Ask::Excludes { group, node: self.id };
-        self.ask_leader(group, &ask, Instant::now() + ASK_TIMEOUT).await.unwrap_or(false)
+        let request = AdminRequest::Excludes { group, node: self.id };
+        self.call_leader(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await.unwrap_or(false)
     }
 }

@@ -1,7 +1,7 @@
-//! The cluster's own state: one JSON document under one key of the meta group, changed by compare-and-set.
+//! Cluster metadata: a JSON document stored under one key of the meta group and updated by compare-and-set.
 //!
-//! This module has only data and pure functions. The document is an entry of an ordinary group, so it has the
-//! same log, snapshots and reads as any key. Because it is a single document, every change is atomic.
+//! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
+//! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
 pub(crate) mod store;
 mod namespaces;
@@ -13,29 +13,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_state::command::AssignSlots;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_base::limits::GROUPS_MAX;
-use quorate_state::map::{LifetimeTable, SlotSet};
+use quorate_state::map::{TtlPolicies, SlotSet};
 use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::repository::BackupSchedule;
 use quorate_common::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};
-use quorate_common::namespace::{Eviction, NamespaceSettings, Replication};
+use quorate_common::namespace::{EvictionPolicy, NamespaceSettings, ReplicationMode};
 use crate::ring::SlotTable;
 use quorate_common::api_types::{MemberSpec, Operation, OperationState, SlotRange};
 
-/// The operations that move slots. There is one at a time.
-pub(crate) const MOVE_SLOTS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
+/// The kinds of operation that migrate slots. Only one may run at a time.
+pub(crate) const SLOT_MIGRATION_KINDS: [&str; 3] = ["move-slots", "add-groups", "remove-group"];
 
-/// Group 0, which holds the document.
+/// Group 0, which stores the cluster metadata.
 pub(crate) const META_GROUP: GroupId = 0;
 
-/// The agreement of the founders of a cluster. Each of them derives the same first state from it.
+/// The parameters that a cluster is bootstrapped with. Every initial member derives the same initial state
+/// from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Founding {
+pub(crate) struct BootstrapPlan {
     pub(crate) cluster_id: String,
-    /// The node to which all founders gave their promise.
+    /// The node that coordinated the bootstrap.
     pub(crate) coordinator: NodeId,
-    pub(crate) founders: BTreeMap<NodeId, Member>,
+    pub(crate) initial_members: BTreeMap<NodeId, Member>,
     pub(crate) groups: u32,
     pub(crate) replication: usize,
     pub(crate) rebalances: bool,
@@ -47,80 +48,83 @@ pub(crate) struct Member {
     pub(crate) http: String,
     pub(crate) peer: String,
     pub(crate) zone: String,
-    /// The address for the Redis protocol. `None` if the node has none, or was admitted and never started.
+    /// The address of the standalone RESP port. `None` if the node has none, or was added but has never
+    /// started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resp: Option<String>,
-    /// The address at which the node acts as a node of a Redis Cluster. `None` in the same cases.
+    /// The address of the Redis Cluster port. `None` if the node has none, or was added but has never
+    /// started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resp_cluster: Option<String>,
-    /// The id of the node's disk, or `None` if the node was admitted and never started. A node that comes
-    /// back with another disk has lost its votes and acknowledged entries, and is refused.
+    /// The id of the node's data directory, or `None` if the node was added but has never started. A node
+    /// that returns with a different one has lost its votes and acknowledged entries, and is rejected.
     pub(crate) store: Option<String>,
 }
 
-/// The cluster's document.
+/// The cluster's members, groups, slot table, namespaces and admin operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterDoc {
+pub(crate) struct ClusterMetadata {
     pub(crate) cluster_id: String,
     /// The epoch of the slot table.
     pub(crate) epoch: u64,
     pub(crate) nodes: BTreeMap<NodeId, Member>,
-    /// The ids of removed nodes. They are never used again.
+    /// The ids of removed nodes, which are never reused.
     pub(crate) removed: BTreeSet<NodeId>,
-    /// The nodes that are being emptied.
+    /// Nodes that are being drained of replicas.
     pub(crate) drained: BTreeSet<NodeId>,
-    /// The data groups and the nodes that hold them. The groups decide that, and their leaders note it here.
+    /// The nodes that replicate each data group. Raft membership is authoritative; group leaders copy it
+    /// here.
     pub(crate) groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// The number of replicas that each group should have.
+    /// The replication factor.
     pub(crate) replication: usize,
-    /// Whether replicas and leaderships move by themselves.
+    /// Whether automatic rebalancing of replicas and leaders is enabled.
     pub(crate) rebalances: bool,
-    /// Whether slots do not move by themselves, because somebody cancelled the last move. It would begin again at once.
+    /// Whether automatic slot migration is suspended because an operator cancelled the last one. Otherwise it
+    /// would restart immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) slots_stay: bool,
     pub(crate) slots: Vec<SlotRange>,
-    /// The epoch of each group when its slots were last noted here. A new group has none.
+    /// Each group's slot epoch when its slots were last recorded here. New groups have no entry.
     #[serde(default)]
     pub(crate) slot_epochs: BTreeMap<GroupId, u64>,
-    /// The groups that were removed. Their numbers are never used again.
+    /// The ids of removed groups, which are never reused.
     #[serde(default)]
     pub(crate) removed_groups: BTreeSet<GroupId>,
-    /// Whether the groups have to agree on their slots, because a majority of the nodes was lost.
+    /// Whether slot ownership must still be repaired after a forced recovery from quorum loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_quorum: bool,
     pub(crate) namespaces: BTreeMap<String, NamespaceId>,
     /// The settings of the namespaces that have any.
     #[serde(default)]
     pub(crate) settings: BTreeMap<NamespaceId, NamespaceSettings>,
-    /// The number of named namespaces that were made. Their numbers are never used again.
+    /// How many named namespaces have been created. Their ids are never reused.
     #[serde(default)]
     pub(crate) namespaces_made: u16,
-    /// When backups are taken.
+    /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backups: Option<BackupSchedule>,
-    /// The operations, newest first.
+    /// Recent admin operations, newest first.
     pub(crate) operations: Vec<Operation>,
 }
 
 impl Member {
-    /// Returns the member for a node that describes itself with `spec`, and whose disk has the id `store`.
+    /// Creates a member from a node's addresses and the id of its data directory.
     pub(crate) fn new(spec: MemberSpec, store: Option<String>) -> Self {
         let MemberSpec { id: _, http, peer, zone, resp, resp_cluster } = spec;
         Self { http, peer, zone, resp, resp_cluster, store }
     }
 
-    /// Returns how the node describes itself.
+    /// Returns the member's id, addresses and zone.
     pub(crate) fn spec(&self, id: NodeId) -> MemberSpec {
         let Self { http, peer, zone, resp, resp_cluster, .. } = self.clone();
         MemberSpec { id, http, peer, zone, resp, resp_cluster }
     }
 }
 
-impl Founding {
-    /// Returns the first voters of every group, including the meta group. The voter that should lead a group
-    /// comes first.
+impl BootstrapPlan {
+    /// Returns the initial voters of every group, including the meta group, with the preferred leader first.
     pub(crate) fn placement(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
-        let nodes: Vec<NodeId> = self.founders.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.initial_members.keys().copied().collect();
         let data = (1..=self.groups).map(|group| {
             let first = (group as usize - 1) % nodes.len();
             let replicas = nodes.iter().cycle().skip(first).take(self.replication.min(nodes.len()));
@@ -130,16 +134,16 @@ impl Founding {
         data.chain([(META_GROUP, meta)]).collect()
     }
 
-    /// Returns the first document of the cluster.
-    pub(crate) fn document(&self) -> ClusterDoc {
+    /// Returns the cluster's initial metadata.
+    pub(crate) fn initial_metadata(&self) -> ClusterMetadata {
         let placement = self.placement();
         let data = placement.iter().filter(|(group, _)| **group != META_GROUP);
-        let of_a_cache = NamespaceSettings { eviction: Some(Eviction::S3Fifo), ..Default::default() };
-        let slots = SlotTable::default().shared_among(&(1..=self.groups).collect());
-        ClusterDoc {
+        let cache_defaults = NamespaceSettings { eviction: Some(EvictionPolicy::S3Fifo), ..Default::default() };
+        let slots = SlotTable::default().balanced_among(&(1..=self.groups).collect());
+        ClusterMetadata {
             cluster_id: self.cluster_id.clone(),
             epoch: 1,
-            nodes: self.founders.clone(),
+            nodes: self.initial_members.clone(),
             removed: BTreeSet::new(),
             drained: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
@@ -151,7 +155,7 @@ impl Founding {
             removed_groups: BTreeSet::new(),
             has_lost_quorum: false,
             namespaces: BTreeMap::from([("default".to_owned(), DEFAULT_NAMESPACE)]),
-            settings: BTreeMap::from([(DEFAULT_NAMESPACE, of_a_cache)]),
+            settings: BTreeMap::from([(DEFAULT_NAMESPACE, cache_defaults)]),
             namespaces_made: 0,
             backups: None,
             operations: Vec::new(),
@@ -159,44 +163,46 @@ impl Founding {
     }
 }
 
-/// The reason why a node is not admitted.
+/// Why a node may not join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
-    /// The id belongs to another disk.
+pub(crate) enum JoinRejection {
+    /// The id is registered with a different data directory.
     #[error(
-        "node id {0} is known here with another disk: a wiped node has forgotten its votes, so it must come \
-         back under an id that was never used (remove the old one with `quorate member remove {0}`)"
+        "node id {0} is registered with another disk: a wiped node has lost its votes, so it must rejoin \
+         under an id that was never used (remove the old one with `quorate member remove {0}`)"
     )]
     OtherDisk(NodeId),
-    /// The id left the cluster.
+    /// The id belongs to a removed node.
     #[error("node id {0} was removed from this cluster; ids are never used again, so choose a new one")]
     Removed(NodeId),
     /// The cluster is full.
-    #[error("the cluster has as many nodes as it may have")]
+    #[error("the cluster already has the maximum number of nodes")]
     Full,
 }
 
-impl ClusterDoc {
-    /// Returns the number of a namespace. The first [`NUMBERED_NAMESPACES`] also go by their number.
+impl ClusterMetadata {
+    /// Resolves a namespace name to its id. The first [`NUMBERED_NAMESPACES`] can also be addressed by
+    /// number.
     pub(crate) fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let number = name.parse().ok().filter(|number: &NamespaceId| number.to_string() == name);
         let numbered = number.filter(|number| *number < NUMBERED_NAMESPACES);
         numbered.or_else(|| self.namespaces.get(name).copied())
     }
 
-    /// Returns how keys of a namespace are chosen that make room. A namespace that does not say so is like the default one.
-    pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> Eviction {
+    /// Returns a namespace's eviction policy, falling back to that of the default namespace.
+    pub(crate) fn eviction_of(&self, namespace: NamespaceId) -> EvictionPolicy {
         self.setting_of(namespace, |settings| settings.eviction).unwrap_or_default()
     }
 
-    /// Returns when writes to a namespace are acknowledged. No namespace inherits that: each has to ask for less.
-    pub(crate) fn replication_of(&self, namespace: NamespaceId) -> Replication {
+    /// Returns a namespace's replication mode. It is never inherited: each namespace must opt in to weaker
+    /// durability.
+    pub(crate) fn replication_of(&self, namespace: NamespaceId) -> ReplicationMode {
         self.settings.get(&namespace).and_then(|settings| settings.replication).unwrap_or_default()
     }
 
-    /// Returns whether writes to any namespace are acknowledged before their sync.
+    /// Returns whether any namespace acknowledges writes before they are synced to disk.
     pub(crate) fn defers_syncs(&self) -> bool {
-        self.settings.keys().any(|namespace| self.replication_of(*namespace) != Replication::Sync)
+        self.settings.keys().any(|namespace| self.replication_of(*namespace) != ReplicationMode::Sync)
     }
 
     /// Returns a setting of a namespace, or that of the default one if it has none of its own.
@@ -209,41 +215,41 @@ impl ClusterDoc {
         own(namespace).or_else(|| own(DEFAULT_NAMESPACE))
     }
 
-    /// Returns how long the keys of each namespace live that says anything about that.
-    pub(crate) fn lifetimes(&self) -> LifetimeTable {
-        let own = |(id, settings): (&NamespaceId, &NamespaceSettings)| Some((*id, settings.lifetimes()?));
+    /// Returns the TTL policy of each namespace that has one.
+    pub(crate) fn ttl_policies(&self) -> TtlPolicies {
+        let own = |(id, settings): (&NamespaceId, &NamespaceSettings)| Some((*id, settings.ttl_policy()?));
         self.settings.iter().filter_map(own).collect()
     }
 
-    /// Returns the most operations a second through a node, for each namespace that has a bound on them.
+    /// Returns the per-node rate limit, in operations per second, of each namespace that has one.
     pub(crate) fn rates(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
         self.settings.iter().filter_map(|(id, settings)| Some((*id, settings.operations_per_second?)))
     }
 
-    /// Checks whether a node may enter the cluster, or come back to it, with this disk.
-    pub(crate) fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), Refusal> {
+    /// Checks whether a node may join or rejoin the cluster with the given data directory id.
+    pub(crate) fn admits(&self, node: NodeId, store: Option<&str>) -> Result<(), JoinRejection> {
         if self.removed.contains(&node) {
-            return Err(Refusal::Removed(node));
+            return Err(JoinRejection::Removed(node));
         }
         match self.nodes.get(&node).map(|member| (member.store.as_deref(), store)) {
-            None if self.nodes.len() >= quorate_common::limits::NODES_MAX => Err(Refusal::Full),
-            Some((Some(known), Some(store))) if known != store => Err(Refusal::OtherDisk(node)),
+            None if self.nodes.len() >= quorate_common::limits::NODES_MAX => Err(JoinRejection::Full),
+            Some((Some(known), Some(store))) if known != store => Err(JoinRejection::OtherDisk(node)),
             _ => Ok(()),
         }
     }
 
-    /// Admits a node, or takes over its new addresses.
-    pub(crate) fn admit(&mut self, spec: &MemberSpec, store: Option<String>) -> Result<(), Refusal> {
+    /// Adds a node, or updates its addresses.
+    pub(crate) fn admit(&mut self, spec: &MemberSpec, store: Option<String>) -> Result<(), JoinRejection> {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|member| member.store.clone());
         self.nodes.insert(spec.id, Member::new(spec.clone(), store.or(known)));
         Ok(())
     }
 
-    /// Removes a node for ever. Returns `false`, and changes nothing, while the node is being added to a group: it would
-    /// stay in that group.
-    pub(crate) fn expel(&mut self, node: NodeId) -> bool {
-        let is_added = self.runs(&["add-voter", "add-learner"], node);
+    /// Removes a node permanently. Returns `false` and changes nothing while the node is being added to a
+    /// group, since it would remain in that group.
+    pub(crate) fn remove_node(&mut self, node: NodeId) -> bool {
+        let is_added = self.has_running(&["add-voter", "add-learner"], node);
         if !is_added {
             self.nodes.remove(&node);
             self.drained.remove(&node);
@@ -252,18 +258,18 @@ impl ClusterDoc {
         !is_added
     }
 
-    /// Returns whether a group may get a replica on a node: the node is a member, and nobody is removing it.
+    /// Returns whether a node may receive replicas: it is a member and is not being removed.
     pub(crate) fn may_join_groups(&self, node: NodeId) -> bool {
-        self.nodes.contains_key(&node) && !self.runs(&["remove-member"], node)
+        self.nodes.contains_key(&node) && !self.has_running(&["remove-member"], node)
     }
 
-    /// Returns whether an operation of one of these kinds is under way for a node.
-    fn runs(&self, kinds: &[&str], node: NodeId) -> bool {
+    /// Returns whether an operation of one of these kinds is running for a node.
+    fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
         self.running()
             .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
     }
 
-    /// Returns the operations that are under way.
+    /// Returns the running operations.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Operation> {
         self.operations.iter().filter(|operation| operation.state == OperationState::Running)
     }
@@ -273,9 +279,10 @@ impl ClusterDoc {
         SlotTable::from_ranges(self.slots.iter().copied()).unwrap_or_default()
     }
 
-    /// Notes that slots went from one group to another, which have these epochs since then. Returns `false`, and changes
-    /// nothing, if something newer is known of one of them.
-    pub(crate) fn note_moved(&mut self, groups: [GroupId; 2], epochs: [u64; 2], slots: &SlotSet) -> bool {
+    /// Records a slot migration. `groups` and `epochs` are the source and the destination, and their slot
+    /// epochs afterwards. Returns `false` and changes nothing if a newer epoch is already recorded for
+    /// either.
+    pub(crate) fn record_migration(&mut self, groups: [GroupId; 2], epochs: [u64; 2], slots: &SlotSet) -> bool {
         let is_new =
             |(group, epoch): (GroupId, u64)| self.slot_epochs.get(&group).is_none_or(|known| *known <= epoch);
         let are_new = groups.into_iter().zip(epochs).all(is_new);
@@ -286,8 +293,8 @@ impl ClusterDoc {
         are_new
     }
 
-    /// Notes which slots a group owned when it was asked just now. Returns whether that is new.
-    pub(crate) fn note_owned(&mut self, group: GroupId, epoch: u64, slots: &SlotSet) -> bool {
+    /// Records the slots that a group has just reported owning. Returns whether anything changed.
+    pub(crate) fn record_owned_slots(&mut self, group: GroupId, epoch: u64, slots: &SlotSet) -> bool {
         if epoch == AssignSlots::LAST {
             self.forget_group(group);
             return true;
@@ -301,14 +308,14 @@ impl ClusterDoc {
         true
     }
 
-    /// Takes out a group that gets no slots any more.
+    /// Removes a group that has been closed to new slots.
     pub(crate) fn forget_group(&mut self, group: GroupId) {
         self.groups.remove(&group);
         self.slot_epochs.remove(&group);
         self.removed_groups.insert(group);
     }
 
-    /// Returns the groups that may have slots. One that was added and has too few replicas does not get any yet.
+    /// Returns the groups eligible to own slots. A new group is eligible only once it has all its replicas.
     pub(crate) fn groups_with_slots(&self) -> BTreeSet<GroupId> {
         let nodes = self.nodes.keys().filter(|node| !self.drained.contains(node)).count();
         let (table, replicas) = (self.table(), self.replication.min(nodes));
@@ -326,32 +333,32 @@ impl ClusterDoc {
         }
     }
 
-    /// Adds a group that begins on this node. Returns its number, or `None` if there are as many as there may be.
+    /// Adds a group with `node` as its first voter. Returns its id, or `None` if the group limit is reached.
     pub(crate) fn add_group(&mut self, node: NodeId) -> Option<GroupId> {
         let group = self.groups.keys().chain(&self.removed_groups).max().map_or(1, |last| last + 1);
-        let has_room = group < GROUPS_MAX;
-        has_room.then(|| self.groups.insert(group, BTreeSet::from([node])));
-        has_room.then_some(group)
+        let is_allowed = group < GROUPS_MAX;
+        is_allowed.then(|| self.groups.insert(group, BTreeSet::from([node])));
+        is_allowed.then_some(group)
     }
 
-    /// Records an operation that moves slots. Returns `false`, and does not, while another one does.
-    pub(crate) fn begin_moving(&mut self, operation: &Operation) -> bool {
-        let is_free = !self.running().any(|known| MOVE_SLOTS.contains(&&*known.kind));
+    /// Records a slot migration operation. Returns `false` and changes nothing if one is already running.
+    pub(crate) fn begin_migration(&mut self, operation: &Operation) -> bool {
+        let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
         if is_free {
-            // What a person begins takes the place of what was cancelled.
+            // A manually started migration lifts the suspension caused by an earlier cancellation.
             self.slots_stay &= operation.reason.is_some();
             self.record(operation.clone());
         }
         is_free
     }
 
-    /// Makes this node the only one, under a new cluster id. It holds these groups. The others are replaced by new ones, without
-    /// their keys. Returns them.
-    pub(crate) fn leave_alone(
+    /// Makes `node` the only member, under a new cluster id. Groups that it has no replica of are replaced by
+    /// new, empty groups. Returns the ids of the lost groups.
+    pub(crate) fn force_single_node(
         &mut self,
         node: NodeId,
         cluster_id: &str,
-        held: &BTreeSet<GroupId>,
+        local_groups: &BTreeSet<GroupId>,
     ) -> Vec<GroupId> {
         cluster_id.clone_into(&mut self.cluster_id);
         self.has_lost_quorum = true;
@@ -361,7 +368,7 @@ impl ClusterDoc {
         for operation in self.operations.iter_mut().filter(|known| known.state == OperationState::Running) {
             operation.state = OperationState::Failed;
         }
-        let lost: Vec<GroupId> = self.groups.keys().copied().filter(|group| !held.contains(group)).collect();
+        let lost: Vec<GroupId> = self.groups.keys().copied().filter(|group| !local_groups.contains(group)).collect();
         for group in &lost {
             let slots = self.table().slots_of(*group);
             self.forget_group(*group);
@@ -370,12 +377,12 @@ impl ClusterDoc {
             }
         }
         self.groups.values_mut().for_each(|nodes| *nodes = BTreeSet::from([node]));
-        // The replicas here may be older than what was noted.
+        // The surviving replicas may be older than the recorded epochs.
         self.slot_epochs.values_mut().for_each(|epoch| *epoch = 0);
         lost
     }
 
-    /// Returns whether an operation is under way. Nobody may have ended it.
+    /// Returns whether an operation is still running, and has not been cancelled.
     pub(crate) fn is_running(&self, id: &str) -> bool {
         self.running().any(|known| known.id == id)
     }
@@ -386,8 +393,8 @@ impl ClusterDoc {
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
-    /// Replaces the older state of an operation, or adds a new operation in front of the others. The oldest one that has
-    /// ended makes room.
+    /// Updates an operation's record, or inserts it at the front. If the list is full, the oldest finished
+    /// operation is dropped.
     pub(crate) fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,
@@ -408,7 +415,7 @@ impl ClusterDoc {
         let mut any = false;
         for operation in self.operations.iter_mut().filter(abandoned) {
             operation.state = OperationState::Failed;
-            "interrupted: the node that ran it stopped; ask again to complete it"
+            "interrupted: the node that ran it stopped; run the command again to complete it"
                 .clone_into(&mut operation.detail);
             any = true;
         }
@@ -421,7 +428,7 @@ pub(super) mod tests {
     use crate::cluster::operations::new_operation;
     use super::*;
 
-    pub(crate) fn founding(nodes: u64, groups: u32) -> Founding {
+    pub(crate) fn bootstrap(nodes: u64, groups: u32) -> BootstrapPlan {
         let member = |id: u64| {
             let address = format!("127.0.0.1:{}", 7000 + id);
             Member {
@@ -433,10 +440,10 @@ pub(super) mod tests {
                 store: Some(format!("disk-{id}")),
             }
         };
-        Founding {
+        BootstrapPlan {
             cluster_id: "c".into(),
             coordinator: 1,
-            founders: (1..=nodes).map(|id| (id, member(id))).collect(),
+            initial_members: (1..=nodes).map(|id| (id, member(id))).collect(),
             groups,
             replication: 3,
             rebalances: true,
@@ -455,78 +462,78 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_node_that_leaves_gets_no_replica_and_one_that_gets_one_does_not_leave_yet() {
-        let mut doc = founding(3, 1).document();
+    fn node_removal_and_replica_addition_exclude_each_other() {
+        let mut metadata = bootstrap(3, 1).initial_metadata();
         let mut removal = new_operation(1, "remove-member", None, Some(2));
-        doc.record(removal.clone());
-        assert!(!doc.may_join_groups(2) && doc.may_join_groups(3) && !doc.may_join_groups(9));
+        metadata.record(removal.clone());
+        assert!(!metadata.may_join_groups(2) && metadata.may_join_groups(3) && !metadata.may_join_groups(9));
         let mut addition = new_operation(1, "add-voter", Some(1), Some(2));
-        doc.record(addition.clone());
-        assert!(!doc.expel(2) && doc.nodes.contains_key(&2));
+        metadata.record(addition.clone());
+        assert!(!metadata.remove_node(2) && metadata.nodes.contains_key(&2));
         addition.state = OperationState::Done;
-        doc.record(addition);
-        assert!(doc.expel(2) && !doc.may_join_groups(2));
+        metadata.record(addition);
+        assert!(metadata.remove_node(2) && !metadata.may_join_groups(2));
         removal.state = OperationState::Failed;
-        doc.record(removal);
-        assert!(doc.removed.contains(&2) && !doc.may_join_groups(2));
+        metadata.record(removal);
+        assert!(metadata.removed.contains(&2) && !metadata.may_join_groups(2));
     }
 
     #[test]
     fn first_leaders_are_spread_and_every_group_is_replicated() {
-        let placement = founding(3, 3).placement();
+        let placement = bootstrap(3, 3).placement();
         let first: Vec<NodeId> = (1..=3).map(|group| placement[&group][0]).collect();
         assert_eq!(first, [1, 2, 3]);
         assert!(placement.values().all(|replicas| replicas.len() == 3));
-        assert_eq!(founding(2, 2).placement()[&2], [2, 1]);
+        assert_eq!(bootstrap(2, 2).placement()[&2], [2, 1]);
     }
 
     #[test]
     fn every_slot_has_a_group() {
-        let doc = founding(3, 8).document();
-        assert!((0..quorate_base::slot::SLOTS).all(|slot| doc.group_of(slot).is_some_and(|group| group <= 8)));
+        let metadata = bootstrap(3, 8).initial_metadata();
+        assert!((0..quorate_base::slot::SLOTS).all(|slot| metadata.group_of(slot).is_some_and(|group| group <= 8)));
     }
 
     #[test]
-    fn an_operation_is_given_up_once() {
-        let mut doc = founding(3, 3).document();
+    fn abandoned_operation_fails_once() {
+        let mut metadata = bootstrap(3, 3).initial_metadata();
         let running = crate::cluster::operations::new_operation(1, "add-voter", Some(1), Some(2));
-        doc.record(running.clone());
-        assert!(!doc.fail_abandoned(&["another".into()]), "nothing was changed");
-        assert!(doc.fail_abandoned(std::slice::from_ref(&running.id)));
-        assert_eq!(doc.operations[0].state, OperationState::Failed);
-        assert!(!doc.fail_abandoned(&[running.id]), "it had failed already");
+        metadata.record(running.clone());
+        assert!(!metadata.fail_abandoned(&["another".into()]), "nothing was changed");
+        assert!(metadata.fail_abandoned(std::slice::from_ref(&running.id)));
+        assert_eq!(metadata.operations[0].state, OperationState::Failed);
+        assert!(!metadata.fail_abandoned(&[running.id]), "it had failed already");
     }
 
     #[test]
-    fn a_long_operation_is_remembered_however_many_end_beside_it() {
-        let mut doc = founding(3, 3).document();
+    fn running_operation_is_never_dropped_from_history() {
+        let mut metadata = bootstrap(3, 3).initial_metadata();
         let long = new_operation(1, "move-slots", None, None);
-        doc.record(long.clone());
+        metadata.record(long.clone());
         for _ in 0..2 * OPERATIONS_KEPT_MAX {
-            doc.record(Operation {
+            metadata.record(Operation {
                 state: OperationState::Done,
                 ..new_operation(1, "add-voter", Some(1), Some(2))
             });
         }
-        assert!(doc.is_running(&long.id) && doc.operations.len() == OPERATIONS_KEPT_MAX);
+        assert!(metadata.is_running(&long.id) && metadata.operations.len() == OPERATIONS_KEPT_MAX);
     }
 
     #[test]
-    fn a_wiped_or_removed_id_does_not_come_back() {
-        let mut doc = founding(3, 3).document();
-        assert_eq!(doc.admits(2, Some("disk-2")), Ok(()));
-        assert_eq!(doc.admits(2, Some("fresh")), Err(Refusal::OtherDisk(2)));
-        doc.expel(2);
-        assert_eq!(doc.admit(&spec(2), Some("disk-2".into())), Err(Refusal::Removed(2)));
-        assert_eq!(doc.admit(&spec(4), Some("fresh".into())), Ok(()));
+    fn wiped_or_removed_id_cannot_rejoin() {
+        let mut metadata = bootstrap(3, 3).initial_metadata();
+        assert_eq!(metadata.admits(2, Some("disk-2")), Ok(()));
+        assert_eq!(metadata.admits(2, Some("fresh")), Err(JoinRejection::OtherDisk(2)));
+        metadata.remove_node(2);
+        assert_eq!(metadata.admit(&spec(2), Some("disk-2".into())), Err(JoinRejection::Removed(2)));
+        assert_eq!(metadata.admit(&spec(4), Some("fresh".into())), Ok(()));
     }
 
     #[test]
-    fn a_node_admitted_in_advance_is_bound_to_the_first_disk_it_comes_with() {
-        let mut doc = founding(3, 3).document();
-        doc.admit(&spec(4), None).unwrap();
-        doc.admit(&spec(4), Some("a".into())).unwrap();
-        doc.admit(&spec(4), None).unwrap();
-        assert_eq!(doc.admit(&spec(4), Some("b".into())), Err(Refusal::OtherDisk(4)));
+    fn preregistered_node_is_tied_to_its_first_disk() {
+        let mut metadata = bootstrap(3, 3).initial_metadata();
+        metadata.admit(&spec(4), None).unwrap();
+        metadata.admit(&spec(4), Some("a".into())).unwrap();
+        metadata.admit(&spec(4), None).unwrap();
+        assert_eq!(metadata.admit(&spec(4), Some("b".into())), Err(JoinRejection::OtherDisk(4)));
     }
 }

@@ -1,4 +1,4 @@
-//! Creates, changes and removes namespaces. Their settings are part of the cluster's document.
+//! Creating, updating and removing namespaces. Their settings are part of the cluster metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use tokio::time::Instant;
 
-use super::ClusterDoc;
-use super::store::DocChange;
+use super::ClusterMetadata;
+use super::store::MetadataChange;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
-use quorate_common::limits::{DOC_SEEN_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
+use quorate_common::limits::{METADATA_APPLY_TIMEOUT, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use quorate_common::namespace::NamespaceSettings;
 use crate::routing::KeyCount;
 use crate::{Cluster, Scope};
@@ -20,76 +20,78 @@ impl Cluster {
     /// Returns the namespaces that have a name, settings or keys.
     pub(crate) async fn namespaces(&self, deadline: Instant) -> Result<Vec<NamespaceView>> {
         let counts = self.requests.count(Scope::All, deadline).await?;
-        let doc = self.requests.member_doc().map_err(Error::without_outcome)?;
-        let ids = doc.namespaces.values().chain(doc.settings.keys()).chain(counts.keys());
+        let metadata = self.requests.require_metadata().map_err(Error::without_outcome)?;
+        let ids = metadata.namespaces.values().chain(metadata.settings.keys()).chain(counts.keys());
         let ids: BTreeSet<NamespaceId> = ids.copied().collect();
-        Ok(ids.into_iter().map(|id| view(&doc, id, counts.get(&id).copied().unwrap_or_default())).collect())
+        Ok(ids.into_iter().map(|id| view(&metadata, id, counts.get(&id).copied().unwrap_or_default())).collect())
     }
 
-    /// Changes the settings of a namespace, and returns them once this node goes by them. A name that is new creates a
-    /// namespace.
+    /// Updates a namespace's settings, creating it if the name is new. Returns the settings once they are in
+    /// effect on this node.
     pub(crate) async fn change_namespace(
         &self,
         name: &str,
         change: impl Fn(&mut NamespaceSettings),
     ) -> Result<NamespaceSettings> {
-        let changed = self.change_doc(|doc| {
-            let id = doc.namespace(name).map_or_else(|| create(doc, name), Ok)?;
-            let settings = doc.settings.entry(id).or_default();
+        let changed = self.update_metadata(|metadata| {
+            let id = metadata.namespace(name).map_or_else(|| create(metadata, name), Ok)?;
+            let settings = metadata.settings.entry(id).or_default();
             change(settings);
-            settings.check().map_err(|wrong| Error::not_applied(ErrorKind::InvalidValue, wrong))?;
-            Ok(DocChange::Write((id, settings.clone())))
+            settings.check().map_err(|reason| Error::not_applied(ErrorKind::InvalidValue, reason))?;
+            Ok(MetadataChange::Write((id, settings.clone())))
         });
         let (id, settings) = changed.await?;
-        let mut seen = self.doc.subscribe();
-        let knows = |doc: &Option<Arc<ClusterDoc>>| {
-            doc.as_ref().is_some_and(|doc| doc.settings.get(&id) == Some(&settings))
+        let mut seen = self.metadata.subscribe();
+        let knows = |metadata: &Option<Arc<ClusterMetadata>>| {
+            metadata.as_ref().is_some_and(|metadata| metadata.settings.get(&id) == Some(&settings))
         };
-        // It learns of them later if this takes too long, or if somebody changes them again.
-        let _ = tokio::time::timeout(DOC_SEEN_TIMEOUT, seen.wait_for(knows)).await;
+        // A timeout is harmless: the local replica lags, or the settings have already changed again.
+        let _ = tokio::time::timeout(METADATA_APPLY_TIMEOUT, seen.wait_for(knows)).await;
         Ok(settings)
     }
 
     /// Removes a namespace: its keys, its settings, and its name.
     pub(crate) async fn remove_namespace(&self, name: &str, deadline: Instant) -> Result<()> {
-        let id = self.requests.member_doc()?.namespace(name).ok_or_else(unknown)?;
+        let id = self.requests.require_metadata()?.namespace(name).ok_or_else(unknown)?;
         if id == DEFAULT_NAMESPACE {
             return Err(Error::not_applied(ErrorKind::InvalidValue, "the namespace `default` always exists"));
         }
         self.requests.flush(Some(id), Scope::All, deadline).await?;
-        let removed = self.change_doc(|doc| {
-            doc.settings.remove(&id);
-            doc.namespaces.retain(|_, other| *other != id);
-            Ok(DocChange::Write(()))
+        let removed = self.update_metadata(|metadata| {
+            metadata.settings.remove(&id);
+            metadata.namespaces.retain(|_, other| *other != id);
+            Ok(MetadataChange::Write(()))
         });
-        removed.await.map_err(in_part)?;
+        removed.await.map_err(partly_applied)?;
         // Some keys may have been written before the name was gone.
-        self.requests.flush(Some(id), Scope::All, deadline).await.map_err(in_part)
+        self.requests.flush(Some(id), Scope::All, deadline).await.map_err(partly_applied)
     }
 }
 
-/// Gives a new namespace the next number, which none had before.
-fn create(doc: &mut ClusterDoc, name: &str) -> Result<NamespaceId> {
+/// Creates a namespace with the next unused id.
+fn create(metadata: &mut ClusterMetadata, name: &str) -> Result<NamespaceId> {
     let known = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let fits = (1..=NAMESPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(known);
     if !fits || name.bytes().all(|byte| byte.is_ascii_digit()) {
         let detail = format!(
-            "a namespace's name has 1 to {NAMESPACE_NAME_BYTES_MAX} letters, digits and -_., and is no number"
+            "a namespace name must be 1 to {NAMESPACE_NAME_BYTES_MAX} letters, digits or -_. and must not \
+             be a number"
         );
         return Err(Error::not_applied(ErrorKind::InvalidValue, detail));
     }
-    let id = NUMBERED_NAMESPACES + doc.namespaces_made;
-    if usize::from(doc.namespaces_made) >= NAMESPACES_MAX {
-        let detail = format!("{NAMESPACES_MAX} namespaces were made, and no number is used again");
+    let id = NUMBERED_NAMESPACES + metadata.namespaces_made;
+    if usize::from(metadata.namespaces_made) >= NAMESPACES_MAX {
+        let detail = format!("the limit of {NAMESPACES_MAX} namespaces has been reached; the ids of removed namespaces are \
+             not reused");
         return Err(Error::not_applied(ErrorKind::Conflict, detail));
     }
-    doc.namespaces_made += 1;
-    doc.namespaces.insert(name.to_owned(), id);
+    metadata.namespaces_made += 1;
+    metadata.namespaces.insert(name.to_owned(), id);
     Ok(id)
 }
 
-/// Returns the error of a removal that has begun.
-fn in_part(error: Error) -> Error {
+/// Marks the outcome as unknown, because the removal was partly applied.
+fn partly_applied(error: Error) -> Error {
     Error { outcome: Some(Outcome::Unknown), ..error }
 }
 
@@ -97,12 +99,12 @@ fn unknown() -> Error {
     Error::not_applied(ErrorKind::UnknownNamespace, "no namespace has this name")
 }
 
-fn view(doc: &ClusterDoc, id: NamespaceId, count: KeyCount) -> NamespaceView {
-    let name = doc.namespaces.iter().find(|(_, known)| **known == id);
+fn view(metadata: &ClusterMetadata, id: NamespaceId, count: KeyCount) -> NamespaceView {
+    let name = metadata.namespaces.iter().find(|(_, known)| **known == id);
     NamespaceView {
         name: name.map_or_else(|| id.to_string(), |(name, _)| name.clone()),
-        settings: doc.settings.get(&id).cloned().unwrap_or_default(),
-        eviction: doc.eviction_of(id),
+        settings: metadata.settings.get(&id).cloned().unwrap_or_default(),
+        eviction: metadata.eviction_of(id),
         keys: count.keys,
         bytes: count.bytes,
         expiring: count.expiring,
@@ -111,34 +113,34 @@ fn view(doc: &ClusterDoc, id: NamespaceId, count: KeyCount) -> NamespaceView {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::founding;
+    use super::super::tests::bootstrap;
     use super::*;
-    use quorate_common::namespace::Eviction;
+    use quorate_common::namespace::EvictionPolicy;
 
     #[test]
-    fn no_number_is_used_twice_and_bad_names_are_refused() {
-        let mut doc = founding(1, 1).document();
-        assert_eq!(create(&mut doc, "sessions"), Ok(NUMBERED_NAMESPACES));
-        doc.namespaces.remove("sessions");
-        assert_eq!(create(&mut doc, "sessions"), Ok(NUMBERED_NAMESPACES + 1));
+    fn ids_are_not_reused_and_invalid_names_are_rejected() {
+        let mut metadata = bootstrap(1, 1).initial_metadata();
+        assert_eq!(create(&mut metadata, "sessions"), Ok(NUMBERED_NAMESPACES));
+        metadata.namespaces.remove("sessions");
+        assert_eq!(create(&mut metadata, "sessions"), Ok(NUMBERED_NAMESPACES + 1));
         for bad in ["", "7", "a/b", "ä", &"x".repeat(NAMESPACE_NAME_BYTES_MAX + 1)] {
             assert_eq!(
-                create(&mut doc, bad).map_err(|error| error.kind),
+                create(&mut metadata, bad).map_err(|error| error.kind),
                 Err(ErrorKind::InvalidValue),
                 "{bad}"
             );
         }
-        assert_eq!(doc.namespaces_made, 2);
+        assert_eq!(metadata.namespaces_made, 2);
     }
 
     #[test]
-    fn a_namespace_without_settings_shows_what_holds_for_it() {
-        let doc = founding(1, 1).document();
-        let shown = view(&doc, 3, KeyCount::default());
+    fn namespace_without_settings_shows_inherited_values() {
+        let metadata = bootstrap(1, 1).initial_metadata();
+        let shown = view(&metadata, 3, KeyCount::default());
         assert_eq!(
             (shown.name.as_str(), shown.settings.eviction, shown.eviction),
-            ("3", None, Eviction::S3Fifo)
+            ("3", None, EvictionPolicy::S3Fifo)
         );
-        assert_eq!(view(&doc, 0, KeyCount::default()).name, "default");
+        assert_eq!(view(&metadata, 0, KeyCount::default()).name, "default");
     }
 }

@@ -1,5 +1,5 @@
-//! The scripts that clients loaded. The meta group keeps them, so that every node knows them, also after the node
-//! that was given them has died.
+//! The Lua script cache. Scripts are stored in the meta group, so every node can run them even if the node
+//! that loaded them fails.
 
 use std::time::Duration;
 
@@ -21,17 +21,17 @@ fn key(sha: &str) -> Result<Key> {
 }
 
 impl Cluster {
-    /// Returns a script that a client loaded at any node.
+    /// Returns a script that was loaded on any node.
     pub(crate) async fn script(&self, sha: &str) -> Result<Option<Bytes>> {
         Ok(self.read_meta_entry(key(sha)?).await?.map(|entry| entry.value))
     }
 
-    /// Keeps a script for `SCRIPTS_LOADED_FOR`.
+    /// Stores a script for `SCRIPTS_LOADED_FOR`.
     pub(crate) async fn load_script(&self, sha: &str, code: Bytes) -> Result<()> {
         let key = key(sha)?;
-        let held = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
-        if held + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
-            let detail = "the scripts of this cluster take too much room; SCRIPT FLUSH removes them";
+        let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
+        if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
+            let detail = "the script cache is full; free it with SCRIPT FLUSH";
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
         let (content, condition) = (Content::Octets, Condition::None);
@@ -39,9 +39,9 @@ impl Cluster {
         self.write_meta(Command::Set(Set { key, value: code, content, expiry, condition })).await.map(drop)
     }
 
-    /// Forgets all scripts.
+    /// Deletes all scripts.
     pub(crate) async fn flush_scripts(&self) -> Result<()> {
-        match self.write_meta(Command::Flush(Flush::all_of(Some(SCRIPTS)))).await? {
+        match self.write_meta(Command::Flush(Flush::all_slots(Some(SCRIPTS)))).await? {
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::Internal, rejection.to_string())),
             _ => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Reads and changes the cluster's document through the meta group, and follows its changes.
+//! Reads, updates and watches the cluster metadata stored in the meta group.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::{ClusterDoc, META_GROUP};
-use quorate_net::auth::TokenBook;
+use super::{ClusterMetadata, META_GROUP};
+use quorate_net::auth::TokenRegistry;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_group::{Batch, GroupQuery};
@@ -19,30 +19,30 @@ use crate::rpc::GroupRead;
 use crate::Cluster;
 use quorate_common::config::consistency::Consistency;
 
-/// The namespace of the cluster's own keys. The adapters cannot reach it.
+/// The namespace of internal keys, which clients cannot access.
 const SYSTEM: NamespaceId = NamespaceId::MAX;
 
 fn key() -> Key {
-    Key::new(SYSTEM, b"cluster").expect("the key is neither empty nor long")
+    Key::new(SYSTEM, b"cluster").expect("the key has a valid length")
 }
 
-/// Returns the key of the cluster's tokens. They are not part of the document, because they change for other
-/// reasons and are not shown with it.
+/// Returns the key of the token registry. Tokens are stored apart from the metadata because they change
+/// independently and must not be displayed with it.
 fn tokens_key() -> Key {
-    Key::new(SYSTEM, b"tokens").expect("the key is neither empty nor long")
+    Key::new(SYSTEM, b"tokens").expect("the key has a valid length")
 }
 
-/// What to do with the document after a change.
-pub(crate) enum DocChange<T> {
-    /// Write the changed document, and return this value.
+/// Whether a metadata update needs to be written.
+pub(crate) enum MetadataChange<T> {
+    /// Write the modified metadata and return this value.
     Write(T),
-    /// Leave the stored document as it is, and return this value.
+    /// Skip the write and return this value.
     Keep(T),
 }
 
 impl Cluster {
-    /// Returns the current document and its version.
-    pub(crate) async fn read_doc(&self) -> Result<(ClusterDoc, u64)> {
+    /// Reads the current metadata and its version, linearizably.
+    pub(crate) async fn read_metadata(&self) -> Result<(ClusterMetadata, u64)> {
         let entry = self.read_meta_entry(key()).await?;
         let entry =
             entry.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the cluster is being formed"))?;
@@ -50,58 +50,57 @@ impl Cluster {
     }
 
     /// Returns the current tokens and the version of their entry, or 0 if there is no entry yet.
-    pub(crate) async fn read_tokens(&self) -> Result<(TokenBook, u64)> {
+    pub(crate) async fn read_tokens(&self) -> Result<(TokenRegistry, u64)> {
         let entry = self.read_meta_entry(tokens_key()).await?;
         entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
     }
 
-    /// Returns what the meta group holds under a key.
+    /// Reads a key from the meta group, linearizably.
     pub(crate) async fn read_meta_entry(&self, key: Key) -> Result<Option<Entry>> {
         let read = GroupRead {
             group: META_GROUP,
             consistency: Consistency::Linearizable,
             follower: None,
             timeout_ms: META_TIMEOUT.as_millis() as u64,
-            query: whole([key]),
+            query: query_keys([key]),
         };
         let found = self.requests.read_group(read, Instant::now() + META_TIMEOUT).await?;
-        Ok(match found.answer.into_lookups().next() {
+        Ok(match found.reading.into_lookups().next() {
             Some(Lookup::Hit(entry)) => Some(entry),
             _ => None,
         })
     }
 
-    /// Changes the document by compare-and-set. Starts again from the newest document if somebody else
-    /// changed it meanwhile.
-    pub(crate) async fn change_doc<T>(
+    /// Updates the metadata by compare-and-set, retrying from the latest version on conflict.
+    pub(crate) async fn update_metadata<T>(
         &self,
-        change: impl Fn(&mut ClusterDoc) -> Result<DocChange<T>>,
+        change: impl Fn(&mut ClusterMetadata) -> Result<MetadataChange<T>>,
     ) -> Result<T> {
         for _ in 0..META_CONFLICTS_MAX {
             // Nothing has been written if the read fails.
-            let read = self.read_doc().await;
-            let (mut doc, version) =
+            let read = self.read_metadata().await;
+            let (mut metadata, version) =
                 read.map_err(|error| Error { outcome: Some(Outcome::NotApplied), ..error })?;
-            let value = match change(&mut doc)? {
-                DocChange::Keep(value) => return Ok(value),
-                DocChange::Write(value) => value,
+            let value = match change(&mut metadata)? {
+                MetadataChange::Keep(value) => return Ok(value),
+                MetadataChange::Write(value) => value,
             };
-            if self.write_doc(&doc, Condition::Version(version)).await? {
+            if self.write_metadata(&metadata, Condition::Version(version)).await? {
                 return Ok(value);
             }
         }
         Err(Error::not_applied(
             ErrorKind::OperationRunning,
-            "the cluster's state changes too fast; try again",
+            "too many concurrent changes to the cluster metadata; try again",
         ))
     }
 
-    /// Writes the document if `condition` holds. Returns whether it did.
-    pub(crate) async fn write_doc(&self, doc: &ClusterDoc, condition: Condition) -> Result<bool> {
-        self.write_meta_entry(key(), to_json(doc)?, condition).await
+    /// Writes the metadata if `condition` is met, and returns whether it was.
+    pub(crate) async fn write_metadata(&self, metadata: &ClusterMetadata, condition: Condition) -> Result<bool> {
+        self.write_meta_entry(key(), to_json(metadata)?, condition).await
     }
 
-    /// Writes the tokens if their entry still has this version. Returns whether it had.
+    /// Writes the token registry if it is still at `version`, and returns whether it was.
     pub(crate) async fn write_tokens(&self, json: Vec<u8>, version: u64) -> Result<bool> {
         let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
         self.write_meta_entry(tokens_key(), json, condition).await
@@ -117,7 +116,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the meta group apply one command.
+    /// Executes one command in the meta group.
     pub(crate) async fn write_meta(&self, command: Command) -> Result<Reply> {
         let batch = Batch::new(&[command]);
         let replies = self.requests.write_group(META_GROUP, batch, Instant::now() + META_TIMEOUT).await?;
@@ -125,48 +124,49 @@ impl Cluster {
         reply.ok_or_else(|| Error::unknown(ErrorKind::Internal, "the meta group sent no reply"))
     }
 
-    /// Follows this node's replica of the meta group and publishes every new document, for ever.
-    pub(crate) async fn follow_doc(self: Arc<Self>) {
+    /// Background task that watches the local meta group replica and publishes each new version of the
+    /// metadata.
+    pub(crate) async fn watch_metadata(self: Arc<Self>) {
         let mut seen = 0;
         loop {
             let Some(meta) = self.storage.replicas.get(META_GROUP) else {
                 tokio::time::sleep(META_POLL).await;
                 continue;
             };
-            let mut found = meta.answer(&whole([key(), tokens_key()])).into_lookups();
-            let (doc, tokens) = (found.next(), found.next());
+            let mut found = meta.read_stale(&query_keys([key(), tokens_key()])).into_lookups();
+            let (metadata, tokens) = (found.next(), found.next());
             self.learn_tokens(tokens);
-            if let Some(Lookup::Hit(entry)) = doc
+            if let Some(Lookup::Hit(entry)) = metadata
                 && entry.version != seen
             {
                 seen = entry.version;
-                match parse::<ClusterDoc>(&entry) {
-                    Ok(doc) => {
-                        self.storage.replicas.deps().key_events.want(doc.tells_of_events());
-                        self.doc.send_replace(Some(Arc::new(doc)));
+                match parse::<ClusterMetadata>(&entry) {
+                    Ok(metadata) => {
+                        self.storage.replicas.deps().key_events.set_enabled(metadata.has_keyspace_events());
+                        self.metadata.send_replace(Some(Arc::new(metadata)));
                     }
-                    Err(error) => tracing::error!(%error, "the cluster's state does not parse"),
+                    Err(error) => tracing::error!(%error, "failed to parse the cluster metadata"),
                 }
             }
             meta.content_changed().await;
         }
     }
 
-    /// Passes the tokens that this node's replica holds on to the gate.
+    /// Passes the local replica's token registry to the authenticator.
     fn learn_tokens(&self, found: Option<Lookup>) {
         let Some(Lookup::Hit(entry)) = found else { return };
-        if !self.gate.is_on() || self.gate.knows(entry.version) {
+        if !self.authenticator.is_enabled() || self.authenticator.has_version(entry.version) {
             return;
         }
         match parse(&entry) {
-            Ok(book) => self.gate.learn(entry.version, &book),
-            Err(error) => tracing::error!(%error, "the cluster's tokens do not parse"),
+            Ok(registry) => self.authenticator.update(entry.version, &registry),
+            Err(error) => tracing::error!(%error, "failed to parse the token registry"),
         }
     }
 }
 
 /// Returns the cluster metadata in a map of the meta group, if it has been written.
-pub(crate) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterDoc>> {
+pub(crate) fn metadata_in(map: &TtlMap) -> Result<Option<ClusterMetadata>> {
     if let Lookup::Hit(entry) = map.get(&key()) { parse(&entry).map(Some) } else { Ok(None) }
 }
 
@@ -177,11 +177,11 @@ pub(crate) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>> {
 
 fn parse<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
     serde_json::from_slice(&entry.value).map_err(|error| {
-        Error::not_applied(ErrorKind::Internal, format!("the cluster's state does not parse: {error}"))
+        Error::not_applied(ErrorKind::Internal, format!("failed to parse the cluster metadata: {error}"))
     })
 }
 
-/// Returns a query for these whole entries.
-fn whole<const N: usize>(keys: [Key; N]) -> GroupQuery {
-    GroupQuery::Keys(keys.map(|key| (key, ValuePart::Whole)).into())
+/// Returns a query for the full values of these keys.
+fn query_keys<const N: usize>(keys: [Key; N]) -> GroupQuery {
+    GroupQuery::Keys(keys.map(|key| (key, ValuePart::Full)).into())
 }

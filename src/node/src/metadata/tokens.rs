@@ -1,9 +1,8 @@
-//! The cluster's tokens. They are stored in the meta group next to the document, and the gate of every node
-//! follows them.
+//! Access tokens. The token registry is stored in the meta group, and every node's authenticator follows it.
 //!
-//! The tokens reach a node in two ways. Its replica of the meta group delivers a change as soon as it applies
-//! it (`follow_doc`). In addition, the node makes a linearizable read every `TOKENS_CONFIRM_INTERVAL`. Only
-//! this read confirms to the gate that its tokens are current.
+//! Updates reach a node in two ways: from its local meta group replica as soon as they are applied, and from
+//! a linearizable read every `TOKENS_CONFIRM_INTERVAL`. Only that read proves to the authenticator that its
+//! registry is current.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use anyhow::Context as _;
 use tokio::time::sleep;
 
 use super::store::to_json;
-use quorate_net::auth::{BookError, Gate, NewToken, Rule, Secret, Token, TokenBook, root_token};
+use quorate_net::auth::{TokenRegistryError, Authenticator, NewToken, Rule, Secret, Token, TokenRegistry, root_token};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::{META_CONFLICTS_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_RULES_MAX, TOKEN_SECRET_BYTES, TOKENS_BYTES_MAX, TOKENS_CONFIRM_INTERVAL, TOKENS_RETRY};
@@ -22,105 +21,105 @@ use quorate_util::{clock, random};
 /// The properties of a token to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenRequest {
-    /// Its name: 1 to `TOKEN_NAME_BYTES_MAX` letters, digits and `-_.@`.
+    /// The token's name: 1 to `TOKEN_NAME_BYTES_MAX` letters, digits and `-_.@`.
     pub name: String,
-    /// Its user in the Redis protocol, of the same form, or `None` if the user is the same as the name.
+    /// The Redis user name, in the same format. Defaults to the token's name.
     pub user: Option<String>,
-    /// Its rules, 1 to `TOKEN_RULES_MAX`, in the form that [`Rule::parse`] reads.
+    /// Between 1 and `TOKEN_RULES_MAX` permission rules, in the syntax of [`Rule::parse`].
     pub allow: Vec<String>,
-    /// The time for which it is valid, or `None` if it is valid until it is deleted.
+    /// How long the token is valid, or `None` if it never expires.
     pub expires_in: Option<Duration>,
-    /// The most operations a second with it, through each node, or `None` if there is no bound.
+    /// The per-node rate limit, or `None` for unlimited.
     pub operations_per_second: Option<u64>,
 }
 
-/// Returns the gate that a configuration requires.
-pub(crate) fn gate(config: &Config) -> anyhow::Result<Gate> {
+/// Creates the authenticator for a configuration.
+pub(crate) fn authenticator(config: &Config) -> anyhow::Result<Authenticator> {
     let file = config.root_token_file.as_ref().filter(|_| config.auth);
     let read = |file: &std::path::PathBuf| {
         root_token::read(file).with_context(|| format!("--root-token-file {}", file.display()))
     };
     let root = file.map(read).transpose()?;
     anyhow::ensure!(root.is_some() || !config.auth, "--auth yes needs --root-token-file");
-    Ok(Gate::new(root.as_ref()))
+    Ok(Authenticator::new(root.as_ref()))
 }
 
 impl Cluster {
-    /// Reads the tokens from the meta group again and again, for ever.
+    /// Background task that periodically confirms the token registry with a linearizable read.
     pub(crate) async fn confirm_tokens(self: Arc<Self>) {
         let mut pause = TOKENS_RETRY;
         loop {
             match self.confirm_tokens_once().await {
                 Ok(()) => pause = TOKENS_CONFIRM_INTERVAL,
-                Err(error) => tracing::debug!(%error, "cannot ask which tokens there are"),
+                Err(error) => tracing::debug!(%error, "failed to read the token registry"),
             }
             sleep(pause).await;
         }
     }
 
     async fn confirm_tokens_once(&self) -> Result<()> {
-        let asked_ms = clock::boot_ms();
-        let (book, version) = self.read_tokens().await?;
-        self.gate.learn(version, &book);
-        self.gate.confirm(asked_ms);
+        let requested_ms = clock::boot_ms();
+        let (registry, version) = self.read_tokens().await?;
+        self.authenticator.update(version, &registry);
+        self.authenticator.confirm(requested_ms);
         Ok(())
     }
 
     /// Creates a token.
     pub(crate) async fn create_token(&self, request: TokenRequest) -> Result<(Token, Secret)> {
         let (token, secret) =
-            self.understood(request)?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
-        self.change_tokens(|book| book.add(token.clone()).map_err(refused)).await?;
+            self.validate(request)?.issue(random::bits64(), &secret_bytes(), clock::wall_ms());
+        self.change_tokens(|registry| registry.add(token.clone()).map_err(refused)).await?;
         Ok((token, secret))
     }
 
     /// Deletes a token.
     pub(crate) async fn delete_token(&self, id: &str) -> Result<()> {
         let unknown = || Error::not_applied(ErrorKind::UnknownToken, "no token has this id");
-        self.change_tokens(|book| book.remove(id).then_some(()).ok_or_else(unknown)).await
+        self.change_tokens(|registry| registry.remove(id).then_some(()).ok_or_else(unknown)).await
     }
 
-    /// Changes the tokens by compare-and-set. Starts again if somebody else changed them meanwhile. This node
-    /// learns the result at once if it can.
-    async fn change_tokens(&self, change: impl Fn(&mut TokenBook) -> Result<()>) -> Result<()> {
+    /// Updates the token registry by compare-and-set, retrying on conflict, and then tries to refresh the
+    /// local copy.
+    async fn change_tokens(&self, change: impl Fn(&mut TokenRegistry) -> Result<()>) -> Result<()> {
         for _ in 0..META_CONFLICTS_MAX {
             let read = self.read_tokens().await;
-            let (mut book, version) = read.map_err(nothing_written)?;
-            change(&mut book)?;
-            let json = to_json(&book)?;
+            let (mut registry, version) = read.map_err(nothing_written)?;
+            change(&mut registry)?;
+            let json = to_json(&registry)?;
             if json.len() > TOKENS_BYTES_MAX {
                 return Err(conflict(
-                    "the rules of all tokens take too much room; delete some tokens".into(),
+                    "the token registry is too large; delete some tokens".into(),
                 ));
             }
             if self.write_tokens(json, version).await? {
                 if let Err(error) = self.confirm_tokens_once().await {
-                    tracing::debug!(%error, "the tokens were changed; this node learns of it later");
+                    tracing::debug!(%error, "tokens updated, but the local copy could not be refreshed yet");
                 }
                 return Ok(());
             }
         }
-        Err(Error::not_applied(ErrorKind::OperationRunning, "the tokens change too fast; try again"))
+        Err(Error::not_applied(ErrorKind::OperationRunning, "too many concurrent token changes; try again"))
     }
 
-    fn understood(&self, request: TokenRequest) -> Result<NewToken> {
+    fn validate(&self, request: TokenRequest) -> Result<NewToken> {
         let TokenRequest { name, user, allow, expires_in, operations_per_second } = request;
         let user = user.unwrap_or_else(|| name.clone());
         if !is_name(&name) || !is_name(&user) {
             let detail =
-                format!("a token's name and user have 1 to {TOKEN_NAME_BYTES_MAX} letters, digits and -_.@");
+                format!("a token's name and user must be 1 to {TOKEN_NAME_BYTES_MAX} letters, digits or -_.@");
             return Err(invalid(detail));
         }
         if !(1..=TOKEN_RULES_MAX).contains(&allow.len()) {
-            return Err(invalid(format!("a token has 1 to {TOKEN_RULES_MAX} rules")));
+            return Err(invalid(format!("a token must have 1 to {TOKEN_RULES_MAX} rules")));
         }
-        let doc = self.requests.member_doc()?;
-        let parse = |text: &String| Rule::parse(text, |name| doc.namespace(name));
+        let metadata = self.requests.require_metadata()?;
+        let parse = |text: &String| Rule::parse(text, |name| metadata.namespace(name));
         let allow = allow.iter().map(parse).collect::<Result<_, _>>();
         let allow = allow.map_err(|error| invalid(error.to_string()))?;
         let expires_ms = expires_in.map(expiry).transpose()?;
         if operations_per_second == Some(0) {
-            return Err(invalid("a token is for at least 1 operation a second".into()));
+            return Err(invalid("a token's rate limit must be at least 1 operation per second".into()));
         }
         Ok(NewToken { name, user, allow, expires_ms, operations_per_second })
     }
@@ -129,15 +128,14 @@ impl Cluster {
 /// Returns the time at which a token that is created now expires, in ms since 1970.
 fn expiry(after: Duration) -> Result<u64> {
     let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-    let bound = 1..=quorate_base::limits::TTL_MS_MAX;
-    if !bound.contains(&after_ms) {
-        return Err(invalid("a token holds for 1 ms to 100 years".into()));
+    let valid = 1..=quorate_base::limits::TTL_MS_MAX;
+    if !valid.contains(&after_ms) {
+        return Err(invalid("a token's lifetime must be between 1 ms and 100 years".into()));
     }
     Ok(clock::wall_ms() + after_ms)
 }
 
-/// Returns random bytes that are good enough for keys: `rand`'s own generator is ChaCha, seeded by the
-/// system.
+/// Returns cryptographically secure random bytes: `rand`'s default generator is ChaCha, seeded by the OS.
 fn secret_bytes() -> [u8; TOKEN_SECRET_BYTES] {
     let mut bytes = [0; TOKEN_SECRET_BYTES];
     bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random::bits64().to_be_bytes()));
@@ -157,7 +155,7 @@ fn conflict(detail: String) -> Error {
     Error::not_applied(ErrorKind::Conflict, detail)
 }
 
-fn refused(error: BookError) -> Error {
+fn refused(error: TokenRegistryError) -> Error {
     conflict(error.to_string())
 }
 
@@ -171,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_short_and_plain() {
+    fn token_names_are_validated() {
         for good in ["app", "a.b-c_d@e", &"x".repeat(TOKEN_NAME_BYTES_MAX)] {
             assert!(is_name(good), "{good}");
         }
@@ -186,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_that_asks_for_tokens_has_a_root_token() {
-        assert!(!gate(&Config::default()).unwrap().is_on());
+    fn authentication_requires_a_root_token() {
+        assert!(!authenticator(&Config::default()).unwrap().is_enabled());
         let without = Config { auth: true, ..Config::default() };
-        assert!(gate(&without).is_err());
+        assert!(authenticator(&without).is_err());
         let missing = Config { root_token_file: Some("/nonexistent".into()), ..without };
-        assert!(gate(&missing).is_err());
-        assert!(!gate(&Config { auth: false, ..missing }).unwrap().is_on(), "a file alone turns nothing on");
+        assert!(authenticator(&missing).is_err());
+        assert!(!authenticator(&Config { auth: false, ..missing }).unwrap().is_enabled(), "a token file alone does not enable authentication");
     }
 }

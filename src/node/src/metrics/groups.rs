@@ -10,10 +10,10 @@ use quorate_wal::Histogram;
 use quorate_base::{GroupId, NodeId};
 
 use super::{Exposition, Labelled};
-use quorate_group::{AppendTimes, Group, ReplicaStanding, Standing};
+use quorate_group::{AppendTimes, Group, ReplicaProgress, ReplicationStatus};
 use quorate_common::api_types::GroupView;
 
-/// The number of bounds shown in a histogram of numbers. Only every second bound is shown: 1, 4, 16 … 16,384.
+/// The number of buckets in a size histogram. Only every second bucket is exported: 1, 4, 16 … 16,384.
 const SIZE_BOUNDS: usize = 8;
 
 /// Writes the metrics of all groups on this node.
@@ -24,20 +24,21 @@ pub(super) fn metrics(groups: &[Arc<Group>], text: &mut Exposition) {
     losses(groups, text);
 }
 
-/// Writes what `semi-sync` and `async` have put at risk.
+/// Writes the metrics on possible data loss under `semi-sync` and `async` replication.
 fn losses(groups: &[Arc<Group>], text: &mut Exposition) {
     let sum = |value: fn(&Arc<Group>) -> u64| groups.iter().map(value).sum::<u64>();
-    let help = "Replicas here that lost power, and do not vote as usual yet.";
+    let help = "Local replicas that are recovering from a power loss and vote under restrictions.";
     text.one(
         "quorate_replicas_recovering",
         "gauge",
         help,
-        sum(|group| group.recovery().is_under_way().into()),
+        sum(|group| group.recovery().is_in_progress().into()),
     );
-    let help = "Groups that this node began to lead after a majority lost power: their last semi-sync writes may be lost.";
+    let help = "Times that this node became leader after a majority lost power; the last semi-sync writes may be \
+         lost.";
     text.one("quorate_majority_power_losses_total", "counter", help, sum(|group| group.recovery().losses()));
-    let help = "Async writes that this node answered and could not commit.";
-    text.one("quorate_async_writes_failed_total", "counter", help, sum(|group| group.early_writes_failed()));
+    let help = "Async writes that this node acknowledged but could not commit.";
+    text.one("quorate_async_writes_failed_total", "counter", help, sum(|group| group.async_writes_failed()));
 }
 
 /// Writes the metrics that every replica knows about itself.
@@ -47,9 +48,9 @@ fn states(groups: &[Arc<Group>], text: &mut Exposition) {
         views.iter().map(|(group, view)| (*group, value(view))).collect()
     };
     let leads = groups.iter().map(|group| (group.id(), u8::from(group.leads())));
-    text.each("quorate_group_leads", "gauge", "1 where this node leads.", "group", leads);
-    let rests = groups.iter().map(|group| (group.id(), u8::from(group.rests())));
-    text.each("quorate_group_rests", "gauge", "1 where nothing is asked of it.", "group", rests);
+    text.each("quorate_group_leads", "gauge", "1 if this node leads the group.", "group", leads);
+    let quiesced = groups.iter().map(|group| (group.id(), u8::from(group.is_quiesced())));
+    text.each("quorate_group_quiesced", "gauge", "1 while the group is idle and quiesced.", "group", quiesced);
     text.each(
         "quorate_group_term",
         "gauge",
@@ -57,8 +58,8 @@ fn states(groups: &[Arc<Group>], text: &mut Exposition) {
         "group",
         of(&|view| view.summary.term.unwrap_or(0)),
     );
-    text.each("quorate_group_items", "gauge", "Keys held.", "group", of(&|view| view.items.unwrap_or(0)));
-    text.each("quorate_group_bytes", "gauge", "Bytes held.", "group", of(&|view| view.bytes.unwrap_or(0)));
+    text.each("quorate_group_items", "gauge", "Keys stored in the group.", "group", of(&|view| view.items.unwrap_or(0)));
+    text.each("quorate_group_bytes", "gauge", "Bytes stored in the group.", "group", of(&|view| view.bytes.unwrap_or(0)));
     let applied = of(&|view| view.applied.unwrap_or(0));
     text.each("quorate_group_applied_index", "gauge", "Last log index applied.", "group", applied);
     let committed = of(&|view| view.committed.unwrap_or(0));
@@ -68,40 +69,40 @@ fn states(groups: &[Arc<Group>], text: &mut Exposition) {
     text.each(
         "quorate_group_log_bytes",
         "gauge",
-        "Bytes of log kept.",
+        "Bytes of log retained for the group.",
         "group",
         of(&|view| view.log_bytes.unwrap_or(0)),
     );
     expiry(groups, text);
     let queued = groups.iter().map(|group| (group.id(), group.proposals_queued()));
-    text.each("quorate_group_proposals_queued", "gauge", "Commands waiting.", "group", queued);
+    text.each("quorate_group_proposals_queued", "gauge", "Commands waiting to be proposed.", "group", queued);
 }
 
-/// Writes the number of expired keys that are still held, and the number of all keys that ever expired.
+/// Writes the expiry and eviction counters.
 fn expiry(groups: &[Arc<Group>], text: &mut Exposition) {
     let stats: Vec<_> = groups.iter().map(|group| (group.id(), group.map().read().stats())).collect();
     let of = |value: fn(&MapStats) -> u64| stats.iter().map(move |(group, stats)| (*group, value(stats)));
     let pending = of(|stats| stats.expired_pending);
     text.each("quorate_expired_pending", "gauge", "Expired keys not removed yet.", "group", pending);
     let bytes = of(|stats| stats.expired_pending_bytes);
-    text.each("quorate_expired_pending_bytes", "gauge", "Bytes those hold.", "group", bytes);
+    text.each("quorate_expired_pending_bytes", "gauge", "Bytes used by expired keys that are not removed yet.", "group", bytes);
     let total = of(|stats| stats.expired_total);
     text.each("quorate_expired_total", "counter", "Keys that expired.", "group", total);
     let total = of(|stats| stats.evicted_total);
-    text.each("quorate_evicted_total", "counter", "Keys that were removed to make room.", "group", total);
+    text.each("quorate_evicted_total", "counter", "Keys evicted.", "group", total);
 }
 
 /// Writes the progress of the replicas of groups led here. Only a leader knows it, so only its node reports
 /// it.
 fn replication(groups: &[Arc<Group>], text: &mut Exposition) {
-    let led: Vec<(u32, Standing)> =
-        groups.iter().filter_map(|group| Some((group.id(), group.standing()?))).collect();
+    let led: Vec<(u32, ReplicationStatus)> =
+        groups.iter().filter_map(|group| Some((group.id(), group.replication_status()?))).collect();
     let of =
-        |value: fn(&Standing) -> usize| led.iter().map(move |(group, standing)| (*group, value(standing)));
+        |value: fn(&ReplicationStatus) -> usize| led.iter().map(move |(group, standing)| (*group, value(standing)));
     let voters = of(|standing| standing.voters);
-    text.each("quorate_group_voters", "gauge", "Voters, where the group is led.", "group", voters);
+    text.each("quorate_group_voters", "gauge", "Number of voters, reported by the leader.", "group", voters);
     let healthy = of(|standing| standing.healthy);
-    let help = "Voters that acknowledged a heartbeat just now, where the group is led.";
+    let help = "Voters that recently acknowledged a heartbeat, reported by the leader.";
     text.each("quorate_group_voters_healthy", "gauge", help, "group", healthy);
     let lag = each_replica(&led, |replica| Some(replica.lag));
     text.labelled(
@@ -116,12 +117,12 @@ fn replication(groups: &[Arc<Group>], text: &mut Exposition) {
 }
 
 fn each_replica<V>(
-    led: &[(u32, Standing)],
-    value: impl Fn(&ReplicaStanding) -> Option<V>,
+    led: &[(u32, ReplicationStatus)],
+    value: impl Fn(&ReplicaProgress) -> Option<V>,
 ) -> Vec<(String, V)> {
-    let of = |(group, standing): &(u32, Standing)| {
+    let of = |(group, standing): &(u32, ReplicationStatus)| {
         let labels = |node| format!("group=\"{group}\",peer=\"{node}\"");
-        let named = |replica: &ReplicaStanding| Some((labels(replica.node), value(replica)?));
+        let named = |replica: &ReplicaProgress| Some((labels(replica.node), value(replica)?));
         standing.replicas.iter().filter_map(named).collect::<Vec<_>>()
     };
     led.iter().flat_map(of).collect()
@@ -135,10 +136,10 @@ fn timing(groups: &[Arc<Group>], text: &mut Exposition) {
     let series: Vec<Labelled> = led
         .map(|(group, sizes)| labelled(format!("group=\"{group}\""), &sizes, 2, SIZE_BOUNDS, 1.0))
         .collect();
-    let help = "Commands packed into one entry, where the group is or was led.";
+    let help = "Commands per log entry, reported by current and former leaders.";
     text.histograms("quorate_group_entry_commands", help, &series);
-    let late = groups.iter().map(|group| (group.id(), group.late().as_secs_f64()));
-    let help = "How late keys expire at most now: how far group time is behind, while a key is due.";
+    let late = groups.iter().map(|group| (group.id(), group.expiry_lag().as_secs_f64()));
+    let help = "Maximum current expiry delay: how far group time lags while a key is due to expire.";
     text.each("quorate_group_time_late_seconds", "gauge", help, "group", late);
 }
 
@@ -149,10 +150,10 @@ pub(super) fn followers(times: &AppendTimes, text: &mut Exposition) {
         .iter()
         .map(|(peer, appends)| labelled(format!("peer=\"{peer}\""), &appends.times, 1, usize::MAX, 1e-9))
         .collect();
-    let help = "From sending entries to a follower until it says that they are on disk.";
+    let help = "Time from sending entries to a follower until it reports them durable.";
     text.histograms("quorate_peer_append_seconds", help, &series);
     let failed = all.iter().map(|(peer, appends)| (*peer, appends.failed));
-    let help = "Appends to a follower that were not answered.";
+    let help = "Appends to a follower that got no response.";
     text.each("quorate_peer_append_failures_total", "counter", help, "peer", failed);
 }
 
@@ -179,7 +180,7 @@ struct SeenLeader {
 }
 
 impl LeaderChanges {
-    /// Notes the term and the leader of a group. The same node in a later term counts as another leadership.
+    /// Records a group's term and leader. The same leader in a later term counts as a change.
     pub(crate) fn see(&self, group: GroupId, leadership: (u64, NodeId)) {
         let mut all = self.0.lock();
         let seen = all.entry(group).or_default();
@@ -204,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bounds_left_out_lose_no_value() {
+    fn skipped_buckets_lose_no_values() {
         let mut sizes = Numbers::default();
         for size in [1, 2, 3, 17, 1 << 20] {
             sizes.record(size);
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_leader_is_no_change_and_a_new_term_is_one() {
+    fn new_term_counts_as_a_change_but_first_leader_does_not() {
         let leaders = LeaderChanges::default();
         for leadership in [(1, 2), (1, 2), (3, 2), (4, 1)] {
             leaders.see(7, leadership);

@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use quorate_base::NodeId;
 use quorate_wal::Histogram;
 
-use crate::NodeParts;
+use crate::NodeInner;
 use quorate_common::tasks;
 use quorate_net::transport::{PeerState, Transport};
 use crate::version::VERSION;
@@ -20,18 +20,18 @@ use crate::version::VERSION;
 pub(crate) use groups::LeaderChanges;
 pub(crate) use operations::{Lookups, OperationMetrics};
 
-impl NodeParts {
+impl NodeInner {
     /// Returns the metrics of the node, its groups, log and transport as Prometheus text.
     pub(crate) fn metrics_text(&self) -> String {
         let mut text = Exposition::default();
         let built = [(VERSION, 1)];
-        text.each("quorate_build_info", "gauge", "1, with the program's version.", "version", built);
+        text.each("quorate_build_info", "gauge", "Always 1; the label contains the version.", "version", built);
         process::metrics(&mut text);
         self.requests.lookups.metrics(&mut text);
         self.requests.operations.metrics(&mut text);
         self.loaders.metrics(&mut text);
-        let slow = self.slow.total();
-        text.one("quorate_slow_operations_total", "counter", "Operations that took long.", slow);
+        let slow = self.slow_log.total();
+        text.one("quorate_slow_operations_total", "counter", "Operations that exceeded the slow log threshold.", slow);
         text.one("quorate_panics_total", "counter", "Panics in this process.", tasks::panics());
         groups::metrics(&self.storage.replicas.all(), &mut text);
         self.storage.leader_changes.metrics(&mut text);
@@ -44,22 +44,22 @@ impl NodeParts {
         text.one("quorate_peer_frames_out_total", "counter", "Frames to peers.", wire.frames_out);
         text.one("quorate_peer_bytes_in_total", "counter", "Bytes from peers.", wire.bytes_in);
         text.one("quorate_peer_bytes_out_total", "counter", "Bytes to peers.", wire.bytes_out);
-        let help = "How late this node's pulse left: how long its threads got to nothing that was due.";
-        text.histogram("quorate_pulse_late_seconds", help, &wire.pulse_late, 1e-9);
-        let latest = wire.pulse_late.max() as f64 / 1e9;
-        text.one("quorate_pulse_late_seconds_max", "gauge", "The latest pulse.", latest);
+        let help = "Delay between a heartbeat's scheduled and actual send time (event-loop lag).";
+        text.histogram("quorate_event_loop_lag_seconds", help, &wire.event_loop_lag, 1e-9);
+        let latest = wire.event_loop_lag.max() as f64 / 1e9;
+        text.one("quorate_event_loop_lag_seconds_max", "gauge", "Largest event-loop lag since the node started.", latest);
         let queued = wire.peers.iter().map(|peer| (peer.node, peer.queued_messages));
         let mut by_peer: BTreeMap<NodeId, usize> = BTreeMap::new();
         queued.for_each(|(node, queued)| *by_peer.entry(node).or_default() += queued);
-        text.each("quorate_peer_queued", "gauge", "Frames waiting for a peer.", "peer", by_peer);
+        text.each("quorate_peer_queued", "gauge", "Frames queued for a peer.", "peer", by_peer);
         peer_metrics(&self.cluster.transport, &mut text);
         text.one(
             "quorate_memory_bytes",
             "gauge",
-            "Bytes that maps and log hold.",
+            "Memory used by the maps and the log, in bytes.",
             self.storage.memory_bytes(),
         );
-        text.one("quorate_memory_max_bytes", "gauge", "The bound on that.", self.cluster.config.memory_max);
+        text.one("quorate_memory_max_bytes", "gauge", "Memory limit of the node, in bytes.", self.cluster.config.memory_max);
         let clients = &self.client_memory;
         text.one("quorate_client_memory_bytes", "gauge", "Bytes in client buffers.", clients.used());
         text.one(
@@ -71,8 +71,8 @@ impl NodeParts {
         let help = "Clients disconnected because client buffers exceeded their limit.";
         text.one("quorate_evicted_clients_total", "counter", help, clients.evicted_clients());
         let evicts = u64::from(self.cluster.evicts());
-        text.one("quorate_evicts", "gauge", "1 while keys make room when the bound is near.", evicts);
-        let schedule = self.requests.doc().and_then(|doc| doc.backups.clone());
+        text.one("quorate_evicts", "gauge", "1 if the default namespace has eviction enabled.", evicts);
+        let schedule = self.requests.metadata().and_then(|metadata| metadata.backups.clone());
         let [last, every] =
             schedule.map_or([0, 0], |schedule| [schedule.last_ms.unwrap_or(0), schedule.every_ms]);
         let help = "When the last scheduled backup was taken.";
@@ -86,8 +86,8 @@ impl NodeParts {
         let log = self.storage.replicas.deps().log.stats();
         text.one("quorate_log_segments", "gauge", "Segment files of the log.", log.segments);
         let memory = log.memory_bytes();
-        text.one("quorate_log_memory_bytes", "gauge", "Bytes of memory the log takes.", memory);
-        text.one("quorate_log_disk_bytes", "gauge", "Bytes the log takes on disk.", log.disk_bytes);
+        text.one("quorate_log_memory_bytes", "gauge", "Memory used by the log, in bytes.", memory);
+        text.one("quorate_log_disk_bytes", "gauge", "Disk space used by the log, in bytes.", log.disk_bytes);
         text.one("quorate_log_syncs_total", "counter", "Syncs of the log.", log.sync.count());
         text.one("quorate_log_operations_total", "counter", "Operations written to the log.", log.operations);
         let written = log.written_bytes;
@@ -95,16 +95,16 @@ impl NodeParts {
         let moved = log.relocated_bytes;
         text.one("quorate_log_relocated_bytes_total", "counter", "Bytes moved to free segments.", moved);
         let made = log.segments_prepared;
-        text.one("quorate_log_segments_prepared_total", "counter", "Segments made ready.", made);
+        text.one("quorate_log_segments_prepared_total", "counter", "Log segments preallocated.", made);
         let full = u8::from(self.storage.replicas.deps().log.full().is_some());
-        text.one("quorate_log_full", "gauge", "1 while the disk has no room for the next segment.", full);
+        text.one("quorate_log_full", "gauge", "1 while there is no disk space for the next log segment.", full);
         let longest = log.sync_ns_max as f64 / 1e9;
-        text.one("quorate_log_sync_seconds_max", "gauge", "The longest sync.", longest);
-        text.histogram("quorate_log_sync_seconds", "Time of a sync.", &log.sync, 1e-9);
-        let wait = "From queue to batch, for each operation.";
+        text.one("quorate_log_sync_seconds_max", "gauge", "Duration of the longest log sync.", longest);
+        text.histogram("quorate_log_sync_seconds", "Duration of log syncs.", &log.sync, 1e-9);
+        let wait = "Time that a log operation is queued before it joins a batch.";
         text.histogram("quorate_log_wait_seconds", wait, &log.wait, 1e-9);
-        text.histogram("quorate_log_batch_operations", "Operations of a batch.", &log.batch_operations, 1.0);
-        text.histogram("quorate_log_batch_bytes", "Bytes of a batch.", &log.batch_bytes, 1.0);
+        text.histogram("quorate_log_batch_operations", "Operations per log batch.", &log.batch_operations, 1.0);
+        text.histogram("quorate_log_batch_bytes", "Bytes per log batch.", &log.batch_bytes, 1.0);
     }
 
     fn disk_metrics(&self, text: &mut Exposition) {
@@ -113,13 +113,13 @@ impl NodeParts {
         text.one(
             "quorate_disk_full",
             "gauge",
-            "1 while clients' writes are refused for want of space.",
+            "1 while client writes are rejected because the disk is full.",
             full,
         );
         let reserve = self.storage.disk.reserve_bytes;
-        text.one("quorate_disk_reserve_bytes", "gauge", "Free space below which they are refused.", reserve);
+        text.one("quorate_disk_reserve_bytes", "gauge", "Free disk space below which client writes are rejected.", reserve);
         if let Some(free) = disk.free_bytes {
-            text.one("quorate_disk_free_bytes", "gauge", "Bytes free where the data folder is.", free);
+            text.one("quorate_disk_free_bytes", "gauge", "Free space on the data directory's file system.", free);
         }
     }
 }
@@ -129,10 +129,10 @@ impl NodeParts {
 fn peer_metrics(transport: &Transport, text: &mut Exposition) {
     let all = transport.healths();
     let states = all.iter().map(|(peer, health)| (*peer, number(health.state)));
-    let help = "How a node seems to be: 0 alive, 1 suspect, 2 down.";
+    let help = "State of a peer: 0 alive, 1 suspect, 2 down.";
     text.each("quorate_peer_state", "gauge", help, "peer", states);
-    let lasts = all.iter().map(|(peer, health)| (*peer, health.lasts().as_secs_f64()));
-    let help = "How long it has been in that state.";
+    let lasts = all.iter().map(|(peer, health)| (*peer, health.time_in_state().as_secs_f64()));
+    let help = "Time that a peer has been in its current state.";
     text.each("quorate_peer_state_seconds", "gauge", help, "peer", lasts);
 }
 
@@ -153,7 +153,7 @@ struct Labelled {
     sum: f64,
 }
 
-/// A text in Prometheus's format that grows with each metric.
+/// A builder for the Prometheus text exposition format.
 #[derive(Default)]
 pub(crate) struct Exposition(String);
 

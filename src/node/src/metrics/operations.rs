@@ -15,10 +15,10 @@ use quorate_common::error::Result;
 use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk, WriteOk};
 use quorate_common::trace;
-use quorate_common::trace::{Kind, Protocol};
+use quorate_common::trace::{AccessKind, Protocol};
 use quorate_common::api_types::PeriodView;
 
-/// The names of the protocols. The last one stands for requests by this program itself.
+/// The protocol labels. `none` is for internal requests.
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
 /// The names of the consistencies, in the order of [`Consistency`].
 const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
@@ -26,8 +26,8 @@ const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
 const FOUND: [&str; 3] = ["hit", "miss", "failed"];
 /// The outcomes of a scan.
 const SCANNED: [&str; 2] = ["done", "failed"];
-/// The outcomes of a write: carried out; rejected when it was applied, so that it changed nothing; refused
-/// before it was proposed; unknown.
+/// The outcomes of a write: executed, rejected at apply time without effect, refused before being proposed,
+/// or unknown.
 const WRITTEN: [&str; 4] = ["done", "rejected", "refused", "unknown"];
 /// The index of `done` in [`WRITTEN`].
 const DONE: usize = 0;
@@ -58,7 +58,7 @@ struct Latency {
 #[derive(Debug)]
 pub(crate) struct OperationMetrics {
     tables: [ProtocolTable; PROTOCOLS.len()],
-    latency: [[Latency; Kind::ALL.len()]; Protocol::ALL.len()],
+    latency: [[Latency; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
 
 impl Default for OperationMetrics {
@@ -81,12 +81,12 @@ impl OperationMetrics {
     pub(crate) fn read(&self, reads: &[Read], found: &[Result<ReadOk>]) {
         let mut counts = [[0; FOUND.len()]; CONSISTENCIES.len()];
         for (read, found) in reads.iter().zip(found) {
-            let place = match found {
+            let index = match found {
                 Ok(ReadOk { entry: Some(_), .. }) => 0,
                 Ok(_) => 1,
                 Err(_) => 2,
             };
-            counts[read.consistency as usize][place] += 1;
+            counts[read.consistency as usize][index] += 1;
         }
         let all = self.table().reads.iter().flatten();
         all.zip(counts.as_flattened()).filter(|(_, count)| **count > 0).for_each(|(all, count)| {
@@ -114,25 +114,25 @@ impl OperationMetrics {
     }
 
     /// Counts writes by their command and outcome.
-    pub(crate) fn written(&self, writes: &[impl Encode], done: &[Result<WriteOk>]) {
+    pub(crate) fn written(&self, writes: &[impl Encode], result: &[Result<WriteOk>]) {
         let table = self.table();
-        for (write, done) in writes.iter().zip(done) {
-            let place = match done {
+        for (write, result) in writes.iter().zip(result) {
+            let index = match result {
                 Ok(WriteOk { reply: Reply::Rejected(_), .. }) => 1,
                 Ok(_) => DONE,
                 Err(error) if error.outcome == Some(Outcome::NotApplied) => 2,
                 Err(_) => 3,
             };
-            table.writes[write.place()][place].fetch_add(1, Relaxed);
+            table.writes[write.kind_index()][index].fetch_add(1, Relaxed);
         }
     }
 
     /// Records the duration of a call by an adapter.
-    pub(crate) fn took(&self, protocol: Protocol, kind: Kind, took: Duration) {
+    pub(crate) fn record_latency(&self, protocol: Protocol, kind: AccessKind, elapsed: Duration) {
         let latency = &self.latency[protocol as usize][kind as usize];
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        latency.buckets[BUCKETS_US.partition_point(|bound| *bound < took_us)].fetch_add(1, Relaxed);
-        latency.total_us.fetch_add(took_us, Relaxed);
+        let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        latency.buckets[BUCKETS_US.partition_point(|bound| *bound < elapsed_us)].fetch_add(1, Relaxed);
+        latency.total_us.fetch_add(elapsed_us, Relaxed);
     }
 
     /// Returns the upper bounds of the latency buckets, in microseconds.
@@ -144,12 +144,12 @@ impl OperationMetrics {
     pub(crate) fn sums(&self) -> PeriodView {
         let [http, resp] = Protocol::ALL.map(|protocol| self.tables[protocol as usize].sums());
         let calls = self.latency.as_flattened().iter();
-        let took = |place: usize| calls.clone().map(|calls| calls.buckets[place].load(Relaxed)).sum();
+        let elapsed = |index: usize| calls.clone().map(|calls| calls.buckets[index].load(Relaxed)).sum();
         PeriodView {
             http: http.0,
             resp: resp.0,
             failed: http.1 + resp.1,
-            latency: (0..=BUCKETS_US.len()).map(took).collect(),
+            latency: (0..=BUCKETS_US.len()).map(elapsed).collect(),
             ..PeriodView::default()
         }
     }
@@ -158,16 +158,16 @@ impl OperationMetrics {
     pub(super) fn metrics(&self, text: &mut Exposition) {
         let rows = PROTOCOLS.iter().zip(&self.tables).flat_map(|(protocol, table)| table.rows(protocol));
         let name = "quorate_operations_total";
-        text.labelled(name, "counter", "What was asked of the groups, each key by itself.", rows);
+        text.labelled(name, "counter", "Operations requested by clients, counted per key.", rows);
         text.histograms(
             "quorate_operation_seconds",
-            "Time of a call: an HTTP request, or commands of one connection carried out together.",
+            "Duration of a call: an HTTP request, or a batch of pipelined commands.",
             &self.latencies(),
         );
     }
 
     fn latencies(&self) -> Vec<super::Labelled> {
-        let each = |protocol: Protocol, kind: Kind| {
+        let each = |protocol: Protocol, kind: AccessKind| {
             let latency = &self.latency[protocol as usize][kind as usize];
             let labels = format!("protocol=\"{}\",kind=\"{}\"", protocol.name(), kind.name());
             let mut below = 0;
@@ -179,7 +179,7 @@ impl OperationMetrics {
             let count = below + latency.buckets[BUCKETS_US.len()].load(Relaxed);
             super::Labelled { labels, buckets, count, sum: latency.total_us.load(Relaxed) as f64 / 1e6 }
         };
-        Protocol::ALL.into_iter().flat_map(|protocol| Kind::ALL.map(|kind| each(protocol, kind))).collect()
+        Protocol::ALL.into_iter().flat_map(|protocol| AccessKind::ALL.map(|kind| each(protocol, kind))).collect()
     }
 }
 
@@ -216,8 +216,7 @@ impl ProtocolTable {
     }
 }
 
-/// The numbers of keys that clients of this node looked up and found, or did not find. Look-ups that failed
-/// are not counted.
+/// Keyspace hits and misses for this node's clients. Failed lookups are not counted.
 #[derive(Debug, Default)]
 pub(crate) struct Lookups {
     hits: AtomicU64,
@@ -227,9 +226,9 @@ pub(crate) struct Lookups {
 impl Lookups {
     /// Counts the results of look-ups.
     pub(crate) fn count(&self, found: &[Result<ReadOk>]) {
-        let answered = found.iter().flatten();
+        let results = found.iter().flatten();
         let (hits, all) =
-            answered.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
+            results.fold((0, 0), |(hits, all), read| (hits + u64::from(read.entry.is_some()), all + 1));
         self.add(hits, all - hits);
     }
 
@@ -251,7 +250,7 @@ impl Lookups {
         text.each(
             "quorate_reads_total",
             "counter",
-            "Look-ups of keys by clients of this node.",
+            "Key lookups by this node's clients.",
             "found",
             counts,
         );
@@ -281,15 +280,15 @@ mod tests {
     async fn writes_are_counted_by_protocol_and_outcome() {
         let operations = OperationMetrics::default();
         let ok = |reply| Ok(WriteOk { group: 1, time_ms: 0, reply });
-        let done = [
+        let result = [
             ok(Reply::Rejected(Rejection::NotOwner)),
             Err(Error::not_applied(ErrorKind::QueueFull, "x")),
             Err(Error::unknown(ErrorKind::Timeout, "x")),
         ];
         let commands = [delete(), delete(), delete()];
-        let work = async { operations.written(&commands, &done) };
-        trace::carry_out(trace::NotedRequest::new(Protocol::Resp, None, false), work).await;
-        operations.written(&commands[..1], &done[2..]);
+        let work = async { operations.written(&commands, &result) };
+        trace::with_context(trace::RequestContext::new(Protocol::Resp, None, false), work).await;
+        operations.written(&commands[..1], &result[2..]);
         let text = text(&operations);
         for (protocol, outcome) in
             [("resp", "rejected"), ("resp", "refused"), ("resp", "unknown"), ("none", "unknown")]
@@ -306,10 +305,10 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_in_every_bucket_from_its_own_on() {
+    fn latency_buckets_are_cumulative() {
         let operations = OperationMetrics::default();
-        operations.took(Protocol::Http, Kind::Scan, Duration::from_millis(3));
-        operations.took(Protocol::Http, Kind::Scan, Duration::from_secs(9));
+        operations.record_latency(Protocol::Http, AccessKind::Scan, Duration::from_millis(3));
+        operations.record_latency(Protocol::Http, AccessKind::Scan, Duration::from_secs(9));
         let text = text(&operations);
         for (le, count) in [("0.0025", 0), ("0.01", 1), ("5", 1), ("+Inf", 2)] {
             let line = format!(

@@ -1,6 +1,6 @@
-//! The system's figures about this process, under the names that Prometheus's own libraries use.
+//! Process metrics, with the names used by the official Prometheus client libraries.
 //!
-//! They are read from `/proc` on request. A figure that cannot be read is left out.
+//! They are read from `/proc` on each scrape. A metric that cannot be read is omitted.
 
 use std::fs;
 
@@ -17,16 +17,16 @@ const USER_TICKS: usize = 11;
 
 pub(super) fn metrics(text: &mut Exposition) {
     if let Some(seconds) = cpu_seconds() {
-        text.one("process_cpu_seconds_total", "counter", "Processor time of the process.", seconds);
+        text.one("process_cpu_seconds_total", "counter", "User and system CPU time of the process.", seconds);
     }
     if let Some(bytes) = quorate_alloc::resident_bytes() {
-        text.one("process_resident_memory_bytes", "gauge", "Memory the process has in use.", bytes);
+        text.one("process_resident_memory_bytes", "gauge", "Resident memory of the process, in bytes.", bytes);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        text.one("process_open_fds", "gauge", "Files the process has open.", open.count());
+        text.one("process_open_fds", "gauge", "Open file descriptors.", open.count());
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
-        text.one("process_max_fds", "gauge", "Files it may have open.", limit);
+        text.one("process_max_fds", "gauge", "Limit on open file descriptors.", limit);
     }
 }
 
@@ -35,8 +35,8 @@ fn cpu_seconds() -> Option<f64> {
     Some(ticks as f64 / clock_ticks_per_second() as f64)
 }
 
-/// Returns the processor time in clock ticks. The program's name is in parentheses and may contain anything,
-/// so the fields begin after the last `)`.
+/// Returns the CPU time in clock ticks. The command name is in parentheses and may contain anything, so the
+/// fields begin after the last `)`.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut spent = fields.split_whitespace().skip(USER_TICKS).map(str::parse::<u64>);
@@ -48,14 +48,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_are_found_behind_any_name() {
+    fn cpu_time_is_parsed_after_any_command_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 41 17 0 0 20 0 5 0 99 1000 50";
         assert_eq!(cpu_ticks(stat), Some(58));
         assert_eq!(cpu_ticks("7 (a) S 1"), None);
     }
 
     #[test]
-    fn this_process_is_shown() {
+    fn process_metrics_are_exported() {
         let mut text = Exposition::default();
         metrics(&mut text);
         for name in ["process_cpu_seconds_total ", "process_resident_memory_bytes ", "process_open_fds "] {

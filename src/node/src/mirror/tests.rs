@@ -1,22 +1,23 @@
-//! Two clusters that mirror each other, as a model of one key: whatever happens in between, they end equal.
+//! A single-key model of two clusters that mirror each other, which must converge after any sequence of
+//! events.
 
 use proptest::prelude::*;
 
 use super::*;
 use quorate_common::config::consistency::Consistency;
 
-/// What can happen to the key, at one of the clusters.
+/// An event at one of the clusters.
 #[derive(Debug, Clone, Copy)]
-enum Happens {
+enum Event {
     Put,
     Delete,
-    /// The clock goes on by so many ms.
+    /// The clock advances by this many ms.
     Time(u64),
-    /// The mirror from here hears of the next change, and reads the state.
-    Hear,
-    /// The mirror from here brings a state that it has read.
-    Bring,
-    /// The mirror from here has missed changes, and has to compare everything.
+    /// The outgoing mirror receives the next change and reads the key's state.
+    Receive,
+    /// The outgoing mirror delivers a state that it has read.
+    Deliver,
+    /// The outgoing mirror misses changes and needs a full comparison.
     Miss,
 }
 
@@ -48,17 +49,17 @@ impl OneCluster {
         Self { id: id.into(), time_ms, version: 0, entry, stamp, changes, read }
     }
 
-    fn found<T>(&self, look: impl FnOnce(FoundPair<'_>) -> T) -> T {
+    fn found<T>(&self, inspect: impl FnOnce(EntryAndStamp<'_>) -> T) -> T {
         let [entry, stamp] = [&self.entry, &self.stamp].map(|entry| ReadOk {
             group: 1,
             entry: entry.clone(),
             version: self.version,
-            parted: 0,
+            last_cross_group_commit: 0,
             time_ms: self.time_ms,
             consistency: Consistency::Linearizable,
             staleness_ms: None,
         });
-        look(FoundPair { entry: &entry, stamp: &stamp })
+        inspect(EntryAndStamp { entry: &entry, stamp: &stamp })
     }
 
     fn put(&mut self, value: Bytes) {
@@ -75,7 +76,7 @@ impl OneCluster {
         }
     }
 
-    fn hear(&mut self) {
+    fn receive(&mut self) {
         if self.changes.is_empty() {
             return;
         }
@@ -84,13 +85,13 @@ impl OneCluster {
             Change::Delete(deleted) => Some(deleted),
         };
         let state = self.found(|found| found.state(&self.id, deleted, false));
-        // More is heard of what is gone by now.
+        // A later change will report the deletion.
         if !matches!(state, MirroredState::Absent(..)) {
             self.read.push(state);
         }
     }
 
-    /// Returns the states that a mirror reads which compares everything with a cluster that has the key, or has not.
+    /// Returns the state that a full comparison sends, given whether the other cluster has the key.
     fn compare(&self, other_has_key: bool) -> Option<MirroredState> {
         let is_here = self.entry.is_some();
         (is_here || other_has_key).then(|| self.found(|found| found.state(&self.id, None, !is_here)))
@@ -113,46 +114,46 @@ impl OneCluster {
     }
 }
 
-fn happens() -> impl Strategy<Value = (usize, Happens)> {
+fn events() -> impl Strategy<Value = (usize, Event)> {
     let what = prop_oneof![
-        3 => Just(Happens::Put),
-        2 => Just(Happens::Delete),
-        2 => (0..3_u64).prop_map(Happens::Time),
-        4 => Just(Happens::Hear),
-        4 => Just(Happens::Bring),
-        1 => Just(Happens::Miss),
+        3 => Just(Event::Put),
+        2 => Just(Event::Delete),
+        2 => (0..3_u64).prop_map(Event::Time),
+        4 => Just(Event::Receive),
+        4 => Just(Event::Deliver),
+        1 => Just(Event::Miss),
     ];
     (0..2_usize, what)
 }
 
-fn bring(clusters: &mut [OneCluster; 2], from: usize, state: &MirroredState) {
+fn deliver(clusters: &mut [OneCluster; 2], from: usize, state: &MirroredState) {
     let id = clusters[from].id.clone();
     clusters[1 - from].take(state, &id);
 }
 
 fn compare(clusters: &mut [OneCluster; 2], from: usize) {
     if let Some(state) = clusters[from].compare(clusters[1 - from].entry.is_some()) {
-        bring(clusters, from, &state);
+        deliver(clusters, from, &state);
     }
 }
 
-/// Lets all this happen, and then everything that the mirrors still have to do.
-fn mirror(all: impl IntoIterator<Item = (usize, Happens)>, skew: u64) -> [OneCluster; 2] {
+/// Runs the events, and then the mirrors until they have caught up.
+fn mirror(all: impl IntoIterator<Item = (usize, Event)>, skew: u64) -> [OneCluster; 2] {
     let mut clusters = [OneCluster::new("a", 10), OneCluster::new("b", 10 + skew)];
     let mut missed = [false; 2];
     for (number, (at, what)) in all.into_iter().enumerate() {
         let cluster = &mut clusters[at];
         match what {
-            Happens::Put => cluster.put(number.to_string().into()),
-            Happens::Delete => cluster.delete(),
-            Happens::Time(ms) => cluster.time_ms += ms,
-            Happens::Hear => cluster.hear(),
-            Happens::Bring if !cluster.read.is_empty() => {
+            Event::Put => cluster.put(number.to_string().into()),
+            Event::Delete => cluster.delete(),
+            Event::Time(ms) => cluster.time_ms += ms,
+            Event::Receive => cluster.receive(),
+            Event::Deliver if !cluster.read.is_empty() => {
                 let state = cluster.read.remove(0);
-                bring(&mut clusters, at, &state);
+                deliver(&mut clusters, at, &state);
             }
-            Happens::Bring => {}
-            Happens::Miss => {
+            Event::Deliver => {}
+            Event::Miss => {
                 (cluster.changes, missed[at]) = (Vec::new(), true);
             }
         }
@@ -160,9 +161,9 @@ fn mirror(all: impl IntoIterator<Item = (usize, Happens)>, skew: u64) -> [OneClu
     for _ in 0..20 {
         for (at, missed) in missed.iter_mut().enumerate() {
             while !clusters[at].read.is_empty() || !clusters[at].changes.is_empty() {
-                clusters[at].hear();
+                clusters[at].receive();
                 for state in std::mem::take(&mut clusters[at].read) {
-                    bring(&mut clusters, at, &state);
+                    deliver(&mut clusters, at, &state);
                 }
             }
             if std::mem::take(missed) {
@@ -178,10 +179,10 @@ fn value(cluster: &OneCluster) -> Option<Bytes> {
 }
 
 #[test]
-fn what_was_deleted_where_it_was_written_goes_although_the_clock_there_is_behind() {
-    use Happens::{Bring, Delete, Hear, Put, Time};
-    let before = [(0, Put), (0, Time(1)), (0, Delete), (1, Put), (0, Hear), (0, Hear), (0, Bring), (0, Put)];
-    let after = [(1, Put), (1, Hear), (0, Put), (1, Delete), (0, Delete)];
+fn deletion_at_the_origin_wins_despite_clock_skew() {
+    use Event::{Deliver, Delete, Receive, Put, Time};
+    let before = [(0, Put), (0, Time(1)), (0, Delete), (1, Put), (0, Receive), (0, Receive), (0, Deliver), (0, Put)];
+    let after = [(1, Put), (1, Receive), (0, Put), (1, Delete), (0, Delete)];
     let [a, b] = mirror(before.into_iter().chain(after), 0);
     assert_eq!((value(&a), value(&b)), (None, None));
 }
@@ -189,9 +190,9 @@ fn what_was_deleted_where_it_was_written_goes_although_the_clock_there_is_behind
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
     #[test]
-    fn they_end_equal(all in prop::collection::vec(happens(), 0..25), skew in 0..4_u64) {
+    fn clusters_converge(all in prop::collection::vec(events(), 0..25), skew in 0..4_u64) {
         let [a, b] = mirror(all, skew);
-        prop_assert!(a.changes.is_empty() && b.changes.is_empty(), "it goes to and fro");
+        prop_assert!(a.changes.is_empty() && b.changes.is_empty(), "the mirrors never settle");
         prop_assert_eq!(value(&a), value(&b));
     }
 }

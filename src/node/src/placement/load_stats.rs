@@ -1,4 +1,4 @@
-//! How much is asked of each group, so that nodes lead about as much as each other.
+//! Per-group load statistics, used to balance leaders across nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use quorate_base::GroupId;
 use crate::cluster::leader_discovery::LedGroup;
 use crate::placement::GroupLoad;
 
-/// The operations of groups, by period of the node's history.
+/// Operation counts of groups, per history period.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLoads {
     /// The groups that this node leads.
     led: Mutex<BTreeMap<GroupId, OperationCount>>,
-    /// What leaders last said of their groups.
+    /// The load last reported by each group's leader.
     known: Mutex<BTreeMap<GroupId, GroupLoad>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct OperationCount {
-    /// All operations until the end of the last period.
+    /// The cumulative count at the end of the last period.
     total: u64,
-    /// Those of the last period, or `None` if this node did not lead when it began.
+    /// The count within the last period, or `None` if this node was not leader when it began.
     last: Option<u64>,
 }
 
 impl GroupLoads {
-    /// Ends a period. Takes all operations so far of each group that this node leads.
+    /// Ends a period, given the cumulative operation count of each group that this node leads.
     pub(crate) fn end_period(&self, totals: impl Iterator<Item = (GroupId, u64)>) {
         let mut led = self.led.lock();
         let before = std::mem::take(&mut *led);
@@ -41,13 +41,13 @@ impl GroupLoads {
         self.led.lock().get(&group)?.last
     }
 
-    /// Returns how much a group takes, by what its leader says now. What the leader does not know yet, the last one said:
-    /// otherwise the group would seem idle, and its node would get more.
-    pub(crate) fn learn(&self, group: GroupId, said: Option<&LedGroup>) -> GroupLoad {
+    /// Updates a group's load from its leader's report and returns it. Until a new leader has a count, the
+    /// previous one is kept; otherwise the group would look idle and its node would be given more leaders.
+    pub(crate) fn learn(&self, group: GroupId, report: Option<&LedGroup>) -> GroupLoad {
         let mut known = self.known.lock();
         let load = known.entry(group).or_default();
-        if let Some(said) = said {
-            *load = GroupLoad { operations: said.operations.unwrap_or(load.operations), bytes: said.bytes };
+        if let Some(report) = report {
+            *load = GroupLoad { operations: report.operations.unwrap_or(load.operations), bytes: report.bytes };
         }
         *load
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_says_nothing_until_a_whole_period_is_over() {
+    fn new_leader_reports_no_load_until_a_full_period_has_passed() {
         let loads = GroupLoads::default();
         loads.end_period([(1, 500)].into_iter());
         assert_eq!(loads.in_last_period(1), None);
@@ -69,11 +69,11 @@ mod tests {
     }
 
     #[test]
-    fn what_the_last_leader_said_holds_until_the_new_one_knows() {
+    fn previous_load_is_kept_until_the_new_leader_reports() {
         let loads = GroupLoads::default();
-        let said = |operations, bytes| Some(LedGroup { operations, bytes, ..LedGroup::default() });
-        let learnt = [None, said(Some(40), 5), None, said(None, 6), said(Some(9), 6)].map(|said| {
-            let load = loads.learn(7, said.as_ref());
+        let report = |operations, bytes| Some(LedGroup { operations, bytes, ..LedGroup::default() });
+        let learnt = [None, report(Some(40), 5), None, report(None, 6), report(Some(9), 6)].map(|report| {
+            let load = loads.learn(7, report.as_ref());
             (load.operations, load.bytes)
         });
         assert_eq!(learnt, [(0, 0), (40, 5), (40, 5), (40, 6), (9, 6)]);

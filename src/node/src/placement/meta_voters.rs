@@ -1,4 +1,5 @@
-//! Decides who votes in the meta group. Every node has a replica of it, so only votes move.
+//! Placement of the meta group's voters. Every node has a replica of the meta group, so only the voter role
+//! moves.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::NodeId;
 
 use super::{NodeTrust, PlacedNode};
-use quorate_common::limits::{META_VOTERS_MAX, META_VOTERS_WANTED};
+use quorate_common::limits::{META_VOTERS_MAX, META_VOTERS_TARGET};
 
 /// With fewer zones, one of them has half of the votes whatever is done.
 const ZONES_MIN: usize = 3;
@@ -21,7 +22,7 @@ pub(crate) struct MetaGroup {
     pub(crate) caught_up: BTreeSet<NodeId>,
 }
 
-/// Who gets a vote or gives it up.
+/// A promotion to voter, or a demotion to learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VoteChange {
     Promote(NodeId),
@@ -33,14 +34,14 @@ impl MetaGroup {
     pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
         let (lost, staying): (Vec<NodeId>, _) =
             self.voters.iter().partition(|&&node| self.trust(node) == NodeTrust::Lost);
-        if staying.len() < self.nodes.len().min(META_VOTERS_WANTED) {
+        if staying.len() < self.nodes.len().min(META_VOTERS_TARGET) {
             return Some((
-                VoteChange::Promote(self.best_heir(&staying)?),
-                "too few voters are on nodes that stay",
+                VoteChange::Promote(self.best_candidate(&staying)?),
+                "too few voters are on nodes that are not lost or draining",
             ));
         }
         if let Some(&node) = lost.first() {
-            return Some((VoteChange::Demote(node), "the node is lost or being emptied"));
+            return Some((VoteChange::Demote(node), "the node is lost or being drained"));
         }
         Some((self.spread(&staying)?, "one zone has half of the votes or more"))
     }
@@ -49,8 +50,8 @@ impl MetaGroup {
         self.nodes.get(&node).map_or(NodeTrust::Lost, |node| node.trust)
     }
 
-    fn is_steady(&self, node: NodeId) -> bool {
-        self.trust(node) == NodeTrust::Steady
+    fn is_stable(&self, node: NodeId) -> bool {
+        self.trust(node) == NodeTrust::Stable
     }
 
     fn zone(&self, node: NodeId) -> Option<&str> {
@@ -58,39 +59,39 @@ impl MetaGroup {
     }
 
     /// Returns how many of these voters are in the zone of `node`.
-    fn votes_beside(&self, node: NodeId, voters: &[NodeId]) -> usize {
+    fn voters_in_zone(&self, node: NodeId, voters: &[NodeId]) -> usize {
         voters.iter().filter(|&&voter| self.zone(voter) == self.zone(node)).count()
     }
 
-    /// Returns the learner that should vote: a steady one if there is any, in the zone with the fewest votes.
-    fn best_heir(&self, voters: &[NodeId]) -> Option<NodeId> {
-        let heirs = self.caught_up.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost);
-        heirs.min_by_key(|&node| (Reverse(self.is_steady(node)), self.votes_beside(node, voters)))
+    /// Returns the learner to promote: preferably a stable one, in the zone with the fewest voters.
+    fn best_candidate(&self, voters: &[NodeId]) -> Option<NodeId> {
+        let candidates = self.caught_up.iter().copied().filter(|&node| self.trust(node) != NodeTrust::Lost);
+        candidates.min_by_key(|&node| (Reverse(self.is_stable(node)), self.voters_in_zone(node, voters)))
     }
 
     /// Returns whether a majority of these voters is left when any one zone is lost.
     fn survives_a_zone(&self, voters: &[NodeId]) -> bool {
-        voters.iter().all(|&node| 2 * self.votes_beside(node, voters) < voters.len())
+        voters.iter().all(|&node| 2 * self.voters_in_zone(node, voters) < voters.len())
     }
 
     /// Returns a change after which the zone with most votes has a smaller share of them, if its loss would cost the quorum.
     fn spread(&self, voters: &[NodeId]) -> Option<VoteChange> {
-        let steady = voters.iter().chain(&self.caught_up).filter(|&&node| self.is_steady(node));
-        let zones: BTreeSet<_> = steady.map(|&node| self.zone(node)).collect();
-        let are_steady = voters.iter().all(|&node| self.is_steady(node));
-        if zones.len() < ZONES_MIN || !are_steady || self.survives_a_zone(voters) {
+        let stable = voters.iter().chain(&self.caught_up).filter(|&&node| self.is_stable(node));
+        let zones: BTreeSet<_> = stable.map(|&node| self.zone(node)).collect();
+        let are_stable = voters.iter().all(|&node| self.is_stable(node));
+        if zones.len() < ZONES_MIN || !are_stable || self.survives_a_zone(voters) {
             return None;
         }
-        let is_enough = |heir: NodeId| {
+        let is_enough = |candidate: NodeId| {
             voters.len() < META_VOTERS_MAX
-                && self.is_steady(heir)
-                && self.survives_a_zone(&[voters, &[heir]].concat())
+                && self.is_stable(candidate)
+                && self.survives_a_zone(&[voters, &[candidate]].concat())
         };
-        let heir =
-            self.best_heir(voters).filter(|&heir| voters.len() <= META_VOTERS_WANTED || is_enough(heir));
+        let candidate =
+            self.best_candidate(voters).filter(|&candidate| voters.len() <= META_VOTERS_TARGET || is_enough(candidate));
         let crowded =
-            voters.iter().max_by_key(|&&node| (self.votes_beside(node, voters), node != self.leader));
-        heir.map(VoteChange::Promote).or(crowded.copied().map(VoteChange::Demote))
+            voters.iter().max_by_key(|&&node| (self.voters_in_zone(node, voters), node != self.leader));
+        candidate.map(VoteChange::Promote).or(crowded.copied().map(VoteChange::Demote))
     }
 }
 
@@ -102,7 +103,7 @@ mod tests {
 
     /// Returns a group whose nodes are in these zones. The first ones vote.
     fn group(zones: &str, voters: u64) -> MetaGroup {
-        let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Steady };
+        let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Stable };
         let nodes: BTreeMap<_, _> = (1..).zip(zones.chars().map(node)).collect();
         let (voters, caught_up) = nodes.keys().partition(|&&node| node <= voters);
         MetaGroup { nodes, leader: 1, voters, caught_up }
@@ -121,18 +122,18 @@ mod tests {
     }
 
     #[test]
-    fn votes_move_only_where_that_lets_the_group_survive_a_zone() {
+    fn voters_move_only_to_survive_a_zone_failure() {
         assert_eq!(settle(group("aabc", 3)), [1, 3, 4]);
-        assert_eq!(settle(group("abcab", 4)), [1, 2, 3, 4, 5], "somebody wants five");
+        assert_eq!(settle(group("abcab", 4)), [1, 2, 3, 4, 5], "a fifth voter is added");
         assert_eq!(settle(group("aabbc", 5)), [1, 2, 3, 4, 5]);
         assert_eq!(settle(group("aaab", 3)), [1, 2, 3]);
         assert_eq!(settle(group("aaaaa", 4)), [1, 2, 3, 4]);
     }
 
     #[test]
-    fn a_lost_voter_is_replaced_from_a_zone_without_a_vote_and_one_that_may_come_back_is_not() {
+    fn lost_voter_is_replaced_but_suspect_voter_is_not() {
         let mut meta = group("abcac", 3);
-        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Unsure;
+        meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Suspect;
         assert_eq!(meta.next_change(), None);
         meta.nodes.get_mut(&3).unwrap().trust = NodeTrust::Lost;
         assert_eq!(settle(meta), [1, 2, 5]);
@@ -143,8 +144,8 @@ mod tests {
         fn with_three_zones_a_majority_survives_each(zones in "[a-d]{3,8}", voters in 1..=5_u64) {
             let meta = group(&zones, voters);
             let voters = settle(meta.clone());
-            let survives = voters.iter().all(|&node| 2 * meta.votes_beside(node, &voters) < voters.len());
-            prop_assert!(voters.len() >= META_VOTERS_WANTED && voters.contains(&meta.leader));
+            let survives = voters.iter().all(|&node| 2 * meta.voters_in_zone(node, &voters) < voters.len());
+            prop_assert!(voters.len() >= META_VOTERS_TARGET && voters.contains(&meta.leader));
             prop_assert_eq!(survives, zones.chars().collect::<BTreeSet<_>>().len() >= ZONES_MIN);
         }
     }

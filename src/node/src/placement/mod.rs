@@ -1,18 +1,18 @@
-//! Decides which replicas and leaderships move, so that a cluster heals and stays balanced. Pure: what is known
-//! comes in, and moves come out.
+//! Placement: decides which replicas and leaderships move, so that a cluster heals and stays balanced. A pure
+//! function from cluster state to moves.
 //!
-//! Replicas move one at a time, by the first of these rules that applies:
-//! 1. A group gets another replica if too few are on nodes that stay.
-//! 2. A group with too many replicas gives one up.
-//! 3. A group whose replicas share a zone gets one in a zone of its own.
-//! 4. A node with little to hold gets a replica of a group that a node with much has.
+//! Replicas move one at a time, by the first rule that applies:
+//! 1. An under-replicated group gets another replica.
+//! 2. An over-replicated group loses one.
+//! 3. A group whose replicas share a zone gets one in another zone.
+//! 4. A lightly loaded node gets a replica of a group on a heavily loaded node.
 //!
-//! Rules 3 and 4 only add a replica, and rule 2 then takes the one that is needed least. Each such pair spreads a
-//! group over more zones, or makes the nodes more equal. So the moves come to an end.
+//! Rules 3 and 4 only add a replica; rule 2 then removes the least needed one. Each such pair spreads a group
+//! over more zones or evens out the nodes, so the process terminates.
 //!
-//! What a group adds to a node is counted in hundredths of an empty group: [`EMPTY`], and as much again for a group of average
-//! size, or for the leader of one that is asked as much as the average. So nodes have about as many replicas and
-//! leaderships as each other, unless some groups are much larger or busier.
+//! Load is measured in hundredths of an empty group: [`BASE_WEIGHT`], plus as much again for a group of average
+//! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
+//! and leaderships, unless some groups are much larger or busier.
 
 pub(crate) mod load_stats;
 mod rebalance;
@@ -26,20 +26,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_base::{GroupId, NodeId};
 
 pub(crate) use self::meta_voters::{MetaGroup, VoteChange};
-use quorate_common::limits::{BUSY_OPERATIONS, FALLS_REMEMBERED, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER, SETTLED_AFTER_MAX};
+use quorate_common::limits::{BUSY_OPERATIONS, FLAP_WINDOW, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER, SETTLED_AFTER_MAX};
 
-/// What an empty group costs a node, which keeps a log of it and hears heartbeats. Moves that gain less are not made: sizes and
-/// loads change all the time.
-const EMPTY: u64 = 100;
+/// The weight of an empty group, which still costs a log and heartbeats. Moves that gain less are skipped,
+/// since sizes and loads fluctuate.
+const BASE_WEIGHT: u64 = 100;
 
-/// How far a node can be relied on.
+/// A node's eligibility for placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeTrust {
-    /// The node has been up for a while and has room.
-    Steady,
-    /// The node is down, came back a moment ago, or has no room. It gets nothing, and keeps what it has.
-    Unsure,
-    /// Others replace the node: it has been down for long, or it is being emptied.
+    /// The node has been up for a while and has free capacity.
+    Stable,
+    /// The node is down, has just returned, or is full. It keeps its replicas but gets no new ones.
+    Suspect,
+    /// The node is being replaced: it has been down for a long time, or is being drained.
     Lost,
 }
 
@@ -57,11 +57,11 @@ pub(crate) struct PlacedGroup {
     /// The leader, or `None` if it is not known.
     pub(crate) leader: Option<NodeId>,
     pub(crate) load: GroupLoad,
-    /// Whether its replicas cannot change now. The rules pass it over, so that it holds up no other group.
+    /// Whether its membership cannot change now. The rules skip it, so that it does not block other groups.
     pub(crate) is_stuck: bool,
 }
 
-/// How much a group takes, as far as it is known.
+/// The measured load of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct GroupLoad {
     /// The reads and writes of a period of the node's history.
@@ -70,7 +70,7 @@ pub(crate) struct GroupLoad {
     pub(crate) bytes: u64,
 }
 
-/// Where everything is.
+/// The current placement of all replicas and leaderships.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Placement {
     /// The number of replicas that each group should have.
@@ -79,12 +79,12 @@ pub(crate) struct Placement {
     pub(crate) groups: BTreeMap<GroupId, PlacedGroup>,
 }
 
-/// What a move does with its node.
+/// The kind of a rebalancing move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveKind {
     /// The node gets a replica of the group.
     AddReplica,
-    /// The node gives up its replica.
+    /// The node's replica is removed.
     RemoveReplica,
     /// The node becomes the leader.
     Lead,
@@ -99,7 +99,7 @@ pub(crate) struct Move {
     pub(crate) reason: String,
 }
 
-/// What a rule wants for a group: what happens to which node, and why.
+/// A rule's recommendation for a group: the kind of move, the node, and the reason.
 type Advice = (MoveKind, NodeId, String);
 
 impl MoveKind {
@@ -124,16 +124,17 @@ impl Placement {
         self.first(Self::refill).or_else(|| self.first(Self::shrink))
     }
 
-    /// Returns the moves that come if nothing else happens: of at most [`PLANNED_MOVES_MAX`] replicas, and then of leaderships.
+    /// Returns the planned moves if nothing else changes: at most [`PLANNED_MOVES_MAX`] replica moves, then
+    /// leadership transfers.
     pub(crate) fn plan(mut self) -> Vec<Move> {
-        let next = || self.replica_move().inspect(|next| self.make(next));
+        let next = || self.replica_move().inspect(|next| self.apply_move(next));
         let mut moves: Vec<Move> = std::iter::from_fn(next).take(PLANNED_MOVES_MAX).collect();
         moves.extend(self.leader_moves());
         moves
     }
 
-    /// Takes a move as made. Who follows a leader that goes is not known.
-    fn make(&mut self, next: &Move) {
+    /// Applies a move to this model. If a leader is removed, its successor is unknown.
+    fn apply_move(&mut self, next: &Move) {
         let Some(group) = self.groups.get_mut(&next.group) else { return };
         match next.kind {
             MoveKind::AddReplica => group.voters.extend([next.node]),
@@ -167,25 +168,25 @@ impl Placement {
         self.nodes.get(&node).map_or(NodeTrust::Lost, |node| node.trust)
     }
 
-    fn is_steady(&self, node: NodeId) -> bool {
-        self.trust(node) == NodeTrust::Steady
+    fn is_stable(&self, node: NodeId) -> bool {
+        self.trust(node) == NodeTrust::Stable
     }
 
-    /// Returns what each group adds to a node that holds it: [`EMPTY`] and its size, compared with the average.
+    /// Returns what each group adds to a node that holds it: [`BASE_WEIGHT`] and its size, compared with the average.
     fn weights(&self, size: fn(&GroupLoad) -> u64, average_min: u64) -> BTreeMap<GroupId, u64> {
         let sum: u64 = self.groups.values().map(|group| size(&group.load)).sum();
         let average = (sum / self.groups.len().max(1) as u64).max(average_min);
-        let weight = |group: &PlacedGroup| EMPTY + EMPTY * size(&group.load) / average;
+        let weight = |group: &PlacedGroup| BASE_WEIGHT + BASE_WEIGHT * size(&group.load) / average;
         self.groups.iter().map(|(&id, group)| (id, weight(group))).collect()
     }
 
-    /// Returns how much each node holds: the weights of its replicas.
-    fn held(&self, weights: &BTreeMap<GroupId, u64>) -> BTreeMap<NodeId, u64> {
-        let mut held: BTreeMap<NodeId, u64> = self.nodes.keys().map(|&node| (node, 0)).collect();
+    /// Returns the load of each node: the sum of its replicas' weights.
+    fn node_loads(&self, weights: &BTreeMap<GroupId, u64>) -> BTreeMap<NodeId, u64> {
+        let mut loads: BTreeMap<NodeId, u64> = self.nodes.keys().map(|&node| (node, 0)).collect();
         for (id, group) in &self.groups {
-            group.voters.iter().for_each(|&node| *held.entry(node).or_default() += weights[id]);
+            group.voters.iter().for_each(|&node| *loads.entry(node).or_default() += weights[id]);
         }
-        held
+        loads
     }
 
     fn sizes(&self) -> BTreeMap<GroupId, u64> {
@@ -203,17 +204,17 @@ impl Placement {
         if working.len() >= self.replication {
             return None;
         }
-        let reason = format!("{} of the {} replicas are on nodes that stay", working.len(), self.replication);
+        let reason = format!("{} of the {} replicas are on nodes that are not lost or draining", working.len(), self.replication);
         Some((MoveKind::AddReplica, self.best_new(&group.voters, &working)?, reason))
     }
 
     /// Returns the node that should get a replica: one in a zone where the `working` replicas are not, if there is
     /// any, and of these the one that holds least.
     fn best_new(&self, voters: &BTreeSet<NodeId>, working: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let free = self.nodes.keys().copied().filter(|&node| self.is_steady(node) && !voters.contains(&node));
+        let free = self.nodes.keys().copied().filter(|&node| self.is_stable(node) && !voters.contains(&node));
         let zones = |node| self.zones(working.iter().copied().chain([node]));
-        let held = self.held(&self.sizes());
-        free.min_by_key(|&node| (Reverse(zones(node)), held[&node]))
+        let loads = self.node_loads(&self.sizes());
+        free.min_by_key(|&node| (Reverse(zones(node)), loads[&node]))
     }
 
     fn shrink(&self, group: &PlacedGroup) -> Option<Advice> {
@@ -222,31 +223,31 @@ impl Placement {
             return None;
         }
         if let Some(lost) = voters().find(|&node| self.trust(node) == NodeTrust::Lost) {
-            let reason = "the node is lost or being emptied, and another one has taken its place";
+            let reason = "the node is lost or being drained, and has been replaced";
             return Some((MoveKind::RemoveReplica, lost, reason.to_owned()));
         }
-        // While a node may be down, no other gives up a replica.
-        if !voters().all(|node| self.is_steady(node)) {
+        // Remove no replica while another one may be down.
+        if !voters().all(|node| self.is_stable(node)) {
             return None;
         }
         let zones_without = |gone| self.zones(voters().filter(move |&node| node != gone));
-        let held = self.held(&self.sizes());
+        let loads = self.node_loads(&self.sizes());
         let needed_least =
-            voters().max_by_key(|&node| (zones_without(node), held[&node], group.leader != Some(node)))?;
+            voters().max_by_key(|&node| (zones_without(node), loads[&node], group.leader != Some(node)))?;
         let reason = format!("the group has {} replicas and needs {}", voters().len(), self.replication);
         Some((MoveKind::RemoveReplica, needed_least, reason))
     }
 
     /// Returns whether a group is as it should be, so that a replica can move.
-    fn is_whole(&self, group: &PlacedGroup) -> bool {
-        let are_steady = || group.voters.iter().all(|&node| self.is_steady(node));
-        !group.is_stuck && group.voters.len() == self.replication && are_steady()
+    fn is_fully_replicated(&self, group: &PlacedGroup) -> bool {
+        let are_stable = || group.voters.iter().all(|&node| self.is_stable(node));
+        !group.is_stuck && group.voters.len() == self.replication && are_stable()
     }
 
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
         let zones = self.zones(group.voters.iter().copied());
-        let steady = self.nodes.keys().copied().filter(|&node| self.is_steady(node));
-        if !self.is_whole(group) || zones == group.voters.len() || zones == self.zones(steady) {
+        let stable = self.nodes.keys().copied().filter(|&node| self.is_stable(node));
+        if !self.is_fully_replicated(group) || zones == group.voters.len() || zones == self.zones(stable) {
             return None;
         }
         let reason = "replicas of the group share a zone".to_owned();
@@ -255,30 +256,30 @@ impl Placement {
 
     fn even_out(&self) -> Option<Move> {
         let weights = self.sizes();
-        let held = self.held(&weights);
-        let most = held.values().copied().max()?;
-        let mut free: Vec<NodeId> = self.nodes.keys().copied().filter(|&node| self.is_steady(node)).collect();
-        free.retain(|node| held[node] + 2 * EMPTY <= most);
-        free.sort_by_key(|node| held[node]);
+        let loads = self.node_loads(&weights);
+        let most = loads.values().copied().max()?;
+        let mut free: Vec<NodeId> = self.nodes.keys().copied().filter(|&node| self.is_stable(node)).collect();
+        free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
+        free.sort_by_key(|node| loads[node]);
         free.into_iter().find_map(|node| {
-            let whole = self.groups.iter().filter(|(_, of)| self.is_whole(of) && !of.voters.contains(&node));
-            let moves = whole.flat_map(|(&group, of)| of.voters.iter().map(move |&from| (group, of, from)));
+            let healthy = self.groups.iter().filter(|(_, of)| self.is_fully_replicated(of) && !of.voters.contains(&node));
+            let moves = healthy.flat_map(|(&group, of)| of.voters.iter().map(move |&from| (group, of, from)));
             let better = moves.filter(|(group, of, from)| {
                 let after = of.voters.iter().copied().filter(|voter| voter != from).chain([node]);
-                is_more_even(held[from], held[&node], weights[group])
+                is_more_even(loads[from], loads[&node], weights[group])
                     && self.zones(after) >= self.zones(of.voters.iter().copied())
             });
-            let evenness = |group: &GroupId, from: &NodeId| evenness(held[from], held[&node], weights[group]);
+            let evenness = |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);
             let (group, _, from) =
-                better.max_by_key(|(group, _, from)| (held[from], evenness(group, from), Reverse(*group)))?;
+                better.max_by_key(|(group, _, from)| (loads[from], evenness(group, from), Reverse(*group)))?;
             let reason =
-                format!("node {from} holds {}, this node {}", shares(held[&from]), shares(held[&node]));
+                format!("node {from} holds {}, this node {}", shares(loads[&from]), shares(loads[&node]));
             Some(Move { kind: MoveKind::AddReplica, group, node, reason })
         })
     }
 
-    /// Returns moves of leaderships after which steady nodes lead about as much as each other, as far as their
-    /// replicas allow. At most [`LEADERS_MOVED_MAX`] at a time.
+    /// Returns leadership transfers that balance the leader load over stable nodes, as far as their replicas
+    /// allow. At most [`LEADERS_MOVED_MAX`] at a time.
     pub(crate) fn leader_moves(&self) -> Vec<Move> {
         let mut leaders: BTreeMap<GroupId, NodeId> =
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
@@ -288,11 +289,11 @@ impl Placement {
         let mut moves = Vec::new();
         while moves.len() < LEADERS_MOVED_MAX {
             let leads = |node: NodeId| led.get(&node).copied().unwrap_or(0);
-            let heirs = leaders.iter().flat_map(|(&group, &from)| {
+            let candidates = leaders.iter().flat_map(|(&group, &from)| {
                 let voters = self.groups[&group].voters.iter();
-                voters.filter(|&&node| self.is_steady(node)).map(move |&to| (group, from, to))
+                voters.filter(|&&node| self.is_stable(node)).map(move |&to| (group, from, to))
             });
-            let better = heirs
+            let better = candidates
                 .clone()
                 .filter(|&(group, from, to)| is_more_even(leads(from), leads(to), weights[&group]));
             let best = better.max_by_key(|&(group, from, to)| {
@@ -300,7 +301,7 @@ impl Placement {
                 (leads(from) - leads(to), evenness, Reverse(group))
             });
             let direct = best.map(|(group, from, to)| ((group, from, to), from));
-            let next = direct.or_else(|| make_way(&heirs.collect::<Vec<_>>(), leads, &weights));
+            let next = direct.or_else(|| enabling_transfer(&candidates.collect::<Vec<_>>(), leads, &weights));
             let Some(((group, from, to), busy)) = next else { break };
             let reason =
                 format!("node {busy} leads {}, node {to} {}", shares(leads(busy)), shares(leads(to)));
@@ -313,23 +314,23 @@ impl Placement {
     }
 }
 
-/// A group, its leader, and a voter that could take over.
-type Handover = (GroupId, NodeId, NodeId);
+/// A possible leadership transfer: the group, its leader, and the transferee.
+type LeaderTransfer = (GroupId, NodeId, NodeId);
 
-/// Returns a handover that gains nothing by itself, but lets a busy node hand over next. Also returns that node. So leaderships get
-/// to a node that shares no group with it.
-fn make_way(
-    handovers: &[Handover],
+/// Returns a transfer that gains nothing directly but lets a busy node transfer a leadership next, and that
+/// busy node. This lets load reach a node that shares no group with it.
+fn enabling_transfer(
+    transfers: &[LeaderTransfer],
     leads: impl Fn(NodeId) -> u64,
     weights: &BTreeMap<GroupId, u64>,
-) -> Option<(Handover, NodeId)> {
+) -> Option<(LeaderTransfer, NodeId)> {
     // For each node, the busiest one that could hand a group to it, and that group's weight.
     let mut givers: BTreeMap<NodeId, (u64, NodeId, u64)> = BTreeMap::new();
-    for &(group, from, to) in handovers.iter().filter(|(_, from, to)| from != to) {
+    for &(group, from, to) in transfers.iter().filter(|(_, from, to)| from != to) {
         let giver = givers.entry(to).or_default();
         *giver = (*giver).max((leads(from), from, weights[&group]));
     }
-    handovers.iter().filter(|(_, from, to)| from != to).find_map(|&(group, from, to)| {
+    transfers.iter().filter(|(_, from, to)| from != to).find_map(|&(group, from, to)| {
         let (&(most, busy, next_weight), weight) = (givers.get(&from)?, weights[&group]);
         let helps =
             is_more_even(most, leads(to), weight) && is_more_even(most, leads(from) - weight, next_weight);
@@ -339,12 +340,12 @@ fn make_way(
 
 /// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the other.
 fn is_more_even(from: u64, to: u64, weight: u64) -> bool {
-    to + weight + EMPTY <= from
+    to + weight + BASE_WEIGHT <= from
 }
 
 /// Writes a sum of weights for people.
 fn shares(weights: u64) -> String {
-    format!("{:.1} shares", weights as f64 / EMPTY as f64)
+    format!("{:.1} shares", weights as f64 / BASE_WEIGHT as f64)
 }
 
 /// Returns how equal two nodes are after that: the larger, the better.
@@ -352,26 +353,26 @@ fn evenness(from: u64, to: u64, weight: u64) -> Reverse<u64> {
     Reverse((from - weight).abs_diff(to + weight))
 }
 
-/// What is remembered of a node: since when it has been up or down, and when it went down before. All times are
-/// milliseconds of one clock.
+/// A node's uptime history: since when it has been up or down, and its recent failures. All times are in ms
+/// on one clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Uptime {
     is_up: bool,
     since_ms: u64,
-    falls_ms: Vec<u64>,
+    failures_ms: Vec<u64>,
 }
 
 impl Uptime {
     pub(crate) fn new(is_up: bool, now_ms: u64) -> Self {
-        Self { is_up, since_ms: now_ms, falls_ms: Vec::new() }
+        Self { is_up, since_ms: now_ms, failures_ms: Vec::new() }
     }
 
-    /// Notes whether the node is up.
-    pub(crate) fn note(&mut self, is_up: bool, now_ms: u64) {
-        self.falls_ms.retain(|fell_ms| fell_ms + (FALLS_REMEMBERED.as_millis() as u64) > now_ms);
+    /// Records whether the node is up.
+    pub(crate) fn record(&mut self, is_up: bool, now_ms: u64) {
+        self.failures_ms.retain(|fell_ms| fell_ms + (FLAP_WINDOW.as_millis() as u64) > now_ms);
         if is_up != self.is_up {
             (self.is_up, self.since_ms) = (is_up, now_ms);
-            self.falls_ms.extend((!is_up).then_some(now_ms));
+            self.failures_ms.extend((!is_up).then_some(now_ms));
         }
     }
 
@@ -381,7 +382,7 @@ impl Uptime {
 
     /// Returns whether the node has been up for long enough. A node that went down often has to stay up for longer.
     pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
-        let often = self.falls_ms.len().saturating_sub(1).min(8) as u32;
+        let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
     }

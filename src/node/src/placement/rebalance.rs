@@ -1,6 +1,7 @@
-//! Moves replicas and leaderships by itself, as [`crate::placement`] decides, while this node leads the meta group.
+//! The rebalancer: while this node leads the meta group, it moves replicas, slots and leaders as planned by
+//! [`crate::placement`].
 //!
-//! What people start comes first: while an operation is under way, replicas move only to repair a group.
+//! Manual operations take priority: while one is running, replicas move only to repair a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,175 +11,178 @@ use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::metadata::{ClusterDoc, META_GROUP, MOVE_SLOTS};
+use crate::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use crate::cluster::leader_discovery::leader_of;
-use crate::metadata::store::DocChange;
+use crate::metadata::store::MetadataChange;
 use quorate_util::clock::{boot_ms, wall_ms};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{ASK_TIMEOUT, CAUGHT_UP_LAG, HAND_OVER_TIMEOUT, LEADERS_PAUSE, REBALANCE_CALM_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
-use crate::rpc::Ask;
+use quorate_common::limits::{ADMIN_RPC_TIMEOUT, CAUGHT_UP_LAG, LEADERSHIP_TRANSFER_TIMEOUT, LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::rpc::AdminRequest;
 use crate::{Cluster, GroupChange};
 use crate::placement::{Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
 use quorate_net::transport::PeerState;
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceView};
 
-/// Why slots move by themselves.
+/// The reason shown for an automatic slot migration.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
-/// Why they do not.
+/// The reason shown when automatic slot migration is suspended.
 const CANCELLED_SLOTS: &str = "they stay until `quorate rebalance`, because a move was cancelled";
 
-/// A cluster in which nothing had to move. Its nodes are asked less often, so that it pays nearly nothing for placement.
-struct Calm {
+/// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle
+/// rebalancer costs almost nothing.
+struct Balanced {
     since: Instant,
-    doc: Arc<ClusterDoc>,
+    metadata: Arc<ClusterMetadata>,
     nodes: BTreeMap<NodeId, PlacedNode>,
 }
 
-impl Calm {
-    /// Returns the calm that begins now, if every group has a leader and nothing has to move.
-    fn of(doc: &Arc<ClusterDoc>, placement: &Placement) -> Option<Self> {
-        let is_calm = placement.groups.values().all(|group| !group.is_stuck)
+impl Balanced {
+    /// Returns `Some` if every group has a leader and nothing needs to move.
+    fn of(metadata: &Arc<ClusterMetadata>, placement: &Placement) -> Option<Self> {
+        let is_balanced = placement.groups.values().all(|group| !group.is_stuck)
             && placement.replica_move().is_none()
             && placement.leader_moves().is_empty();
-        is_calm.then(|| Self { since: Instant::now(), doc: doc.clone(), nodes: placement.nodes.clone() })
+        is_balanced.then(|| Self { since: Instant::now(), metadata: metadata.clone(), nodes: placement.nodes.clone() })
     }
 
-    /// Returns whether nothing has happened that this node knows of without asking, and it is too early to ask. `nodes` are as
-    /// if all had room. So there is no calm while one has none, and it gets its share as soon as it has.
-    fn lasts(&self, doc: &ClusterDoc, nodes: &BTreeMap<NodeId, PlacedNode>) -> bool {
-        self.since.elapsed() < REBALANCE_CALM_INTERVAL && *self.doc == *doc && self.nodes == *nodes
+    /// Returns whether nothing has changed locally and the next poll is not due yet. `nodes` assumes that
+    /// every node has free space. It therefore differs while a disk is full, so polling continues and that
+    /// node gets its share as soon as it has space.
+    fn is_current(&self, metadata: &ClusterMetadata, nodes: &BTreeMap<NodeId, PlacedNode>) -> bool {
+        self.since.elapsed() < REBALANCE_IDLE_INTERVAL && *self.metadata == *metadata && self.nodes == *nodes
     }
 }
 
 impl Cluster {
-    /// Moves what has to move, for ever.
+    /// Background task that runs the rebalancer.
     pub(crate) async fn rebalance(self: Arc<Self>) {
-        let (mut pause, mut calm) = (REBALANCE_INTERVAL, None);
+        let (mut pause, mut balanced) = (REBALANCE_INTERVAL, None);
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
-            let is_in_charge = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.leads());
-            let Some(doc) = self.doc().filter(|_| is_in_charge) else {
+            let is_meta_leader = self.storage.replicas.get(META_GROUP).is_some_and(|meta| meta.leads());
+            let Some(metadata) = self.metadata().filter(|_| is_meta_leader) else {
                 self.uptimes.lock().clear();
                 continue;
             };
-            self.note_uptimes(&doc);
-            let nodes = self.placed_nodes(&doc, |_| true);
-            if !doc.rebalances || calm.as_ref().is_some_and(|calm: &Calm| calm.lasts(&doc, &nodes)) {
+            self.update_uptimes(&metadata);
+            let nodes = self.placed_nodes(&metadata, |_| true);
+            if !metadata.rebalances || balanced.as_ref().is_some_and(|balanced: &Balanced| balanced.is_current(&metadata, &nodes)) {
                 continue;
             }
-            let placement = self.placement(&doc).await;
-            calm = Calm::of(&doc, &placement);
-            pause = self.rebalance_once(&doc, placement).await.unwrap_or_else(|error| {
-                tracing::info!(%error, "nothing moves for a while");
+            let placement = self.placement(&metadata).await;
+            balanced = Balanced::of(&metadata, &placement);
+            pause = self.rebalance_once(&metadata, placement).await.unwrap_or_else(|error| {
+                tracing::info!(%error, "rebalancing failed; pausing before the next attempt");
                 REBALANCE_PAUSE
             });
         }
     }
 
-    fn note_uptimes(&self, doc: &ClusterDoc) {
+    fn update_uptimes(&self, metadata: &ClusterMetadata) {
         let (mut uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
-        uptimes.retain(|node, _| doc.nodes.contains_key(node));
-        for &node in doc.nodes.keys() {
+        uptimes.retain(|node, _| metadata.nodes.contains_key(node));
+        for &node in metadata.nodes.keys() {
             let health = self.transport.health(node);
             let is_up = node == self.id || health.is_some_and(|health| health.state == PeerState::Alive);
-            uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).note(is_up, now_ms);
+            uptimes.entry(node).or_insert_with(|| Uptime::new(is_up, now_ms)).record(is_up, now_ms);
         }
     }
 
-    /// Moves a replica, slots, or else some leaderships. Returns how long to wait before the next look.
+    /// Moves one replica, or else slots, or else some leaders. Returns the delay before the next round.
     async fn rebalance_once(
         self: &Arc<Self>,
-        doc: &ClusterDoc,
+        metadata: &ClusterMetadata,
         mut placement: Placement,
     ) -> Result<Duration> {
-        if let Some(next) = next_replica(doc, &mut placement, wall_ms()) {
+        if let Some(next) = next_replica(metadata, &mut placement, wall_ms()) {
             let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
         }
-        if doc.running().next().is_none() && !doc.slots_stay && !slot_moves(doc).is_empty() {
+        if metadata.running().next().is_none() && !metadata.slots_stay && !slot_moves(metadata).is_empty() {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
         let moved = self.move_leaders(placement.leader_moves()).await;
         Ok(moved.map_or_else(
             |error| {
-                tracing::info!(%error, "a leadership stayed where it was");
+                tracing::info!(%error, "leadership transfer failed");
                 LEADERS_PAUSE
             },
             |()| REBALANCE_INTERVAL,
         ))
     }
 
-    /// Starts to give each group its share of the slots.
+    /// Starts a migration that evens out the slots among the groups.
     async fn spread_slots(self: &Arc<Self>) -> Result<Operation> {
         tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
         let operation = Operation { reason, ..self.new_operation("move-slots", None, None) };
-        // Whoever pauses the cluster stops this too.
-        self.begin_moving(operation, |doc| {
-            if doc.rebalances { doc.table().shared_among(&doc.groups_with_slots()) } else { doc.table() }
+        // Pausing the rebalancer also stops this migration.
+        self.start_migration(operation, |metadata| {
+            if metadata.rebalances { metadata.table().balanced_among(&metadata.groups_with_slots()) } else { metadata.table() }
         })
         .await
     }
 
-    /// Returns where everything is, as far as the nodes that answer know.
-    async fn placement(self: &Arc<Self>, doc: &ClusterDoc) -> Placement {
-        let (mut with_room, led) =
-            futures_util::future::join(self.nodes_with_room(), self.ask_who_leads(doc.nodes.keys())).await;
+    /// Returns the current placement, as reported by the reachable nodes.
+    async fn placement(self: &Arc<Self>, metadata: &ClusterMetadata) -> Placement {
+        let (mut with_free_space, led) =
+            futures_util::future::join(self.nodes_with_free_space(), self.query_led_groups(metadata.nodes.keys())).await;
         if !self.is_draining() && self.storage.disk.state().full.is_none() {
-            with_room.insert(self.id);
+            with_free_space.insert(self.id);
         }
-        let groups = doc.groups.iter().map(|(&id, named)| {
-            let (leader, said) = leader_of(id, &led).filter(|(_, said)| !said.lacks_quorum).unzip();
-            // The document names learners too, and may be a moment old.
-            let voters = said.map(|said| &said.voters).filter(|voters| !voters.is_empty()).unwrap_or(named);
-            let load = self.loads.learn(id, said);
+        let groups = metadata.groups.iter().map(|(&id, named)| {
+            let (leader, reported) = leader_of(id, &led).filter(|(_, reported)| !reported.lacks_quorum).unzip();
+            // Prefer the leader's report: the metadata also lists learners and may be stale.
+            let voters = reported.map(|reported| &reported.voters).filter(|voters| !voters.is_empty()).unwrap_or(named);
+            let load = self.loads.learn(id, reported);
             (id, PlacedGroup { voters: voters.clone(), leader, load, is_stuck: leader.is_none() })
         });
-        let nodes = self.placed_nodes(doc, |node| with_room.contains(&node));
-        Placement { replication: doc.replication, nodes, groups: groups.collect() }
+        let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
+        Placement { replication: metadata.replication, nodes, groups: groups.collect() }
     }
 
-    /// Returns the nodes, and how far each can be relied on.
+    /// Returns each node's zone and eligibility for replicas.
     pub(crate) fn placed_nodes(
         &self,
-        doc: &ClusterDoc,
-        has_room: impl Fn(NodeId) -> bool,
+        metadata: &ClusterMetadata,
+        has_free_space: impl Fn(NodeId) -> bool,
     ) -> BTreeMap<NodeId, PlacedNode> {
         let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         let trust = |node: NodeId| match uptimes.get(&node) {
-            _ if doc.drained.contains(&node) => NodeTrust::Lost,
+            _ if metadata.drained.contains(&node) => NodeTrust::Lost,
             Some(uptime) if uptime.is_lost(now_ms, self.config.replace_after) => NodeTrust::Lost,
-            Some(uptime) if uptime.is_settled(now_ms) && has_room(node) && doc.may_join_groups(node) => {
-                NodeTrust::Steady
+            Some(uptime) if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) => {
+                NodeTrust::Stable
             }
-            _ => NodeTrust::Unsure,
+            _ => NodeTrust::Suspect,
         };
-        let nodes = doc.nodes.iter();
+        let nodes = metadata.nodes.iter();
         nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) })).collect()
     }
 
-    /// Starts to move a replica, and waits for a moment. Returns whether the move has ended by then. A long one goes on
-    /// meanwhile.
+    /// Starts a replica move and waits briefly. Returns whether it has finished; otherwise it continues in
+    /// the background.
     async fn move_replica(self: &Arc<Self>, next: Move, placement: &Placement) -> bool {
         let Move { kind, group, node, reason } = next;
         let is_added = kind == MoveKind::AddReplica;
         let change = if is_added { GroupChange::AddVoter(node) } else { GroupChange::RemoveVoter(node) };
-        let begun = async {
-            // A leader that was deposed may have answered, and a second replica must not go in place of the first one.
-            let voters = self.leaders_word(group).await?.summary.voters;
+        let started = async {
+            // The placement may come from a deposed leader. Recheck the voters, so that a move is not applied
+            // twice to different replicas.
+            let voters = self.view_from_leader(group).await?.summary.voters;
             if !placement.groups[&group].voters.iter().eq(&voters) {
                 return Ok(None);
             }
             tracing::info!(group, node, reason, "{}", kind.name());
             self.change_group(group, change, Some(reason.clone())).await.map(Some)
         };
-        match begun.await {
-            Ok(Some(begun)) => {
-                let known = self.await_operation(&begun.id, Instant::now() + REBALANCE_INTERVAL).await;
+        match started.await {
+            Ok(Some(started)) => {
+                let known = self.await_operation(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
                 return known.is_ok_and(|known| known.state == OperationState::Done);
             }
             Ok(None) => {}
-            // The group is changing its leader or its members just now.
+            // The group is in the middle of an election or a membership change.
             Err(error) if matches!(error.kind, ErrorKind::NoLeader | ErrorKind::OperationRunning) => {}
             Err(error) => {
                 let refused = self.new_operation(change.name(), Some(group), Some(node));
@@ -204,26 +208,27 @@ impl Cluster {
         moved.into_iter().find_map(Result::err).map_or(Ok(()), Err)
     }
 
-    /// Hands a group to a voter that has nearly all of the log. Returns whether it did. Others would keep the group waiting.
+    /// Transfers leadership if the transferee has nearly caught up, since a lagging one would stall the
+    /// group. Returns whether it did.
     async fn move_leader(self: &Arc<Self>, next: &Move) -> Result<bool> {
         let (group, to) = (next.group, next.node);
-        let view = self.leaders_word(group).await?;
+        let view = self.view_from_leader(group).await?;
         let is_close = view
             .replicas
             .iter()
             .any(|replica| replica.node == to && replica.healthy && replica.lag <= CAUGHT_UP_LAG);
         if is_close {
             tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
-            let ask = Ask::Transfer { group, to, timeout_ms: HAND_OVER_TIMEOUT.as_millis() as u64 };
-            self.ask_leader::<()>(group, &ask, Instant::now() + ASK_TIMEOUT).await?;
+            let request = AdminRequest::Transfer { group, to, timeout_ms: LEADERSHIP_TRANSFER_TIMEOUT.as_millis() as u64 };
+            self.call_leader::<()>(group, &request, Instant::now() + ADMIN_RPC_TIMEOUT).await?;
         }
         Ok(is_close)
     }
 
-    /// Returns whether the cluster moves things by itself, and what would move next.
+    /// Returns whether rebalancing is enabled, and the next planned moves.
     pub(crate) async fn rebalance_view(self: &Arc<Self>) -> Result<RebalanceView> {
-        let (doc, _) = self.read_doc().await.map_err(Error::without_outcome)?;
-        let placement = self.placement(&doc).await;
+        let (metadata, _) = self.read_metadata().await.map_err(Error::without_outcome)?;
+        let placement = self.placement(&metadata).await;
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
         let views = placement.plan().into_iter().map(|next| MoveView {
@@ -232,61 +237,61 @@ impl Cluster {
             node: Some(next.node),
             reason: next.reason,
         });
-        let next = views.chain(slot_moves(&doc)).collect();
+        let next = views.chain(slot_moves(&metadata)).collect();
         let (uptimes, now_ms) = (self.uptimes.lock(), boot_ms());
         let is_new = |node: &NodeId| {
             uptimes.get(node).is_none_or(|uptime| uptime.is_up() && !uptime.is_settled(now_ms))
         };
-        let settling = doc.nodes.keys().copied().filter(is_new).collect();
+        let settling = metadata.nodes.keys().copied().filter(is_new).collect();
         Ok(RebalanceView {
-            paused: !doc.rebalances,
-            replication: doc.replication,
+            paused: !metadata.rebalances,
+            replication: metadata.replication,
             next,
             settling,
             leaderless,
         })
     }
 
-    /// Empties a node, or lets it have replicas again.
+    /// Marks a node as drained, or clears the mark.
     pub(crate) async fn drain_member(&self, node: NodeId, drained: bool) -> Result<()> {
-        self.change_doc(|doc| {
-            if !doc.nodes.contains_key(&node) {
+        self.update_metadata(|metadata| {
+            if !metadata.nodes.contains_key(&node) {
                 let detail = format!("no node {node} in this cluster");
                 return Err(Error::not_applied(ErrorKind::UnknownMember, detail));
             }
-            if drained && !doc.rebalances {
-                let detail = "nothing moves by itself now; `quorate rebalance resume` changes that";
+            if drained && !metadata.rebalances {
+                let detail = "rebalancing is paused; run `quorate rebalance resume` first";
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
-            let left = doc.nodes.keys().filter(|&&other| other != node && !doc.drained.contains(&other)).count();
-            let needed = doc.replication.min(doc.nodes.len());
-            if drained && !doc.drained.contains(&node) && left < needed {
+            let left = metadata.nodes.keys().filter(|&&other| other != node && !metadata.drained.contains(&other)).count();
+            let needed = metadata.replication.min(metadata.nodes.len());
+            if drained && !metadata.drained.contains(&node) && left < needed {
                 let detail = format!(
                     "its replicas would have nowhere to go: {left} other nodes take replicas, and each group has {needed}. Start \
                      another node first, or take this one out of the cluster with `quorate member remove`"
                 );
                 return Err(Error::not_applied(ErrorKind::Conflict, detail));
             }
-            let is_new = if drained { doc.drained.insert(node) } else { doc.drained.remove(&node) };
-            Ok(if is_new { DocChange::Write(()) } else { DocChange::Keep(()) })
+            let is_new = if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
+            Ok(if is_new { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
         })
         .await
     }
 
-    /// Lets things move by themselves, or stops that.
+    /// Pauses or resumes automatic rebalancing.
     pub(crate) async fn pause_rebalancing(&self, paused: bool) -> Result<()> {
-        self.change_doc(|doc| {
-            let is_new = doc.rebalances == paused || doc.slots_stay;
-            (doc.rebalances, doc.slots_stay) = (!paused, false);
-            Ok(if is_new { DocChange::Write(()) } else { DocChange::Keep(()) })
+        self.update_metadata(|metadata| {
+            let is_new = metadata.rebalances == paused || metadata.slots_stay;
+            (metadata.rebalances, metadata.slots_stay) = (!paused, false);
+            Ok(if is_new { MetadataChange::Write(()) } else { MetadataChange::Keep(()) })
         })
         .await
     }
 }
 
-/// Returns the replica that moves next. Beside a move of slots, which may take hours, groups are only repaired.
-fn next_replica(doc: &ClusterDoc, placement: &mut Placement, now_ms: u64) -> Option<Move> {
-    if doc.running().any(|operation| !MOVE_SLOTS.contains(&operation.kind.as_str())) {
+/// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
+fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
+    if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
         return None;
     }
     let has_failed = |operation: &&Operation| {
@@ -294,28 +299,29 @@ fn next_replica(doc: &ClusterDoc, placement: &mut Placement, now_ms: u64) -> Opt
         operation.state == OperationState::Failed && operation.reason.is_some() && is_recent
     };
     let mut stuck: BTreeSet<GroupId> =
-        doc.operations.iter().filter(has_failed).filter_map(|failed| failed.group).collect();
-    let moves_slots = doc.running().next().is_some();
+        metadata.operations.iter().filter(has_failed).filter_map(|failed| failed.group).collect();
+    let moves_slots = metadata.running().next().is_some();
     if moves_slots {
-        // Groups without slots are being founded or removed.
-        let table = doc.table();
-        stuck.extend(doc.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
+        // Groups without slots are being added or removed.
+        let table = metadata.table();
+        stuck.extend(metadata.groups.keys().filter(|&&group| table.slots_of(group).is_empty()));
     }
     placement.groups.iter_mut().for_each(|(id, group)| group.is_stuck |= stuck.contains(id));
     if moves_slots { placement.repair() } else { placement.replica_move() }
 }
 
-/// Returns the groups that get slots, if some have far too few or a move for that reason is under way.
-fn slot_moves(doc: &ClusterDoc) -> Vec<MoveView> {
-    let (table, groups) = (doc.table(), doc.groups_with_slots());
-    let has_begun = doc.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
-    if !has_begun && !table.is_uneven(&groups) {
+/// Returns the groups that should receive slots, if the distribution is very uneven or is already being
+/// evened out.
+fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
+    let (table, groups) = (metadata.table(), metadata.groups_with_slots());
+    let has_started = metadata.running().any(|operation| operation.reason.as_deref() == Some(UNEVEN_SLOTS));
+    if !has_started && !table.is_uneven(&groups) {
         return Vec::new();
     }
-    let why = if doc.slots_stay { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
-    let wanted = table.shared_among(&groups);
+    let why = if metadata.slots_stay { CANCELLED_SLOTS } else { UNEVEN_SLOTS };
+    let target = table.balanced_among(&groups);
     let gets = |group| {
-        let count = wanted.slots_of(group).without(&table.slots_of(group)).len();
+        let count = target.slots_of(group).without(&table.slots_of(group)).len();
         let reason = format!("{count} slots: {why}");
         (count > 0).then(|| MoveView { kind: "move-slots".to_owned(), group, node: None, reason })
     };
@@ -324,31 +330,32 @@ fn slot_moves(doc: &ClusterDoc) -> Vec<MoveView> {
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::tests::founding;
+    use crate::metadata::tests::bootstrap;
     use crate::cluster::operations::new_operation;
     use super::*;
 
-    /// Returns the group of the next move, in a cluster of these operations where node 4 is empty. Node 1 may be lost.
+    /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the
+    /// state of node 1.
     fn next_group(operations: &[Operation], first_node: NodeTrust) -> Option<GroupId> {
-        let doc = ClusterDoc { operations: operations.to_vec(), ..founding(3, 3).document() };
+        let metadata = ClusterMetadata { operations: operations.to_vec(), ..bootstrap(3, 3).initial_metadata() };
         let node = |id| PlacedNode {
             zone: String::new(),
-            trust: if id == 1 { first_node } else { NodeTrust::Steady },
+            trust: if id == 1 { first_node } else { NodeTrust::Stable },
         };
         let group =
             |voters: &BTreeSet<NodeId>| PlacedGroup { voters: voters.clone(), ..PlacedGroup::default() };
         let mut placement = Placement {
             replication: 3,
             nodes: (1..=4).map(|id| (id, node(id))).collect(),
-            groups: doc.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
+            groups: metadata.groups.iter().map(|(&id, voters)| (id, group(voters))).collect(),
         };
-        next_replica(&doc, &mut placement, 100_000).map(|next| next.group)
+        next_replica(&metadata, &mut placement, 100_000).map(|next| next.group)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn calm_ends_with_any_news_and_after_a_while() {
-        let doc = Arc::new(founding(3, 3).document());
-        let node = PlacedNode { zone: String::new(), trust: NodeTrust::Steady };
+    async fn balanced_state_expires_on_any_change_or_timeout() {
+        let metadata = Arc::new(bootstrap(3, 3).initial_metadata());
+        let node = PlacedNode { zone: String::new(), trust: NodeTrust::Stable };
         let group =
             |leader| PlacedGroup { voters: [1, 2, 3].into(), leader: Some(leader), ..PlacedGroup::default() };
         let placement = |groups: [PlacedGroup; 3]| Placement {
@@ -357,33 +364,33 @@ mod tests {
             groups: (1..).zip(groups).collect(),
         };
         let leaderless = PlacedGroup { leader: None, is_stuck: true, ..group(3) };
-        assert!(Calm::of(&doc, &placement([group(1), group(2), leaderless])).is_none());
-        assert!(Calm::of(&doc, &placement([1, 1, 1].map(group))).is_none());
+        assert!(Balanced::of(&metadata, &placement([group(1), group(2), leaderless])).is_none());
+        assert!(Balanced::of(&metadata, &placement([1, 1, 1].map(group))).is_none());
 
         let even = placement([1, 2, 3].map(group));
-        let calm = Calm::of(&doc, &even).unwrap();
-        assert!(calm.lasts(&doc, &even.nodes));
-        assert!(!calm.lasts(&ClusterDoc { drained: [3].into(), ..ClusterDoc::clone(&doc) }, &even.nodes));
+        let balanced = Balanced::of(&metadata, &even).unwrap();
+        assert!(balanced.is_current(&metadata, &even.nodes));
+        assert!(!balanced.is_current(&ClusterMetadata { drained: [3].into(), ..ClusterMetadata::clone(&metadata) }, &even.nodes));
         let mut nodes = even.nodes.clone();
-        nodes.insert(2, PlacedNode { trust: NodeTrust::Unsure, ..node.clone() });
-        assert!(!calm.lasts(&doc, &nodes));
-        tokio::time::advance(REBALANCE_CALM_INTERVAL).await;
-        assert!(!calm.lasts(&doc, &even.nodes));
+        nodes.insert(2, PlacedNode { trust: NodeTrust::Suspect, ..node.clone() });
+        assert!(!balanced.is_current(&metadata, &nodes));
+        tokio::time::advance(REBALANCE_IDLE_INTERVAL).await;
+        assert!(!balanced.is_current(&metadata, &even.nodes));
     }
 
     #[test]
-    fn only_a_change_of_members_holds_up_a_repair() {
-        assert_eq!(next_group(&[], NodeTrust::Steady), Some(1));
-        for long in MOVE_SLOTS {
+    fn only_a_membership_change_blocks_a_repair() {
+        assert_eq!(next_group(&[], NodeTrust::Stable), Some(1));
+        for long in SLOT_MIGRATION_KINDS {
             let running = [new_operation(1, long, None, None)];
-            assert_eq!(next_group(&running, NodeTrust::Steady), None, "{long}");
+            assert_eq!(next_group(&running, NodeTrust::Stable), None, "{long}");
             assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");
         }
         assert_eq!(next_group(&[new_operation(1, "add-voter", Some(2), Some(4))], NodeTrust::Lost), None);
     }
 
     #[test]
-    fn a_group_whose_move_has_failed_waits_and_the_others_do_not() {
+    fn failed_move_delays_only_its_own_group() {
         let failed = |updated_ms| Operation {
             state: OperationState::Failed,
             reason: Some(String::new()),

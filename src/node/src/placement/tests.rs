@@ -1,4 +1,4 @@
-//! Small clusters and random ones, and the moves until they settle.
+//! Placement tests on small and random clusters.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns a cluster whose nodes are in these zones, and whose groups have these voters. The first one leads.
 fn placement(zones: &[&str], groups: &[&[NodeId]]) -> Placement {
-    let node = |zone: &&str| PlacedNode { zone: (*zone).to_owned(), trust: NodeTrust::Steady };
+    let node = |zone: &&str| PlacedNode { zone: (*zone).to_owned(), trust: NodeTrust::Stable };
     let group = |voters: &&[NodeId]| PlacedGroup {
         voters: voters.iter().copied().collect(),
         leader: voters.first().copied(),
@@ -34,7 +34,7 @@ fn settle(placement: &mut Placement) -> usize {
         let before = working(placement);
         let is_voter = placement.groups[&next.group].voters.contains(&next.node);
         assert_eq!(is_voter, next.kind == MoveKind::RemoveReplica, "{next:?}");
-        placement.make(&next);
+        placement.apply_move(&next);
         assert!(working(placement) >= before.min(placement.replication), "a working replica is missed");
         count += 1;
         assert!(count < 10_000, "the moves come to no end: {next:?}");
@@ -43,20 +43,20 @@ fn settle(placement: &mut Placement) -> usize {
 }
 
 #[test]
-fn a_lost_node_is_replaced_and_then_gives_up_its_replica() {
+fn lost_node_is_replaced_then_removed() {
     let mut cluster = placement(&["", "", "", ""], &[&[1, 2, 3]]);
-    cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Unsure;
+    cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Suspect;
     assert_eq!(cluster.replica_move(), None, "it may come back");
     cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
     let added = cluster.replica_move().unwrap();
     assert_eq!((added.kind, added.node), (MoveKind::AddReplica, 4));
-    assert_eq!(added.reason, "2 of the 3 replicas are on nodes that stay");
+    assert_eq!(added.reason, "2 of the 3 replicas are on nodes that are not lost or draining");
     assert_eq!(settle(&mut cluster), 2);
     assert_eq!(cluster.groups[&1].voters, BTreeSet::from([1, 3, 4]));
 }
 
 #[test]
-fn a_group_moves_although_all_its_nodes_are_being_emptied() {
+fn group_moves_when_all_its_nodes_are_drained() {
     let mut cluster = placement(&[""; 6], &[&[4, 5, 6]]);
     cluster.nodes.values_mut().skip(3).for_each(|node| node.trust = NodeTrust::Lost);
     settle(&mut cluster);
@@ -64,7 +64,7 @@ fn a_group_moves_although_all_its_nodes_are_being_emptied() {
 }
 
 #[test]
-fn a_group_that_is_stuck_holds_up_no_other() {
+fn stuck_group_does_not_block_others() {
     let mut cluster = placement(&[""; 5], &[&[1, 2, 3], &[2, 3, 4]]);
     cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
     cluster.groups.get_mut(&1).unwrap().is_stuck = true;
@@ -74,11 +74,11 @@ fn a_group_that_is_stuck_holds_up_no_other() {
 }
 
 #[test]
-fn a_plan_has_every_move_and_is_bounded() {
+fn plan_is_complete_and_limited() {
     let mut cluster = placement(&[""; 4], &[&[1, 2, 3][..]; 4]);
     assert_eq!(cluster.repair(), None, "nothing is broken");
     let plan = cluster.clone().plan();
-    plan.iter().for_each(|next| cluster.make(next));
+    plan.iter().for_each(|next| cluster.apply_move(next));
     assert!((1..=4).all(|node| replicas(&cluster, node) == 3), "{plan:?}");
     assert_eq!(cluster.plan(), Vec::new());
     let long = placement(&[""; 6], &[&[1, 2, 3][..]; 100]).plan();
@@ -86,7 +86,7 @@ fn a_plan_has_every_move_and_is_bounded() {
 }
 
 #[test]
-fn without_a_free_node_everything_stays() {
+fn nothing_moves_without_a_free_node() {
     let mut cluster = placement(&["", "", ""], &[&[1, 2, 3], &[2, 3, 1]]);
     assert_eq!(cluster.replica_move(), None);
     cluster.nodes.get_mut(&1).unwrap().trust = NodeTrust::Lost;
@@ -115,12 +115,12 @@ fn a_node_with_large_groups_has_fewer_of_them() {
         let nodes = cluster.nodes.keys().filter(|node| with_large.contains(node) == large);
         nodes.map(|&node| replicas(&cluster, node)).collect::<Vec<_>>()
     };
-    // The large group weighs as much as nine, and seven others are shared among those who do not have it.
+    // The large group weighs as much as nine, so the other seven go to the nodes that do not have it.
     assert_eq!((counts(true), counts(false)), (vec![1; 3], vec![7; 3]));
 }
 
 #[test]
-fn who_leads_a_busy_group_leads_fewer() {
+fn leader_of_a_busy_group_leads_fewer_groups() {
     let mut cluster = placement(&["", "", ""], &[&[1, 2, 3][..]; 7]);
     cluster.groups.get_mut(&3).unwrap().load.operations = 10 * BUSY_OPERATIONS;
     for next in cluster.leader_moves() {
@@ -141,10 +141,10 @@ fn who_leads_a_busy_group_leads_fewer() {
 #[test]
 fn leaders_spread_over_steady_nodes_and_stay_there() {
     let mut cluster = placement(&["", "", ""], &[&[1, 2, 3][..]; 7]);
-    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Unsure;
+    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Suspect;
     let to = |cluster: &Placement| cluster.leader_moves().iter().map(|next| next.node).collect::<Vec<_>>();
     assert_eq!(to(&cluster), [2, 2, 2]);
-    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Steady;
+    cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Stable;
     let moves = cluster.leader_moves();
     moves.iter().for_each(|next| cluster.groups.get_mut(&next.group).unwrap().leader = Some(next.node));
     assert_eq!((moves.len(), cluster.leader_moves()), (4, Vec::new()));
@@ -162,24 +162,24 @@ fn leaders_spread_between_nodes_that_share_no_group() {
 }
 
 #[test]
-fn a_node_that_comes_and_goes_is_trusted_ever_less() {
+fn flapping_node_takes_longer_to_settle() {
     let minute = 60_000;
     let mut node = Uptime::new(true, 0);
     let (mut steady, mut was_steady) = (Vec::new(), false);
     for now_ms in (0..10 * minute).step_by(1000) {
-        node.note(now_ms / 8000 % 2 == 0, now_ms);
+        node.record(now_ms / 8000 % 2 == 0, now_ms);
         let is_steady = node.is_settled(now_ms);
         steady.extend((is_steady && !was_steady).then_some(now_ms));
         was_steady = is_steady;
     }
     assert_eq!(steady.len(), 2, "at the start, and once after its first fall: {steady:?}");
-    node.note(false, 10 * minute);
+    node.record(false, 10 * minute);
     assert!(!node.is_lost(14 * minute, 5 * minute) && node.is_lost(15 * minute, 5 * minute));
 }
 
 proptest! {
     #[test]
-    fn moves_end_with_every_group_whole_and_nodes_about_equal(
+    fn moves_terminate_with_full_replication_and_balance(
         zones in prop::collection::vec(0..3_u8, 4..9),
         lost in 1..9_u64,
         groups in prop::collection::vec(prop::collection::btree_set(1..5_u64, 2..5), 1..12),
@@ -197,10 +197,10 @@ proptest! {
             node.trust = NodeTrust::Lost;
         }
         settle(&mut cluster);
-        let working: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&node| cluster.is_steady(node)).collect();
+        let working: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&node| cluster.is_stable(node)).collect();
         let all_zones = cluster.zones(working.iter().copied()).min(3);
         for group in cluster.groups.values() {
-            prop_assert!(group.voters.len() == 3 && group.voters.iter().all(|&node| cluster.is_steady(node)));
+            prop_assert!(group.voters.len() == 3 && group.voters.iter().all(|&node| cluster.is_stable(node)));
             prop_assert_eq!(cluster.zones(group.voters.iter().copied()), all_zones);
         }
         if all_zones == 1 && are_empty {

@@ -1,10 +1,11 @@
-//! Lets one client fetch a missing key from where it comes from, while the others wait for what it brings.
+//! Fill leases, which prevent cache stampedes: one client fetches a missing key from the origin while the
+//! others wait for the result.
 //!
-//! The turn to do that is a lock ([`crate::locks`]) with a deadline, under the same key in a namespace of its own. Every change of the
-//! key ends the turn (`raft-store/src/map/fill.rs`). So a value that was fetched before a change, or before a delete of the absent
-//! key, is never written after it. The turn is in the log: a new leader does not give a second one.
+//! A fill lease is a lock ([`super::locks`]) with a TTL, stored under the same key in an internal namespace.
+//! Any change to the key revokes the lease, so a value fetched before a write or delete can never overwrite
+//! it. Leases are replicated, so a new leader does not grant a second one.
 //!
-//! A key that is known to be absent is one whose turn somebody holds who does not fetch anything ([`ABSENT`]).
+//! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`ABSENT`].
 
 use std::time::Duration;
 
@@ -14,43 +15,43 @@ use quorate_state::map::Entry;
 use tokio::time::Instant;
 
 use quorate_common::config::consistency::Consistency;
-use crate::{Fence, Node, Read, ReadOk, WantedLock, WriteOk};
+use crate::{Fence, Node, Read, ReadOk, LockAcquisition, WriteOk};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::UNCACHEABLE_MS;
 
-/// The owner of a turn while the key is known to be absent.
+/// The owner of the fill lease while the key is known to be missing at the origin.
 const ABSENT: &str = "absent";
 /// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch concurrently instead of
 /// waiting for each other, like Varnish's hit-for-pass.
 const UNCACHEABLE: &str = "uncacheable";
 
-/// How a reader takes part in fetching a missing key.
+/// Options for a read that may acquire a fill lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WantedFill {
-    /// How long it may take to fetch the value. Then somebody else gets the turn.
-    pub within: Duration,
-    /// How long to wait while somebody else fetches it.
+pub struct FillOptions {
+    /// The lease duration. If the fetch takes longer, another reader can acquire the lease.
+    pub lease_ttl: Duration,
+    /// How long to wait while another reader is fetching the value.
     pub wait_until: Instant,
-    /// The last part of its life in which a value is fetched anew, while everybody still reads it.
+    /// Refresh-ahead window: a value this close to expiry is fetched again while it is still being served.
     pub refresh: Duration,
 }
 
-/// The number of a turn, for the write of what was fetched.
+/// Identifies a fill lease. It must accompany the write of the fetched value.
 pub type FillToken = u64;
 
-/// Who fetches the value that was asked for.
+/// The state of a key's fill lease after a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FillTurn {
-    /// Nobody needs to: it is there and stays for a while, or it is known to be absent.
-    Nobody,
-    /// The one who asked.
-    Yours(FillToken),
-    /// Somebody else.
-    Other,
+pub enum FillLease {
+    /// No fetch is needed: the value is fresh, or the key is known to be absent.
+    NotNeeded,
+    /// The caller acquired the lease and should fetch the value.
+    Granted(FillToken),
+    /// Another reader has the lease.
+    Busy,
 }
 
-impl WantedFill {
-    /// Returns whether a value stays for so long that nobody needs to fetch it yet.
+impl FillOptions {
+    /// Returns whether a value is outside the refresh-ahead window.
     fn is_fresh(&self, entry: &Entry, now_ms: u64) -> bool {
         let refresh_ms = self.refresh.as_millis() as u64;
         entry.deadline.is_none_or(|deadline| refresh_ms == 0 || deadline > now_ms.saturating_add(refresh_ms))
@@ -58,78 +59,79 @@ impl WantedFill {
 }
 
 impl Node {
-    /// Reads a key. If it is missing or will be soon, the reader gets the turn to fetch it. While somebody else has the turn and there
-    /// is nothing to show, it waits.
+    /// Reads a key and tries to acquire its fill lease if it is missing or about to expire. Waits if the key
+    /// is missing and another reader has the lease.
     pub async fn read_or_fill(
         &self,
         mut read: Read,
-        wanted: WantedFill,
+        options: FillOptions,
         deadline: Instant,
-    ) -> Result<(ReadOk, FillTurn)> {
-        let (turn, mut watcher) = (read.key.fill_turn(), None);
+    ) -> Result<(ReadOk, FillLease)> {
+        let (lease_key, mut watcher) = (read.key.fill_lease(), None);
         loop {
             let found = self.read(read.clone(), deadline).await?;
-            if found.entry.as_ref().is_some_and(|entry| wanted.is_fresh(entry, found.time_ms)) {
-                return Ok((found, FillTurn::Nobody));
+            if found.entry.as_ref().is_some_and(|entry| options.is_fresh(entry, found.time_ms)) {
+                return Ok((found, FillLease::NotNeeded));
             }
-            // What another replica knows by now must not be missed again.
+            // Retry linearizably, so that a stale replica cannot miss the same value again.
             (read.consistency, read.max_staleness) = (Consistency::Linearizable, None);
-            let (free, held) = self.look_at_lock(&turn, deadline).await.map_err(Error::without_outcome)?;
-            let Some(held) = held else {
-                if let Some(token) = self.take_turn(&read.key, [&found, &free], wanted, deadline).await? {
-                    return Ok((found, FillTurn::Yours(token)));
+            let (free, current) = self.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
+            let Some(current) = current else {
+                if let Some(token) = self.acquire_fill_lease(&read.key, [&found, &free], options, deadline).await? {
+                    return Ok((found, FillLease::Granted(token)));
                 }
                 continue;
             };
-            if held.owner == ABSENT {
-                return Ok((found, FillTurn::Nobody));
+            if current.owner == ABSENT {
+                return Ok((found, FillLease::NotNeeded));
             }
-            if found.entry.is_some() || held.owner == UNCACHEABLE || Instant::now() >= wanted.wait_until {
-                return Ok((found, FillTurn::Other));
+            if found.entry.is_some() || current.owner == UNCACHEABLE || Instant::now() >= options.wait_until {
+                return Ok((found, FillLease::Busy));
             }
-            self.await_lock(&mut watcher, &turn, held.free_by(wanted.wait_until)).await;
+            self.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)).await;
         }
     }
 
-    /// Takes a turn that was free, if the key is still as it was. Returns `None` if something has changed.
-    async fn take_turn(
+    /// Acquires a free fill lease, provided that neither it nor the key has changed since they were read.
+    /// Otherwise returns `None`.
+    async fn acquire_fill_lease(
         &self,
         key: &Key,
         [before, free]: [&ReadOk; 2],
-        wanted: WantedFill,
+        options: FillOptions,
         deadline: Instant,
     ) -> Result<Option<FillToken>> {
-        let (turn, owner, ttl_ms) = (key.fill_turn(), String::new(), wanted.within.as_millis() as u64);
-        let lock = WantedLock { key: turn.clone(), owner, ttl_ms, wait_until: wanted.wait_until };
+        let (lease_key, owner, ttl_ms) = (key.fill_lease(), String::new(), options.lease_ttl.as_millis() as u64);
+        let lock = LockAcquisition { key: lease_key.clone(), owner, ttl_ms, wait_until: options.wait_until };
         let token = free.version + 1;
-        let watched = vec![(key.clone(), before.unchanged()), (turn, free.unchanged())];
-        let done = self.write(lock.taken(watched, token)?, deadline).await;
-        // A turn that was perhaps taken ends by itself.
-        let done = done.map_err(Error::without_outcome)?;
-        match done.reply {
+        let watched = vec![(key.clone(), before.unchanged()), (lease_key, free.unchanged())];
+        let result = self.write(lock.acquire_command(watched, token)?, deadline).await;
+        // If the outcome is unknown, the lease simply expires.
+        let result = result.map_err(Error::without_outcome)?;
+        match result.reply {
             Reply::Many(replies) if matches!(replies[..], [Reply::Written(_)]) => Ok(Some(token)),
             Reply::Many(_) | Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(None),
             other => {
-                let detail = format!("a turn was answered by {other:?}");
-                Err(Error::of_read(ErrorKind::Internal, detail).group(done.group))
+                let detail = format!("unexpected reply to a fill lease request: {other:?}");
+                Err(Error::of_read(ErrorKind::Internal, detail).group(result.group))
             }
         }
     }
 
-    /// Writes a value that was fetched, if nothing has changed the key since the token was given, and none of the value's tags was
-    /// invalidated.
+    /// Stores a fetched value, unless the key has changed or one of its tags has been invalidated since the
+    /// token was issued.
     pub async fn write_filled(&self, mut set: Set, token: FillToken, deadline: Instant) -> Result<WriteOk> {
         let (key, condition) = (set.key.clone(), Condition::None);
         if set.content.tags().is_some() {
             set.condition = Condition::TagsSince(token);
         }
-        // The turn is over, also if the value comes too late.
-        let end = Command::Delete(Delete { key: key.fill_turn(), condition });
-        self.write_in_turn(vec![Command::Set(set), end], &key, token, deadline).await
+        // Release the lease even if the value is rejected.
+        let end = Command::Delete(Delete { key: key.fill_lease(), condition });
+        self.write_with_fill_lease(vec![Command::Set(set), end], &key, token, deadline).await
     }
 
-    /// Deletes a key, and notes for some time that there is nothing to fetch. With a token, does so only if nothing has changed the key
-    /// since the token was given.
+    /// Deletes a key and caches its absence for `ttl_ms`. With a token, does so only if the key has not
+    /// changed since the token was issued.
     pub async fn write_absent(
         &self,
         key: &Key,
@@ -153,7 +155,7 @@ impl Node {
     /// Returns whether the origin recently forbade caching a key.
     pub(crate) async fn is_uncacheable(&self, key: &Key, deadline: Instant) -> Result<bool> {
         let (_, lease) =
-            self.look_at_lock(&key.fill_turn(), deadline).await.map_err(Error::without_outcome)?;
+            self.read_lock(&key.fill_lease(), deadline).await.map_err(Error::without_outcome)?;
         Ok(lease.is_some_and(|lease| lease.owner == UNCACHEABLE))
     }
 
@@ -166,24 +168,24 @@ impl Node {
         deadline: Instant,
     ) -> Result<WriteOk> {
         let (owner, wait_until) = (owner.to_owned(), deadline);
-        let absent = WantedLock { key: key.fill_turn(), owner, ttl_ms, wait_until };
-        // Nobody gets this number as a token.
-        let note = absent.set(0)?;
+        let absent = LockAcquisition { key: key.fill_lease(), owner, ttl_ms, wait_until };
+        // 0 is never issued as a token.
+        let marker = absent.set(0)?;
         let delete = Command::Delete(Delete { key: key.clone(), condition: Condition::None });
-        let both = vec![delete, Command::Set(Set { condition: Condition::None, ..note })];
+        let both = vec![delete, Command::Set(Set { condition: Condition::None, ..marker })];
         match token {
-            Some(token) => self.write_in_turn(both, key, token, deadline).await,
-            None => self.write_together(Vec::new(), both, deadline).await,
+            Some(token) => self.write_with_fill_lease(both, key, token, deadline).await,
+            None => self.write_atomically(Vec::new(), both, deadline).await,
         }
     }
 
-    /// Gives a turn back, because nothing was fetched.
-    pub(crate) async fn end_turn(&self, key: &Key, token: FillToken, deadline: Instant) -> Result<WriteOk> {
-        let end = Command::Delete(Delete { key: key.fill_turn(), condition: Condition::None });
-        self.write_in_turn(vec![end], key, token, deadline).await
+    /// Releases a fill lease after a failed fetch.
+    pub(crate) async fn release_fill_lease(&self, key: &Key, token: FillToken, deadline: Instant) -> Result<WriteOk> {
+        let end = Command::Delete(Delete { key: key.fill_lease(), condition: Condition::None });
+        self.write_with_fill_lease(vec![end], key, token, deadline).await
     }
 
-    async fn write_in_turn(
+    async fn write_with_fill_lease(
         &self,
         commands: Vec<Command>,
         key: &Key,
@@ -191,11 +193,12 @@ impl Node {
         deadline: Instant,
     ) -> Result<WriteOk> {
         let refused = |error: Error| {
-            let detail = "the key was changed since it was missed, or fetching it took too long";
+            let detail = "the fill lease is no longer valid: the key has changed since the miss, or the fetch took \
+                 too long";
             Error { detail: detail.into(), ..error }
         };
         let written =
-            self.write_under(commands, &Fence { lock: key.fill_turn(), number: token }, deadline).await;
+            self.write_fenced(commands, &Fence { lock: key.fill_lease(), number: token }, deadline).await;
         let written = match written {
             Err(error) if error.kind == ErrorKind::VersionMismatch => return Err(refused(error)),
             written => written?,

@@ -1,8 +1,10 @@
-//! Fetches missing keys from where they come from, for namespaces that say where that is ([`LoaderSettings`]).
+//! Read-through caching: fetches missing keys from the origin configured for their namespace
+//! ([`LoaderSettings`]).
 //!
-//! Of all readers in the cluster one fetches a key ([`lease`]), and the others wait. In the last part of its life a value is
-//! fetched anew, while everybody still reads it; if that fails, it stays until its time is over. An origin that fails is left alone for
-//! a while ([`Breaker`]). Each namespace has its own bounds, so a slow origin holds up nobody else.
+//! One reader in the cluster fetches a key under a fill lease, and the others wait. A value close to expiry
+//! is refreshed in the background; if that fails, it is served until it expires. A circuit breaker
+//! ([`Breaker`]) protects a failing origin. Limits are per namespace, so a slow origin does not affect the
+//! others.
 
 pub(crate) mod lease;
 mod circuit_breaker;
@@ -23,9 +25,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Exposition;
 use quorate_common::config::consistency::Consistency;
-use crate::{FillToken, FillTurn, Node, Read, ReadOk, WantedFill};
+use crate::{FillToken, FillLease, Node, Read, ReadOk, FillOptions};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::{LOAD_WRITE_WITHIN, LOADS_AT_ONCE_MAX, READ_BATCH_BYTES_MAX};
+use quorate_common::limits::{LOAD_WRITE_WITHIN, CONCURRENT_LOADS_MAX, READ_BATCH_BYTES_MAX};
 use quorate_common::namespace::LoaderSettings;
 use circuit_breaker::Breaker;
 use origin::{Fetcher, OriginResponse};
@@ -65,68 +67,68 @@ impl LoadedKey {
     }
 }
 
-/// The loaders of a node, by their namespaces.
+/// A node's read-through loaders, one per namespace.
 #[derive(Debug, Default)]
 pub(crate) struct Loaders {
     fetcher: Fetcher,
     all: Mutex<BTreeMap<NamespaceId, Arc<Loader>>>,
-    /// How many fetches brought a value, found nothing, and failed.
-    ended: [AtomicU64; 3],
+    /// Fetch counts by result: found, absent and failed.
+    fetch_counts: [AtomicU64; 3],
 }
 
-/// What loads the keys of one namespace through this node.
+/// This node's loader for one namespace.
 #[derive(Debug)]
 struct Loader {
     settings: LoaderSettings,
     breaker: Mutex<Breaker>,
-    room: Semaphore,
+    permits: Semaphore,
 }
 
 impl Loaders {
-    /// Returns the loader of a namespace with these settings. With new settings it begins anew.
+    /// Returns a namespace's loader, replacing it if the settings have changed.
     fn with(&self, namespace: NamespaceId, settings: LoaderSettings) -> Arc<Loader> {
         let mut all = self.all.lock();
         match all.get(&namespace) {
             Some(loader) if loader.settings == settings => loader.clone(),
             _ => {
-                let (breaker, room) = (Mutex::default(), Semaphore::new(LOADS_AT_ONCE_MAX));
-                let loader = Arc::new(Loader { settings, breaker, room });
+                let (breaker, permits) = (Mutex::default(), Semaphore::new(CONCURRENT_LOADS_MAX));
+                let loader = Arc::new(Loader { settings, breaker, permits });
                 all.insert(namespace, loader.clone());
                 loader
             }
         }
     }
 
-    /// Writes how the fetches ended, and which origins are left alone now.
+    /// Writes the fetch counts and the circuit breaker states.
     pub(crate) fn metrics(&self, text: &mut Exposition) {
-        let ended =
-            ["found", "absent", "failed"].into_iter().zip(self.ended.iter().map(|count| count.load(Relaxed)));
+        let counts =
+            ["found", "absent", "failed"].into_iter().zip(self.fetch_counts.iter().map(|count| count.load(Relaxed)));
         let help = "Fetches of missing keys from their origins.";
-        text.each("quorate_loader_fetches_total", "counter", help, "result", ended);
+        text.each("quorate_loader_fetches_total", "counter", help, "result", counts);
         let now = Instant::now();
         let all = self.all.lock();
-        let closed =
-            all.iter().map(|(id, loader)| (*id, u8::from(loader.breaker.lock().rests_for(now).is_some())));
-        let help = "1 while the origin of a namespace is left alone, because it fails.";
-        text.each("quorate_loader_rests", "gauge", help, "namespace", closed);
+        let open =
+            all.iter().map(|(id, loader)| (*id, u8::from(loader.breaker.lock().open_for(now).is_some())));
+        let help = "1 while the circuit breaker for a namespace's origin is open.";
+        text.each("quorate_loader_circuit_open", "gauge", help, "namespace", open);
     }
 }
 
 impl Node {
-    /// Returns whether missing keys of a namespace are fetched.
+    /// Returns whether a namespace has read-through enabled.
     pub fn has_loader(&self, namespace: NamespaceId) -> bool {
-        self.parts.requests.has_loaders.load(Relaxed) && self.loader_of(namespace).is_some()
+        self.inner.requests.has_loaders.load(Relaxed) && self.loader_of(namespace).is_some()
     }
 
     fn loader_of(&self, namespace: NamespaceId) -> Option<LoaderSettings> {
-        let doc = self.parts.requests.doc()?;
-        doc.settings.get(&namespace)?.loader.clone()
+        let metadata = self.inner.requests.metadata()?;
+        metadata.settings.get(&namespace)?.loader.clone()
     }
 
-    /// Fetches those of these keys that are missing.
+    /// Fetches the missing keys among `keys` from their origins.
     ///
     /// # Errors
-    /// With `origin-failed` if it is not known whether there is such a key.
+    /// `origin-failed` if the origin did not establish whether the key exists.
     pub async fn load(&self, keys: &[Key], deadline: Instant) -> Vec<Result<LoadedKey>> {
         // Uncached values stay in memory until the reply is sent.
         let uncached_bytes = AtomicUsize::new(0);
@@ -153,21 +155,21 @@ impl Node {
 
     async fn load_one(&self, key: &Key, deadline: Instant) -> Result<LoadedKey> {
         let Some(settings) = self.loader_of(key.namespace()) else { return Ok(LoadedKey::Unchanged) };
-        let loader = self.parts.loaders.with(key.namespace(), settings);
-        let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+        let loader = self.inner.loaders.with(key.namespace(), settings);
+        let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
         let read = Read { key: key.clone(), consistency, max_staleness: None, part };
-        let rests_for = loader.breaker.lock().rests_for(Instant::now());
-        if let Some(rests_for) = rests_for {
+        let open_for = loader.breaker.lock().open_for(Instant::now());
+        if let Some(open_for) = open_for {
             let is_there = self.read(read, deadline).await?.entry.is_some();
-            let refused = failed("it failed several times").retry_after_ms(rests_for.as_millis() as u64 + 1);
+            let refused = failed("the origin failed repeatedly and its circuit breaker is open").retry_after_ms(open_for.as_millis() as u64 + 1);
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
-        let (within, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
-        let wanted = WantedFill { within, wait_until: deadline, refresh };
+        let (lease_ttl, refresh) = (loader.settings.timeout() + LOAD_WRITE_WITHIN, loader.settings.refresh());
+        let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         loop {
-            let (found, turn) = self.read_or_fill(read.clone(), wanted, deadline).await?;
-            match turn {
-                FillTurn::Yours(token) => {
+            let (found, lease) = self.read_or_fill(read.clone(), options, deadline).await?;
+            match lease {
+                FillLease::Granted(token) => {
                     let (node, key) = (self.clone(), key.clone());
                     // The fetch continues if its reader disconnects, because other readers wait for it.
                     let fetched = tokio::spawn(async move { node.fill(&loader, &key, token).await });
@@ -176,39 +178,39 @@ impl Node {
                         return Ok(LoadedKey::Unchanged);
                     }
                     let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
-                    return fetched.unwrap_or_else(|| Err(failed("it took too long")));
+                    return fetched.unwrap_or_else(|| Err(failed("the origin timed out")));
                 }
-                FillTurn::Other if found.entry.is_none() => {
+                FillLease::Busy if found.entry.is_none() => {
                     if Instant::now() >= deadline {
-                        return Err(failed("another reader still waits for it"));
+                        return Err(failed("timed out waiting for another reader's fetch"));
                     }
                     if self.is_uncacheable(key, deadline).await? {
                         let response = timeout_at(deadline, self.fetch(&loader, key)).await;
-                        let response = response.unwrap_or_else(|_| Err(failed("it took too long")))?;
+                        let response = response.unwrap_or_else(|_| Err(failed("the origin timed out")))?;
                         return Ok(LoadedKey::uncached(response.value));
                     }
                 }
-                FillTurn::Nobody | FillTurn::Other => return Ok(LoadedKey::Unchanged),
+                FillLease::NotNeeded | FillLease::Busy => return Ok(LoadedKey::Unchanged),
             }
         }
     }
 
     /// Requests a key from its origin.
     async fn fetch(&self, loader: &Loader, key: &Key) -> Result<OriginResponse> {
-        let Loaders { fetcher, ended, .. } = &self.parts.loaders;
+        let Loaders { fetcher, fetch_counts: ended, .. } = &self.inner.loaders;
         let until = Instant::now() + loader.settings.timeout();
         let fetched = async {
-            let _room = loader.room.acquire().await.map_err(|error| error.to_string())?;
+            let _permit = loader.permits.acquire().await.map_err(|error| error.to_string())?;
             fetcher.fetch(&loader.settings, key, self.config().value_max).await
         };
-        let fetched = timeout_at(until, fetched).await.unwrap_or_else(|_| Err("it took too long".to_owned()));
+        let fetched = timeout_at(until, fetched).await.unwrap_or_else(|_| Err("the origin timed out".to_owned()));
         let result = match &fetched {
             Ok(response) if response.value.is_some() => 0,
             Ok(_) => 1,
             Err(_) => 2,
         };
         ended[result].fetch_add(1, Relaxed);
-        loader.breaker.lock().ended(fetched.is_ok(), Instant::now());
+        loader.breaker.lock().record(fetched.is_ok(), Instant::now());
         fetched.map_err(|why| failed(&why))
     }
 
@@ -229,14 +231,14 @@ impl Node {
                 (self.write_absent(key, absent_ms, Some(token), deadline).await, LoadedKey::Stored)
             }
             Err(error) => {
-                // Others need not wait for this one any more. If that fails, they do for a while.
-                let _ = self.end_turn(key, token, deadline).await;
+                // Let the waiters proceed. If the release fails, they wait until the lease expires.
+                let _ = self.release_fill_lease(key, token, deadline).await;
                 return Err(error);
             }
         };
         match written {
             Ok(_) => Ok(loaded),
-            // It was changed meanwhile. The next reader sees that.
+            // The key was changed meanwhile, and the next read sees the newer state.
             Err(error) if error.kind == ErrorKind::VersionMismatch => Ok(loaded),
             Err(error) => Err(error.without_outcome()),
         }

@@ -1,4 +1,4 @@
-//! Asks an origin for a key over HTTP, and reads no more of its answer than a value may have.
+//! Fetches a key from its origin over HTTP, reading at most the maximum value size.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +15,7 @@ use quorate_client::{HttpPeers, PeerClient, encode};
 use quorate_common::content_type::content_of;
 use quorate_common::namespace::LoaderSettings;
 
-/// Sends requests to origins. It makes its connections once the first key is fetched.
+/// The HTTP client for origins, initialised on first use.
 #[derive(Debug, Default)]
 pub(super) struct Fetcher(OnceLock<HttpPeers>);
 
@@ -32,7 +32,7 @@ impl Fetcher {
     /// Fetches a key.
     ///
     /// # Errors
-    /// A text for people.
+    /// A human-readable reason.
     pub(super) async fn fetch(
         &self,
         settings: &LoaderSettings,
@@ -47,11 +47,11 @@ impl Fetcher {
         match head.status {
             StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(OriginResponse { value: None, expiry }),
             StatusCode::OK => {}
-            other => return Err(format!("it answered {other}")),
+            other => return Err(format!("the origin responded with {other}")),
         }
         let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
-                true => format!("it has more than {bytes_max} bytes"),
+                true => format!("the value is larger than {bytes_max} bytes"),
                 false => error.to_string(),
             }
         });
@@ -80,7 +80,7 @@ fn expiry(headers: &HeaderMap) -> Option<Expiry> {
     match shared_max_age.or(max_age) {
         None => Some(Expiry::Default),
         Some(0) => None,
-        Some(ms) => Some(Expiry::AboutMs(ms)),
+        Some(ms) => Some(Expiry::JitteredMs(ms)),
     }
 }
 
@@ -93,7 +93,7 @@ fn age_ms(argument: &str) -> u64 {
     digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(1000).min(TTL_MS_MAX)
 }
 
-/// Trusts whom the system trusts.
+/// Returns a TLS configuration that trusts the system's root CAs.
 fn trusted() -> Option<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -107,17 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_lives_as_long_as_its_origin_says() {
+    fn ttl_follows_cache_control() {
         let of = |text: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(CACHE_CONTROL, text.parse().unwrap());
             expiry(&headers)
         };
         for cached in ["public, max-age=30", "Max-Age=\"30\"", "max-age=0, s-maxage=30"] {
-            assert_eq!(of(cached), Some(Expiry::AboutMs(30_000)), "{cached}");
+            assert_eq!(of(cached), Some(Expiry::JitteredMs(30_000)), "{cached}");
         }
         assert_eq!(of("public"), Some(Expiry::Default));
-        assert_eq!(of("max-age=99999999999999999999"), Some(Expiry::AboutMs(TTL_MS_MAX)));
+        assert_eq!(of("max-age=99999999999999999999"), Some(Expiry::JitteredMs(TTL_MS_MAX)));
         for uncached in
             ["no-cache", "max-age=9, No-Store", "private", "max-age=0", "max-age=x", "max-age=9, s-maxage=0"]
         {

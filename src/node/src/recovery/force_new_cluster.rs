@@ -1,8 +1,8 @@
-//! Makes a cluster of the data of one node, after a majority of the others was lost for good.
+//! Forces a new cluster from one node's data after a majority has been permanently lost.
 //!
-//! The node becomes the only voter of every group that it holds, under a new cluster id. So nodes that come back after all
-//! have nothing to do with it. Writes that the lost nodes had acknowledged without this one are gone. A person has to decide that,
-//! with the node stopped; `cluster/alone.rs` does the rest when it starts.
+//! The node becomes the only voter of every group that it stores, under a new cluster id, so old nodes that
+//! return cannot interfere. Writes acknowledged without this node are lost. An operator must run this while
+//! the node is stopped; recovery completes at the next start.
 
 use std::path::Path;
 
@@ -19,24 +19,24 @@ use crate::cluster::{META_GROUP, metadata_in};
 #[derive(Debug)]
 pub struct Survivor {
     disk: OfflineNode,
-    /// The groups that the node holds, each with its end.
+    /// The groups that the node stores, each with the end of its replica.
     pub groups: Vec<(GroupId, ReplicaEnd)>,
 }
 
 impl Survivor {
-    /// Opens the data folder of a node that is not running.
+    /// Opens the data directory of a stopped node.
     ///
     /// # Errors
-    /// If the folder belongs to no member of a cluster or is in use, or if its log is damaged.
+    /// If the directory does not belong to a cluster member or is in use, or if its log is corrupt.
     pub async fn open(data_dir: &Path) -> anyhow::Result<Self> {
         let disk = OfflineNode::open(data_dir).await?;
         let mut groups = Vec::new();
         for group in disk.groups() {
-            groups.extend(recovery::end(&disk.log, &disk.snapshots, group).await?.map(|end| (group, end)));
+            groups.extend(recovery::replica_end(&disk.log, &disk.snapshots, group).await?.map(|end| (group, end)));
         }
         if groups.iter().all(|(group, _)| *group == META_GROUP) {
             bail!(
-                "node {} has no keys: use the folder of another one, or found a new cluster",
+                "node {} has no keys: use another node's data directory, or bootstrap a new cluster",
                 disk.identity.node
             );
         }
@@ -65,16 +65,18 @@ impl Survivor {
         self.disk.identity.node
     }
 
-    /// Makes the node a cluster of its own. Returns the new cluster id. If this is cut off, it can be done again.
+    /// Makes the node a new single-node cluster and returns the new cluster id. Safe to repeat after an
+    /// interruption.
     ///
     /// # Errors
     /// If the disk fails.
-    pub async fn stand_alone(self, data_dir: &Path) -> anyhow::Result<String> {
-        // Under the new id none of the other nodes can join an election that the entries below allow.
+    pub async fn force_new_cluster(self, data_dir: &Path) -> anyhow::Result<String> {
+        // Change the cluster id first, so that no old node can take part in an election under the new
+        // membership.
         let cluster_id = random_id();
-        IdentityFile::open(data_dir, self.node())?.found_again(cluster_id.clone())?;
+        IdentityFile::open(data_dir, self.node())?.reset_cluster(cluster_id.clone())?;
         for (group, _) in &self.groups {
-            recovery::stand_alone(&self.disk.log, &self.disk.snapshots, *group, self.node()).await?;
+            recovery::force_single_voter(&self.disk.log, &self.disk.snapshots, *group, self.node()).await?;
         }
         self.disk.close().await?;
         Ok(cluster_id)

@@ -1,8 +1,7 @@
-//! What a node does that was made a cluster of its own (`storage/forced.rs`): it corrects the document, which still tells of the
-//! old cluster, and lets its groups agree on their slots.
+//! Completes a forced new cluster after quorum loss: rewrites the cluster metadata, which still describes the
+//! old cluster, and repairs slot ownership.
 //!
-//! The replicas here may be from different moments. So one group may still have a slot that another one took, and a slot
-//! may have no owner at all.
+//! The surviving replicas may reflect different points in time, so a slot may have two owners or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,78 +10,80 @@ use quorate_state::command::{AssignSlots, Command, Reply, SkipVersions};
 use quorate_state::map::SlotSet;
 use tokio::time::timeout;
 
-use crate::metadata::ClusterDoc;
-use crate::metadata::store::DocChange;
+use crate::metadata::ClusterMetadata;
+use crate::metadata::store::MetadataChange;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
-use quorate_common::limits::ASK_TIMEOUT;
+use quorate_common::limits::ADMIN_RPC_TIMEOUT;
 use crate::Cluster;
 use crate::ring::SlotTable;
 
 impl Cluster {
-    /// Corrects the document if it belongs to the cluster from which this node comes, and then the slots.
-    pub(crate) async fn stand_alone(&self, doc: &ClusterDoc) -> Result<()> {
-        if let Some(cluster_id) = self.storage.cluster_id().filter(|id| *id != doc.cluster_id) {
-            let held: BTreeSet<GroupId> = self.storage.data_groups().map(|group| group.id()).collect();
-            let leave = |doc: &mut ClusterDoc| {
-                let is_done = doc.cluster_id == cluster_id;
+    /// Rewrites the metadata if it still describes the old cluster. Otherwise repairs slot ownership, if that
+    /// is pending.
+    pub(crate) async fn finish_forced_recovery(&self, metadata: &ClusterMetadata) -> Result<()> {
+        if let Some(cluster_id) = self.storage.cluster_id().filter(|id| *id != metadata.cluster_id) {
+            let local_groups: BTreeSet<GroupId> = self.storage.data_groups().map(|group| group.id()).collect();
+            let leave = |metadata: &mut ClusterMetadata| {
+                let is_done = metadata.cluster_id == cluster_id;
                 let leave =
-                    |doc: &mut ClusterDoc| DocChange::Write(doc.leave_alone(self.id, &cluster_id, &held));
-                Ok(if is_done { DocChange::Keep(Vec::new()) } else { leave(doc) })
+                    |metadata: &mut ClusterMetadata| MetadataChange::Write(metadata.force_single_node(self.id, &cluster_id, &local_groups));
+                Ok(if is_done { MetadataChange::Keep(Vec::new()) } else { leave(metadata) })
             };
-            let lost = self.change_doc(leave).await?;
+            let lost = self.update_metadata(leave).await?;
             tracing::warn!(
                 cluster = cluster_id,
                 ?lost,
-                "a cluster of its own; the keys of lost groups are gone"
+                "forced a new single-node cluster; the keys of the lost groups are gone"
             );
-        } else if doc.has_lost_quorum {
-            self.settle_slots(doc).await?;
+        } else if metadata.has_lost_quorum {
+            self.repair_slot_ownership(metadata).await?;
         }
         Ok(())
     }
 
-    /// Gives every slot one owner.
-    async fn settle_slots(&self, doc: &ClusterDoc) -> Result<()> {
-        let later = || Error::not_applied(ErrorKind::NotReady, "a group is not ready for its slots yet");
+    /// Assigns every slot to exactly one group.
+    async fn repair_slot_ownership(&self, metadata: &ClusterMetadata) -> Result<()> {
+        let not_ready = || Error::not_applied(ErrorKind::NotReady, "a group is not ready for slot assignment yet");
         let groups: Vec<_> =
-            self.storage.data_groups().filter(|group| doc.groups.contains_key(&group.id())).collect();
-        // Transactions that were under way end first: some of them may give slots.
-        if groups.len() < doc.groups.len() || groups.iter().any(|group| group.map().read().moves_slots()) {
-            return Err(later());
+            self.storage.data_groups().filter(|group| metadata.groups.contains_key(&group.id())).collect();
+        // Wait for in-flight transactions to resolve first, since some may transfer slots.
+        if groups.len() < metadata.groups.len() || groups.iter().any(|group| group.map().read().is_migrating()) {
+            return Err(not_ready());
         }
         let owned = groups.iter().map(|group| (group.id(), group.map().read().owned().1.clone())).collect();
-        let settled = one_owner_each(&doc.table(), &owned);
+        let settled = one_owner_each(&metadata.table(), &owned);
         for group in &groups {
             let (epoch, slots) = (group.map().read().owned().0 + 1, settled[&group.id()].clone());
-            // A new group stands for a lost one, whose versions clients may still have.
+            // A new group replaces a lost one, whose versions clients may still remember.
             let skip = (epoch == 1).then_some(Command::SkipVersions(SkipVersions));
             let assign = Command::AssignSlots(AssignSlots { epoch, slots });
             let commands: Vec<_> = skip.into_iter().chain([assign]).collect();
             let assigned =
-                timeout(ASK_TIMEOUT, group.propose(Batch::new(&commands))).await.map_err(|_| later())?;
-            if assigned.map_err(|_| later())?.replies.iter().any(|reply| *reply != Reply::Done) {
-                return Err(later());
+                timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&commands))).await.map_err(|_| not_ready())?;
+            if assigned.map_err(|_| not_ready())?.replies.iter().any(|reply| *reply != Reply::Done) {
+                return Err(not_ready());
             }
         }
-        self.change_doc(|doc| {
-            doc.has_lost_quorum = false;
-            Ok(DocChange::Write(()))
+        self.update_metadata(|metadata| {
+            metadata.has_lost_quorum = false;
+            Ok(MetadataChange::Write(()))
         })
         .await
     }
 }
 
-/// Returns the slots that each group should have. A slot stays where it is, if only one group has it. Otherwise the table decides.
+/// Returns the slots that each group should own. A slot with exactly one owner stays there; the slot table
+/// decides the rest.
 fn one_owner_each(table: &SlotTable, owned: &BTreeMap<GroupId, SlotSet>) -> BTreeMap<GroupId, SlotSet> {
     let (mut once, mut twice) = (SlotSet::none(), SlotSet::none());
     for slots in owned.values() {
-        twice = twice.with(&once.within(slots));
-        once = once.with(slots);
+        twice = twice.union(&once.intersection(slots));
+        once = once.union(slots);
     }
-    let unclear = SlotSet::all().without(&once).with(&twice);
+    let unclear = SlotSet::all().without(&once).union(&twice);
     let settled = |(&group, slots): (&GroupId, &SlotSet)| {
-        (group, slots.without(&unclear).with(&table.slots_of(group).within(&unclear)))
+        (group, slots.without(&unclear).union(&table.slots_of(group).intersection(&unclear)))
     };
     owned.iter().map(settled).collect()
 }
@@ -94,15 +95,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_slot_gets_one_owner_and_most_keep_theirs() {
-        let table = SlotTable::default().shared_among(&BTreeSet::from([1, 2]));
-        // Group 1 has not given slot 9,000 yet, which group 2 has taken. Slot 5 is lost on its way.
+    fn every_slot_gets_exactly_one_owner() {
+        let table = SlotTable::default().balanced_among(&BTreeSet::from([1, 2]));
+        // Slot 9,000 is owned by both groups, and slot 5 was lost in mid-migration.
         let mut first: SlotSet = (0..SLOTS / 2).filter(|slot| *slot != 5).collect();
         first.insert(9_000);
         let owned = BTreeMap::from([(1, first), (2, (SLOTS / 2..SLOTS).collect())]);
         let settled = one_owner_each(&table, &owned);
         assert_eq!((settled[&1].clone(), settled[&2].clone()), (table.slots_of(1), table.slots_of(2)));
-        // What the table does not know yet stays where it is.
+        // A slot with one owner stays there even if the table is out of date.
         let moved = BTreeMap::from([(1, SlotSet::all()), (2, SlotSet::none())]);
         assert_eq!(one_owner_each(&table, &moved), moved);
     }

@@ -1,10 +1,9 @@
-//! Handles a node whose log is damaged or gone. Such a node cannot come back under its id. This module offers
-//! what can be done instead.
+//! Recovery of a node whose log is corrupt or missing. Such a node must be replaced under a new id.
 //!
-//! Votes and acknowledged entries may be gone with the log. A voter that forgot them could vote twice in a
-//! term, or help to elect a leader that lacks a write which this voter acknowledged. So nothing here is
-//! automatic, and the id must never be used again. The data of the node comes back from the other nodes,
-//! under a new id. (A damaged snapshot is a different matter: see `repair`.)
+//! Votes and acknowledged entries may have been lost with the log. A voter that forgot them could vote twice
+//! in a term, or help elect a leader that lacks a write it acknowledged. So recovery is manual and the id is
+//! never reused. The replacement gets its data from the other nodes. (A corrupt snapshot, by contrast, is
+//! repaired automatically.)
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,9 +25,9 @@ use crate::storage::identity::IdentityFile;
     dir.display()
 )]
 pub struct LostLog {
-    /// The folder of the log.
+    /// The log directory.
     pub dir: PathBuf,
-    /// The file, the offset and the damage there, or that the log is missing.
+    /// The file, offset and kind of corruption, or that the log is missing.
     pub why: String,
 }
 
@@ -43,8 +42,8 @@ pub struct LostNode {
     pub lost: LostLog,
 }
 
-/// Opens the log of a data folder with `open`. Fails with [`LostLog`] if the log is damaged, or if it is
-/// missing although the node is a `member` of a cluster.
+/// Opens a data directory's log with `open`. Fails with [`LostLog`] if the log is corrupt, or is missing
+/// although the node is a `member` of a cluster.
 pub(crate) fn open_log(
     data_dir: &Path,
     member: bool,
@@ -52,7 +51,7 @@ pub(crate) fn open_log(
 ) -> anyhow::Result<SharedLog> {
     let dir = data_dir.join("log");
     let lost = |why: String| LostLog { dir: dir.clone(), why };
-    if member && !SharedLog::is_in(&dir)? {
+    if member && !SharedLog::exists(&dir)? {
         return Err(lost("it is missing; if it is only not mounted, put it back".to_owned()).into());
     }
     open(&dir).map_err(|error| match error {
@@ -63,29 +62,28 @@ pub(crate) fn open_log(
     })
 }
 
-/// Checks the data folder of a node that is not running. Returns `None` if its log is whole, or if the node
-/// never entered a cluster.
+/// Checks the data directory of a stopped node. Returns `None` if its log is intact or the node never joined
+/// a cluster.
 ///
 /// # Errors
-/// If the folder belongs to no node or is in use, or if it cannot be read for another reason than damage.
+/// If the directory belongs to no node, is in use, or is unreadable for a reason other than corruption.
 pub fn examine(data_dir: &Path) -> anyhow::Result<Option<LostNode>> {
     let identity = IdentityFile::read(data_dir)?;
-    let identity = identity.with_context(|| format!("{} is no node's data folder", data_dir.display()))?;
+    let identity = identity.with_context(|| format!("{} is not a node's data directory", data_dir.display()))?;
     let Some(cluster) = identity.cluster else { return Ok(None) };
     match open_log(data_dir, true, |dir| SharedLog::open(dir, WalOptions::default())) {
         Ok(log) => log.close().map(|()| None).context("closing the log"),
         Err(error) => {
-            let lost = lost_for_good(error, data_dir)?;
+            let lost = as_lost_log(error, data_dir)?;
             let peers = cluster.peers.into_iter().filter(|(node, _)| *node != identity.node).collect();
             Ok(Some(LostNode { node: identity.node, peers, lost }))
         }
     }
 }
 
-/// Returns the [`LostLog`] in an error of [`open_log`]. An operator may also give up a log that the disk
-/// cannot read, which a start does not treat as lost. A person must decide this, because a cable or a
-/// controller may be at fault.
-fn lost_for_good(error: anyhow::Error, data_dir: &Path) -> anyhow::Result<LostLog> {
+/// Extracts the [`LostLog`] from an error of [`open_log`]. Unlike at startup, an unreadable log also counts
+/// as lost. Only an operator may decide that, because a cable or controller could be at fault.
+fn as_lost_log(error: anyhow::Error, data_dir: &Path) -> anyhow::Result<LostLog> {
     match error.downcast_ref::<WalError>() {
         Some(WalError::Io { source, .. }) if is_unreadable(source) => {
             Ok(LostLog { dir: data_dir.join("log"), why: format!("unreadable: {error}") })
@@ -100,27 +98,27 @@ fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| lost.iter().any(|errno| errno.raw_os_error() == code))
 }
 
-/// Returns the path to which [`set_aside`] would move a data folder: the first `….damaged-N` that is free.
+/// Returns the path to which [`set_aside`] would move a data directory: the first unused `….damaged-N`.
 ///
 /// # Errors
-/// If the folder has no name of its own.
-pub fn aside_of(data_dir: &Path) -> anyhow::Result<PathBuf> {
+/// If the directory has no valid name.
+pub fn set_aside_path(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let data_dir = fs::canonicalize(data_dir)?;
-    let name = data_dir.file_name().and_then(|name| name.to_str()).context("the folder has no plain name")?;
+    let name = data_dir.file_name().and_then(|name| name.to_str()).context("the data directory has no UTF-8 name")?;
     let free = (1..).map(|number| data_dir.with_file_name(format!("{name}.damaged-{number}")));
     free.into_iter().find(|path| !path.exists()).context("no name is free")
 }
 
-/// Renames a data folder durably, so that no node starts on it by mistake. Returns its new path.
+/// Durably renames a data directory, so that no node starts on it by mistake. Returns the new path.
 ///
 /// # Errors
 /// If it cannot be renamed, for example because it is a mount point.
 pub fn set_aside(data_dir: &Path) -> anyhow::Result<PathBuf> {
-    let aside = aside_of(data_dir)?;
-    ensure!(aside.parent().is_some(), "{} has no folder around it", data_dir.display());
+    let aside = set_aside_path(data_dir)?;
+    ensure!(aside.parent().is_some(), "{} has no parent directory", data_dir.display());
     fs::rename(data_dir, &aside)
         .with_context(|| format!("moving {} to {}", data_dir.display(), aside.display()))?;
-    let parent = aside.parent().context("a file has a folder around it")?;
+    let parent = aside.parent().context("the path has no parent directory")?;
     File::open(parent)?.sync_all()?;
     Ok(aside)
 }
@@ -135,18 +133,18 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_cannot_be_read_is_lost_on_demand_and_not_at_the_start() {
-        let folder = tempfile::tempdir().unwrap();
-        let opened = |errno| open_log(folder.path(), false, |_| Err(read_error(errno))).unwrap_err();
-        assert!(!opened(Errno::IO).is::<LostLog>(), "a start says what failed and no more");
+    fn unreadable_log_is_lost_only_on_operator_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = |errno| open_log(dir.path(), false, |_| Err(read_error(errno))).unwrap_err();
+        assert!(!opened(Errno::IO).is::<LostLog>(), "startup must only report the I/O error");
         for errno in [Errno::IO, Errno::BADMSG, Errno::UCLEAN] {
-            let lost = lost_for_good(opened(errno), folder.path()).unwrap();
-            assert!(lost.why.contains("3.wal") && lost.dir == folder.path().join("log"), "{lost}");
+            let lost = as_lost_log(opened(errno), dir.path()).unwrap();
+            assert!(lost.why.contains("3.wal") && lost.dir == dir.path().join("log"), "{lost}");
         }
         assert!(
-            lost_for_good(opened(Errno::ACCESS), folder.path()).is_err(),
-            "it may be readable to another"
+            as_lost_log(opened(Errno::ACCESS), dir.path()).is_err(),
+            "a permission error is not data loss"
         );
-        assert!(lost_for_good(opened(Errno::NOSPC), folder.path()).is_err(), "that is no loss");
+        assert!(as_lost_log(opened(Errno::NOSPC), dir.path()).is_err(), "a full disk is not data loss");
     }
 }

@@ -54,7 +54,7 @@ impl OfflineNode {
     /// # Errors
     /// If the node has no such replica.
     pub async fn last_index(&self, group: GroupId) -> anyhow::Result<u64> {
-        let end = recovery::end(&self.log, &self.snapshots, group).await?;
+        let end = recovery::replica_end(&self.log, &self.snapshots, group).await?;
         Ok(end
             .with_context(|| format!("node {} has no replica of group {group}", self.identity.node))?
             .last

@@ -1,19 +1,19 @@
-//! Balance, movement and number of arcs, as groups come and go.
+//! Balance, slot movement and fragmentation as groups are added and removed.
 
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 use super::*;
 
-fn shared_among(groups: impl IntoIterator<Item = GroupId>) -> SlotTable {
-    SlotTable::default().shared_among(&groups.into_iter().collect())
+fn balanced_among(groups: impl IntoIterator<Item = GroupId>) -> SlotTable {
+    SlotTable::default().balanced_among(&groups.into_iter().collect())
 }
 
 fn range(first: Slot, last: Slot, group: GroupId) -> SlotRange {
     SlotRange { first, last, group }
 }
 
-/// Slots of which the owner differs.
+/// Returns the number of slots whose owner differs.
 fn moved(before: &SlotTable, after: &SlotTable) -> usize {
     (0..SLOTS).filter(|&slot| before.group_of(slot) != after.group_of(slot)).count()
 }
@@ -21,44 +21,44 @@ fn moved(before: &SlotTable, after: &SlotTable) -> usize {
 #[test]
 fn a_new_cluster_has_one_arc_for_each_group() {
     let thirds = [range(0, 5461, 1), range(5462, 10922, 2), range(10923, 16383, 3)];
-    assert_eq!(shared_among(1..=3).ranges(), thirds);
+    assert_eq!(balanced_among(1..=3).ranges(), thirds);
     for groups in [1, 2, 7, 64, 1024] {
-        assert_eq!(shared_among(1..=groups).ranges().len(), groups as usize);
+        assert_eq!(balanced_among(1..=groups).ranges().len(), groups as usize);
     }
 }
 
 #[test]
-fn one_group_more_takes_its_share_in_few_pieces_and_gives_it_back() {
+fn adding_and_removing_a_group_causes_little_fragmentation() {
     for groups in [3, 16, 64] {
-        let before = shared_among(1..=groups);
-        let after = before.shared_among(&(1..=groups + 1).collect());
+        let before = balanced_among(1..=groups);
+        let after = before.balanced_among(&(1..=groups + 1).collect());
         assert_eq!(moved(&before, &after), after.slots_of(groups + 1).len());
         let pieces = after.ranges().len();
         assert!(pieces <= groups as usize * 7 / 4, "{pieces} ranges for {groups} groups and one");
-        let again = after.shared_among(&(1..=groups).collect());
+        let again = after.balanced_among(&(1..=groups).collect());
         assert_eq!(again.ranges().len(), groups as usize);
     }
 }
 
 #[test]
 fn a_cluster_that_grows_group_by_group_stays_in_few_pieces() {
-    let grown = |table: SlotTable, groups| table.shared_among(&(1..=groups).collect());
+    let grown = |table: SlotTable, groups| table.balanced_among(&(1..=groups).collect());
     for (groups, ranges_max) in [(8, 21), (16, 79), (64, 1222)] {
         assert!((1..=groups).fold(SlotTable::default(), grown).ranges().len() <= ranges_max, "{groups}");
     }
 }
 
 #[test]
-fn without_groups_nobody_owns_anything() {
-    let table = shared_among([7]).shared_among(&BTreeSet::new());
+fn table_without_groups_has_no_owners() {
+    let table = balanced_among([7]).balanced_among(&BTreeSet::new());
     assert_eq!(table, SlotTable::default());
     assert_eq!((table.group_of(0), table.slots_of(1).len()), (None, 0));
-    assert_eq!(shared_among([7]).ranges(), [range(0, SLOTS - 1, 7)]);
-    assert_eq!(shared_among([7]).group_of(SLOTS), None);
+    assert_eq!(balanced_among([7]).ranges(), [range(0, SLOTS - 1, 7)]);
+    assert_eq!(balanced_among([7]).group_of(SLOTS), None);
 }
 
 #[test]
-fn ranges_with_gap_overlap_or_end_are_refused() {
+fn ranges_with_gaps_or_overlaps_are_rejected() {
     let range = |first, last| range(first, last, 1);
     let bad = [
         vec![range(1, 16383)],
@@ -77,9 +77,9 @@ fn ranges_with_gap_overlap_or_end_are_refused() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Whatever there was before, a table from an earlier version with its many small ranges as well.
+    /// Applies to any starting table, including a heavily fragmented one.
     #[test]
-    fn shares_are_equal_and_nothing_moves_that_need_not(
+    fn shares_are_equal_and_movement_is_minimal(
         cuts in btree_set(0..SLOTS, 0..200), owners in vec(1..40u32, 201), groups in btree_set(1..60u32, 1..50),
     ) {
         let mut owners = owners.into_iter();
@@ -91,7 +91,7 @@ proptest! {
             owner.unwrap()
         });
         let before = SlotTable::from_owners(&slots.collect::<Vec<_>>());
-        let after = before.shared_among(&groups);
+        let after = before.balanced_among(&groups);
         let least = usize::from(SLOTS) / groups.len();
         let mut gained = 0;
         for &group in &groups {
@@ -100,7 +100,7 @@ proptest! {
             gained += own.saturating_sub(had);
         }
         prop_assert_eq!(moved(&before, &after), gained);
-        prop_assert_eq!(after.shared_among(&groups), after.clone());
+        prop_assert_eq!(after.balanced_among(&groups), after.clone());
         prop_assert_eq!(SlotTable::from_ranges(after.ranges().iter().copied()), Ok(after.clone()));
         let json = serde_json::to_string(&after).unwrap();
         prop_assert_eq!(serde_json::from_str::<SlotTable>(&json).unwrap(), after);

@@ -1,6 +1,6 @@
-//! Requests that make many keys disappear: a flush removes a whole namespace, and an invalidation hides what has a prefix or a tag.
+//! Bulk removal: a flush deletes a namespace's keys, and an invalidation hides the keys with a prefix or tag.
 //!
-//! Both are atomic and linearizable within a group, but the groups carry out their parts independently.
+//! Both are atomic and linearizable within a group, but each group applies its share independently.
 
 use futures_util::future::join_all;
 use quorate_base::GroupId;
@@ -10,7 +10,7 @@ use quorate_state::map::SlotSet;
 use quorate_base::slot::slot_of_prefix;
 use tokio::time::{Instant, sleep};
 
-use super::keyspace::Looked;
+use super::keyspace::QueryRange;
 use super::router::moving;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
@@ -18,7 +18,7 @@ use quorate_group::Batch;
 use quorate_common::limits::ROUTE_PAUSE;
 use crate::{Requests, Scope};
 
-/// Makes the command that clears some slots of a group.
+/// Builds the command that clears a set of slots in one group.
 type Clear<'a> = &'a (dyn Fn(SlotSet) -> Command + Sync);
 
 impl Requests {
@@ -32,26 +32,26 @@ impl Requests {
         self.clear(&|slots| Command::Flush(Flush { namespace, slots }), scope, deadline).await
     }
 
-    /// Lets everything disappear that these invalidations cover. Takes as long for millions of keys as for one.
+    /// Applies invalidations. The cost does not depend on the number of keys affected.
     pub(crate) async fn invalidate(&self, all: Vec<Invalidation>, deadline: Instant) -> Result<()> {
         let scope = match &all[..] {
             // All keys with a prefix that contains a hash tag are in one slot.
             [Invalidation::Prefix(_, prefix)] => slot_of_prefix(prefix).map_or(Scope::All, Scope::Slot),
             _ => Scope::All,
         };
-        let command = |slots| Command::Invalidate(Invalidate { slots, all: all.clone() });
+        let command = |slots| Command::Invalidate(Invalidate { slots, invalidations: all.clone() });
         self.clear(&command, scope, deadline).await
     }
 
     async fn clear(&self, command: Clear<'_>, scope: Scope, deadline: Instant) -> Result<()> {
         let mut left = SlotSet::all();
-        let done = self.clear_left(command, scope, &mut left, deadline).await;
-        done.map_err(|error| clear_error(error, &left))
+        let result = self.clear_remaining(command, scope, &mut left, deadline).await;
+        result.map_err(|error| clear_error(error, &left))
     }
 
-    /// Clears the slots of `scope` that are left, and takes those out that are done. Each slot is cleared once, or keys that were
-    /// written after the first time would be lost.
-    async fn clear_left(
+    /// Clears the slots of `scope` that are in `left`, removing them from it as they complete. No slot is
+    /// cleared twice, since that would delete keys written in between.
+    async fn clear_remaining(
         &self,
         command: Clear<'_>,
         scope: Scope,
@@ -59,11 +59,11 @@ impl Requests {
         deadline: Instant,
     ) -> Result<()> {
         loop {
-            let parts = self.parts(Looked::all(scope));
+            let parts = self.plan_query(QueryRange::all(scope));
             let parts = parts.map_err(|error| Error::not_applied(error.kind, error.detail))?;
             let parts = parts.groups.into_iter().map(|(group, slots)| {
                 let slots: SlotSet = slots.into_iter().flat_map(|(first, last)| first..=last).collect();
-                (group, slots.within(left))
+                (group, slots.intersection(left))
             });
             let parts = parts.filter(|(_, slots)| !slots.is_empty());
             let cleared = parts.map(|(group, slots)| self.clear_slots(command, group, slots, deadline));
@@ -82,8 +82,8 @@ impl Requests {
         }
     }
 
-    /// Clears some slots of a group. Returns the group, and the slots unless it does not own one of them: then it has cleared
-    /// none.
+    /// Clears slots in one group. Returns the group and the cleared slots, or `None` if it does not own all
+    /// of them and so cleared nothing.
     async fn clear_slots(
         &self,
         command: Clear<'_>,
@@ -95,37 +95,38 @@ impl Requests {
             let batch = Batch::new(&[command(slots.clone())]);
             let kind = match self.write_group(group, batch, deadline).await?.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
-                // A transaction will change one of the keys. It ends soon.
-                Some(Reply::Rejected(Rejection::Held)) if Instant::now() < deadline => {
+                // A transaction has locked one of the keys and will resolve soon.
+                Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
                     sleep(ROUTE_PAUSE).await;
                     continue;
                 }
-                Some(Reply::Rejected(Rejection::Held)) => ErrorKind::Timeout,
+                Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,
                 _ => return Ok((group, Some(slots))),
             };
-            let detail = "too much was invalidated, or is held by transactions; try again later";
+            let detail = "too many pending invalidations, or keys are locked by transactions; try again later";
             return Err(Error::not_applied(kind, detail).group(group));
         }
     }
 }
 
-/// Returns the error of a request that ended with these slots left. What is cleared stays so, whatever becomes of the rest.
+/// Returns the error for a request that failed with these slots left. The outcome is unknown if any slot was
+/// already cleared.
 fn clear_error(error: Error, left: &SlotSet) -> Error {
     if *left == SlotSet::all() { error } else { Error { outcome: Some(Outcome::Unknown), ..error } }
 }
 
-/// Returns the answers to a change of several groups. If only some of them failed, the outcome is unknown.
+/// Collects the results of a change to several groups. If only some failed, the outcome is unknown.
 fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
     let all = outcomes.len();
-    let (mut done, mut failed) = (Vec::new(), Vec::new());
+    let (mut succeeded, mut failed) = (Vec::new(), Vec::new());
     outcomes.into_iter().for_each(|outcome| match outcome {
-        Ok(answer) => done.push(answer),
+        Ok(response) => succeeded.push(response),
         Err(error) => failed.push(error),
     });
     let certain = failed.len() == all && failed.iter().all(|e| e.outcome == Some(Outcome::NotApplied));
     match failed.into_iter().next() {
-        None => Ok(done),
+        None => Ok(succeeded),
         Some(error) if certain => Err(error),
         Some(error) => Err(Error { outcome: Some(Outcome::Unknown), ..error }),
     }
@@ -135,9 +136,9 @@ fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
 mod tests {
     use super::*;
 
-    /// A slot may move while others are flushed already, and its new owner may have no leader.
+    /// A slot may migrate to a leaderless group after other slots have been flushed.
     #[test]
-    fn a_flush_that_has_done_a_part_never_says_that_nothing_was_applied() {
+    fn partial_flush_never_reports_not_applied() {
         let refused = || Error::not_applied(ErrorKind::NoLeader, "no leader");
         assert_eq!(clear_error(refused(), &SlotSet::all()).outcome, Some(Outcome::NotApplied));
         let left = SlotSet::all().without(&[700].into_iter().collect());

@@ -1,10 +1,9 @@
-//! Forwards writes to other nodes that lead their groups. The writes that arrive in one turn of the scheduler
-//! are sent together: one message for each group, whose commands are proposed together.
+//! Forwards writes to remote leaders. Writes that arrive in the same scheduler iteration are batched into one
+//! message per group, and proposed as a unit.
 //!
-//! Relies on the leader to propose either all commands of a message or none. Guarantees that each write gets
-//! an answer that is true of it. An answer about the whole message is true of every write in it. The only
-//! exception is a refusal, which may have been meant for one of them. Nothing was proposed in that case, so
-//! each write is sent again by itself.
+//! The leader proposes all commands of a message or none, so the message's outcome applies to every write in
+//! it. The exception is a rejection, which may concern only one of them. Nothing was proposed in that case,
+//! so each write is resent on its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_state::command::Replies;
-use quorate_base::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_base::{GroupId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
@@ -27,28 +26,28 @@ use quorate_common::limits::{FORWARDED_DEADLINES_WITHIN, FORWARDED_QUEUED_MAX};
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use quorate_common::trace;
-use quorate_common::trace::Traced;
+use quorate_common::trace::RequestTrace;
 use quorate_net::transport::{CallError, Lane, Transport};
 
 /// The result of a write that was forwarded, or could not be sent.
-pub(crate) type ForwardedAnswer = Result<Forwarded<Replies>, CallError>;
+pub(crate) type ForwardResult = Result<Forwarded<Replies>, CallError>;
 
-/// The queues of writes for other nodes.
+/// Per-peer queues of writes to forward.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     transport: Transport,
     queues: Mutex<BTreeMap<NodeId, mpsc::Sender<ForwardedWrite>>>,
 }
 
-/// A write in such a queue.
+/// A write queued for forwarding.
 #[derive(Debug)]
 struct ForwardedWrite {
     group: GroupId,
     batch: Batch,
     deadline: Instant,
-    /// The trace of the write, if it is traced. Such a write is sent by itself.
-    traced: Option<Arc<Traced>>,
-    reply: oneshot::Sender<ForwardedAnswer>,
+    /// The write's trace, if any. Traced writes are never batched.
+    traced: Option<Arc<RequestTrace>>,
+    reply: oneshot::Sender<ForwardResult>,
 }
 
 impl Forwarder {
@@ -56,7 +55,7 @@ impl Forwarder {
         Self { transport, queues: Mutex::default() }
     }
 
-    /// Makes a node propose commands of a group. Ends by the deadline, or up to
+    /// Forwards a batch of commands to a group's leader. Completes by the deadline, and may time out up to
     /// [`FORWARDED_DEADLINES_WITHIN`] earlier.
     pub(crate) async fn write(
         &self,
@@ -64,19 +63,19 @@ impl Forwarder {
         group: GroupId,
         batch: Batch,
         deadline: Instant,
-    ) -> ForwardedAnswer {
+    ) -> ForwardResult {
         let (reply, outcome) = oneshot::channel();
-        let part = ForwardedWrite { group, batch, deadline, traced: trace::traced(), reply };
-        if self.queue_to(node).try_send(part).is_err() {
-            return Err(CallError::NotSent(format!("too many writes wait to be sent to node {node}")));
+        let write = ForwardedWrite { group, batch, deadline, traced: trace::current_trace(), reply };
+        if self.queue_to(node).try_send(write).is_err() {
+            return Err(CallError::NotSent(format!("too many writes are queued for node {node}")));
         }
         outcome.await.unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))
     }
 
     fn queue_to(&self, node: NodeId) -> mpsc::Sender<ForwardedWrite> {
         let begin = || {
-            let (queue, parts) = mpsc::channel(FORWARDED_QUEUED_MAX);
-            tokio::spawn(forward(self.transport.clone(), node, parts));
+            let (queue, writes) = mpsc::channel(FORWARDED_QUEUED_MAX);
+            tokio::spawn(forward(self.transport.clone(), node, writes));
             queue
         };
         self.queues.lock().entry(node).or_insert_with(begin).clone()
@@ -85,101 +84,102 @@ impl Forwarder {
 
 /// Sends the queued writes to one node, until the forwarder is dropped.
 async fn forward(transport: Transport, node: NodeId, mut queue: mpsc::Receiver<ForwardedWrite>) {
-    let (mut parts, mut under_way) = (Vec::new(), FuturesUnordered::new());
+    let (mut writes, mut in_flight) = (Vec::new(), FuturesUnordered::new());
     loop {
         tokio::select! {
-            received = queue.recv_many(&mut parts, FORWARDED_QUEUED_MAX) => {
+            received = queue.recv_many(&mut writes, FORWARDED_QUEUED_MAX) => {
                 if received == 0 {
                     return;
                 }
-                // Other tasks may write in this turn too. Their writes are sent along.
+                // Yield so that other ready tasks can add their writes to the same message.
                 yield_now().await;
-                while let Ok(part) = queue.try_recv() {
-                    parts.push(part);
+                while let Ok(write) = queue.try_recv() {
+                    writes.push(write);
                 }
-                under_way.extend(bunches(&mut parts).into_iter().map(|bunch| send(&transport, node, bunch)));
+                in_flight.extend(pack_messages(&mut writes).into_iter().map(|message| send(&transport, node, message)));
             }
-            Some(()) = under_way.next() => {}
+            Some(()) = in_flight.next() => {}
         }
     }
 }
 
-/// Divides writes into bunches that can be sent together. Each bunch keeps their order.
-fn bunches(parts: &mut Vec<ForwardedWrite>) -> Vec<Vec<ForwardedWrite>> {
-    parts.sort_by_key(|part| part.group);
-    let mut bunches: Vec<Vec<ForwardedWrite>> = Vec::new();
+/// Packs writes into messages, preserving their order within each group.
+fn pack_messages(writes: &mut Vec<ForwardedWrite>) -> Vec<Vec<ForwardedWrite>> {
+    writes.sort_by_key(|write| write.group);
+    let mut messages: Vec<Vec<ForwardedWrite>> = Vec::new();
     let (mut bytes, mut commands) = (0, 0);
-    for part in parts.drain(..) {
-        bytes += part.batch.commands.len();
-        commands += part.batch.count as usize;
-        let fits = bytes <= PACKED_BYTES_TARGET && commands <= PACKED_COMMANDS_MAX;
-        match bunches.last_mut() {
-            Some(bunch) if fits && go_together(&bunch[0], &part) => bunch.push(part),
+    for write in writes.drain(..) {
+        bytes += write.batch.commands.len();
+        commands += write.batch.count as usize;
+        let fits = bytes <= BATCH_BYTES_TARGET && commands <= BATCH_COMMANDS_MAX;
+        match messages.last_mut() {
+            Some(message) if fits && can_batch(&message[0], &write) => message.push(write),
             _ => {
-                (bytes, commands) = (part.batch.commands.len(), part.batch.count as usize);
-                bunches.push(vec![part]);
+                (bytes, commands) = (write.batch.commands.len(), write.batch.count as usize);
+                messages.push(vec![write]);
             }
         }
     }
-    bunches
+    messages
 }
 
-fn go_together(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
+fn can_batch(first: &ForwardedWrite, other: &ForwardedWrite) -> bool {
     let apart = first.deadline.max(other.deadline) - first.deadline.min(other.deadline);
-    let goes_alone = |write: &ForwardedWrite| write.traced.is_some() || write.batch.goes_alone;
+    let goes_alone = |write: &ForwardedWrite| write.traced.is_some() || write.batch.is_txn_step;
     !goes_alone(first)
         && !goes_alone(other)
         && first.group == other.group
         && apart <= FORWARDED_DEADLINES_WITHIN
 }
 
-/// Sends one bunch and answers each of its writes.
-async fn send(transport: &Transport, node: NodeId, bunch: Vec<ForwardedWrite>) {
-    let result = ask(transport, node, &bunch).await;
-    if bunch.len() > 1 && is_refusal(&result) {
-        join_all(bunch.into_iter().map(|part| async move {
-            let alone = ask(transport, node, std::slice::from_ref(&part)).await;
-            tell(vec![part], alone);
+/// Sends one message and completes each of its writes.
+async fn send(transport: &Transport, node: NodeId, message: Vec<ForwardedWrite>) {
+    let result = call_write(transport, node, &message).await;
+    if message.len() > 1 && is_refusal(&result) {
+        join_all(message.into_iter().map(|write| async move {
+            let alone = call_write(transport, node, std::slice::from_ref(&write)).await;
+            complete(vec![write], alone);
         }))
         .await;
     } else {
-        tell(bunch, result);
+        complete(message, result);
     }
 }
 
-/// Returns whether nothing was proposed, for a reason that need not be true of each write alone.
-fn is_refusal(result: &ForwardedAnswer) -> bool {
+/// Returns whether the message was rejected before being proposed, possibly because of only one of its
+/// writes.
+fn is_refusal(result: &ForwardResult) -> bool {
     matches!(result, Ok(Err(Declined::Error(error))) if error.outcome == Some(Outcome::NotApplied))
 }
 
-async fn ask(transport: &Transport, node: NodeId, bunch: &[ForwardedWrite]) -> ForwardedAnswer {
-    let deadline = bunch.iter().map(|part| part.deadline).min().unwrap_or_else(Instant::now);
-    let batch = Batch::joined(bunch.iter().map(|part| &part.batch));
-    let body = rpc::put_write(bunch[0].group, millis_until(deadline), &batch, bunch[0].traced.as_deref());
-    let answer = transport.call(node, Lane::Control, rpc::WRITE, body, left(deadline)).await?;
-    match rpc::forwarded(answer, quorate_state::command::replies) {
+async fn call_write(transport: &Transport, node: NodeId, message: &[ForwardedWrite]) -> ForwardResult {
+    let deadline = message.iter().map(|write| write.deadline).min().unwrap_or_else(Instant::now);
+    let batch = Batch::joined(message.iter().map(|write| &write.batch));
+    let body = rpc::put_write(message[0].group, millis_until(deadline), &batch, message[0].traced.as_deref());
+    let response = transport.call(node, Lane::Control, rpc::WRITE, body, left(deadline)).await?;
+    match rpc::forwarded(response, quorate_state::command::replies) {
         Ok(Ok(written)) if written.replies.len() != batch.count as usize => {
-            let (replies, asked) = (written.replies.len(), batch.count);
-            let detail = format!("answered with {replies} replies to {asked} commands");
+            let (replies, commands) = (written.replies.len(), batch.count);
+            let detail = format!("the response has {replies} replies for {commands} commands");
             Err(CallError::Lost(detail))
         }
-        Ok(answer) => Ok(answer),
-        Err(error) => Err(CallError::Lost(format!("answered nonsense: {error}"))),
+        Ok(response) => Ok(response),
+        Err(error) => Err(CallError::Lost(format!("malformed response: {error}"))),
     }
 }
 
-/// Answers each write: with the replies to its own commands, or with the error of the whole bunch.
-fn tell(bunch: Vec<ForwardedWrite>, result: ForwardedAnswer) {
+/// Completes each write with the replies to its own commands, or with the message's error.
+fn complete(message: Vec<ForwardedWrite>, result: ForwardResult) {
     match result {
         Ok(Ok(Replies { time_ms, replies })) => {
             let mut replies = replies.into_iter();
-            for part in bunch {
-                let replies = replies.by_ref().take(part.batch.count as usize).collect();
-                // The request may have been cancelled, so nobody may receive this.
-                let _ = part.reply.send(Ok(Ok(Replies { time_ms, replies })));
+            for write in message {
+                let replies = replies.by_ref().take(write.batch.count as usize).collect();
+                // The receiver is gone if the request was cancelled.
+                let _ = write.reply.send(Ok(Ok(Replies { time_ms, replies })));
             }
         }
-        refused => bunch.into_iter().for_each(|part| drop(part.reply.send(refused.clone()))),
+        refused => message.into_iter().for_each(|write| drop(write.reply.send(refused.clone()))),
     }
 }
 
@@ -194,29 +194,29 @@ mod tests {
 
     use super::*;
 
-    /// Returns the bunches made of these writes, with the number of commands of each write. A write is given
-    /// by its group, its number of commands and its deadline, in ms from now.
+    /// Packs writes, given as (group, command count, deadline in ms from now), and returns the command counts
+    /// in each message.
     fn shape(writes: &[(GroupId, u32, u64)]) -> Vec<Vec<u32>> {
         let now = Instant::now();
-        let part = |&(group, count, ms): &(GroupId, u32, u64)| {
+        let write = |&(group, count, ms): &(GroupId, u32, u64)| {
             let batch = Batch::received(Bytes::new(), count);
             let deadline = now + Duration::from_millis(ms);
             ForwardedWrite { group, batch, deadline, traced: None, reply: oneshot::channel().0 }
         };
-        let mut parts = writes.iter().map(part).collect();
-        let bunches = bunches(&mut parts);
-        bunches.iter().map(|bunch| bunch.iter().map(|part| part.batch.count).collect()).collect()
+        let mut writes = writes.iter().map(write).collect();
+        let messages = pack_messages(&mut writes);
+        messages.iter().map(|message| message.iter().map(|write| write.batch.count).collect()).collect()
     }
 
     #[test]
-    fn writes_of_one_group_travel_together_in_order() {
+    fn writes_to_one_group_are_batched_in_order() {
         assert_eq!(shape(&[(2, 1, 0), (1, 2, 0), (2, 3, 0), (1, 4, 0)]), [[2, 4], [1, 3]]);
         assert_eq!(shape(&[]), Vec::<Vec<u32>>::new());
     }
 
     #[test]
-    fn a_step_of_a_transaction_never_waits_with_others() {
-        let part = |command: &Command| ForwardedWrite {
+    fn transaction_steps_are_never_batched() {
+        let write = |command: &Command| ForwardedWrite {
             group: 1,
             batch: Batch::new(slice::from_ref(command)),
             deadline: Instant::now(),
@@ -225,14 +225,14 @@ mod tests {
         };
         let finish = Command::Finish(Finish { id: TxnId(1), commits: true });
         let plain = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
-        assert!(go_together(&part(&plain), &part(&plain)));
-        assert!(!go_together(&part(&plain), &part(&finish)));
-        assert!(!go_together(&part(&finish), &part(&plain)));
+        assert!(can_batch(&write(&plain), &write(&plain)));
+        assert!(!can_batch(&write(&plain), &write(&finish)));
+        assert!(!can_batch(&write(&finish), &write(&plain)));
     }
 
     #[test]
-    fn a_message_ends_before_it_is_too_long_or_would_end_too_early_for_some() {
-        let max = PACKED_COMMANDS_MAX as u32;
+    fn messages_are_split_by_size_and_deadline() {
+        let max = BATCH_COMMANDS_MAX as u32;
         assert_eq!(shape(&[(1, max - 1, 0), (1, 1, 0), (1, 1, 0)]), [vec![max - 1, 1], vec![1]]);
         assert_eq!(shape(&[(1, max + 1, 0), (1, 1, 0)]), [[max + 1], [1]]);
         let within = FORWARDED_DEADLINES_WITHIN.as_millis() as u64;

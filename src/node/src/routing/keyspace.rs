@@ -1,25 +1,25 @@
-//! Requests about all keys of a namespace: to scan them, count them, or pick a random one.
+//! Keyspace-wide requests: scan, count and random key.
 //!
-//! The groups carry out their parts independently. So a page and a count are atomic and linearizable
-//! within a group, but the parts of different groups are from slightly different moments.
+//! Each group is queried independently. A page or count is linearizable within a group, but different groups
+//! are read at slightly different times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use quorate_base::GroupId;
 use quorate_base::codec::DecodeError;
-use quorate_base::key::{ANSWERS, Key, NamespaceId};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
-use quorate_state::map::{Count, Entry, Page, Position, SlotSpan, Walk};
+use quorate_state::map::{Usage, Entry, KeyPage, Position, SlotSpan, ScanRequest};
 use quorate_base::slot::{SLOTS, Slot, slot_of_prefix};
 use tokio::time::Instant;
 
 use super::router::{millis_until, moving};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Findings, GroupQuery};
+use quorate_group::{QueryOutput, GroupQuery};
 use quorate_common::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
-use crate::cluster::ClusterDoc;
-use crate::rpc::{GroupAnswer, GroupRead};
+use crate::cluster::ClusterMetadata;
+use crate::rpc::{GroupResponse, GroupRead};
 use quorate_common::config::consistency::Consistency;
 use crate::Requests;
 use quorate_util::random;
@@ -56,21 +56,20 @@ pub struct Scan {
 /// A page of a scan. A key that is present during the whole scan is in exactly one of the pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanPage {
-    /// The keys in order of slot and hash. An entry is missing if it was not requested. It is also missing if
-    /// it does not fit into the page, and has to be read by itself.
+    /// The keys, ordered by slot and hash. The entry is `None` if values were not requested, or if it did not
+    /// fit into the page and must be read separately.
     pub found: Vec<(Key, Option<Entry>)>,
-    /// For each key, the group time at which it was read, in ms. The time until its deadline counts from
-    /// there.
+    /// The group time at which each key was read, in ms. Remaining TTLs are relative to it.
     pub times_ms: Vec<u64>,
     /// The cursor of the next page, or 0 if there is none. A page may be empty although others follow.
     pub next: u64,
-    /// The earliest group time of all groups that were asked, in ms.
+    /// The earliest group time among the queried groups, in ms.
     pub time_ms: u64,
     /// For `Local`: an upper bound on the age of the page, in ms, if one is known.
     pub staleness_ms: Option<u64>,
 }
 
-/// The number of keys.
+/// Key statistics of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyCount {
     /// The number of all keys, including expired ones that are not removed yet.
@@ -85,9 +84,9 @@ pub struct KeyCount {
 
 impl KeyCount {
     /// Returns the sum of some groups' counts of a namespace, each with its group time.
-    fn of(counts: &[(Count, u64)]) -> Self {
-        let all = counts.iter().fold(Count::default(), |all, (count, _)| all + *count);
-        let left_ms = |(count, time_ms): &(Count, u64)| {
+    fn of(counts: &[(Usage, u64)]) -> Self {
+        let all = counts.iter().fold(Usage::default(), |all, (count, _)| all + *count);
+        let left_ms = |(count, time_ms): &(Usage, u64)| {
             count.deadlines_ms.saturating_sub(u128::from(count.expiring) * u128::from(*time_ms))
         };
         let ttls_ms: u128 = counts.iter().map(left_ms).sum();
@@ -99,9 +98,8 @@ impl KeyCount {
 impl Requests {
     /// Returns the next page of keys that begin with `prefix`.
     ///
-    /// The slots are scanned in order, so that only groups whose keys will be on the page are asked. The
-    /// first round covers about as many slots as hold a page of keys. Each further round covers more, because
-    /// the keys may be anywhere.
+    /// Slots are scanned in order, so only the groups that contribute to the page are queried. The first
+    /// round covers the estimated number of slots for one page, and each further round covers more.
     pub(crate) async fn scan(
         &self,
         scan: Scan,
@@ -109,7 +107,7 @@ impl Requests {
         deadline: Instant,
     ) -> Result<ScanPage> {
         let from = Position::from_number(scan.cursor).ok_or_else(|| {
-            Error::of_read(ErrorKind::BadRequest, "the cursor is none that a page ended with")
+            Error::of_read(ErrorKind::BadRequest, "invalid cursor: use 0 or the cursor returned with the previous page")
         })?;
         let scope = match (scan.scope, slot_of_prefix(prefix)) {
             // All keys with a prefix that contains a hash tag are in one slot.
@@ -117,25 +115,25 @@ impl Requests {
             (scope, _) => scope,
         };
         let limit = scan.limit.clamp(1, SCAN_KEYS_MAX);
-        let (mut page, mut position) = (Filling::default(), Some(from));
+        let (mut page, mut position) = (PageBuilder::default(), Some(from));
         let mut slots = self.slots_of_keys(limit, from.slot());
         for _ in 0..SCAN_ROUNDS_MAX {
             let Some(from) = position else { break };
-            let wanted = limit - page.rows.len();
+            let remaining = limit - page.rows.len();
             let walk = |slots: &[SlotSpan], groups: usize| {
-                GroupQuery::Page(Walk {
+                GroupQuery::Page(ScanRequest {
                     namespace: scan.namespace,
                     slots: slots.to_vec(),
                     from,
                     prefix: prefix.to_vec(),
-                    limit: wanted,
+                    limit: remaining,
                     bytes: SCAN_BYTES_MAX / groups,
                     values: scan.values,
                 })
             };
-            let looked = Looked { scope, from: from.slot(), slots, groups_max: SCAN_GROUPS_MAX };
-            let (seen, end) = self.read_all(looked, scan.consistency, walk, deadline).await?;
-            position = page.add(seen, end, wanted);
+            let range = QueryRange { scope, from: from.slot(), slots, groups_max: SCAN_GROUPS_MAX };
+            let (seen, end) = self.read_all(range, scan.consistency, walk, deadline).await?;
+            position = page.add(seen, end, remaining);
             if page.rows.len() >= limit || page.value_bytes() >= SCAN_BYTES_MAX {
                 break;
             }
@@ -147,7 +145,7 @@ impl Requests {
     /// Estimates how many slots hold this many keys, from this node's replica of the group that owns `slot`.
     /// No result depends on the estimate.
     fn slots_of_keys(&self, keys: usize, slot: Slot) -> usize {
-        let group = self.doc().and_then(|doc| doc.group_of(slot));
+        let group = self.metadata().and_then(|metadata| metadata.group_of(slot));
         let Some(replica) = group.and_then(|group| self.storage.replicas.get(group)) else { return 1 };
         let map = replica.map().read();
         let (items, slots) = (map.stats().items as usize, map.owned().1.len());
@@ -160,14 +158,14 @@ impl Requests {
         scope: Scope,
         deadline: Instant,
     ) -> Result<BTreeMap<NamespaceId, KeyCount>> {
-        let looked = Looked::all(scope);
+        let range = QueryRange::all(scope);
         let count = |slots: &[SlotSpan], _| GroupQuery::Count(slots.to_vec());
-        let (seen, _) = self.read_all(looked, Consistency::Linearizable, count, deadline).await?;
-        let mut namespaces: BTreeMap<NamespaceId, Vec<(Count, u64)>> = BTreeMap::new();
-        for answer in seen.into_iter().map(|seen| seen.answer) {
-            let Findings::Count(counts) = answer.findings else { continue };
-            for (namespace, count) in counts.into_iter().filter(|(namespace, _)| *namespace < ANSWERS) {
-                namespaces.entry(namespace).or_default().push((count, answer.time_ms));
+        let (seen, _) = self.read_all(range, Consistency::Linearizable, count, deadline).await?;
+        let mut namespaces: BTreeMap<NamespaceId, Vec<(Usage, u64)>> = BTreeMap::new();
+        for response in seen.into_iter().map(|seen| seen.reading) {
+            let QueryOutput::Count(counts) = response.output else { continue };
+            for (namespace, count) in counts.into_iter().filter(|(namespace, _)| *namespace < IDEMPOTENCY_RECORDS) {
+                namespaces.entry(namespace).or_default().push((count, response.time_ms));
             }
         }
         Ok(namespaces.into_iter().map(|(namespace, counts)| (namespace, KeyCount::of(&counts))).collect())
@@ -221,27 +219,26 @@ impl Requests {
         Ok(Vec::new())
     }
 
-    /// Asks all groups in parallel about their slots. If one of them no longer owns a slot, this node's slot
-    /// table was outdated, and all are asked again. Returns the answers, and the position from which on slots
-    /// were left out, if any were.
+    /// Queries the groups in parallel, starting over if one no longer owns its slots. Returns the responses,
+    /// and the position of the first slot not covered, if any.
     async fn read_all(
         &self,
-        looked: Looked,
+        range: QueryRange,
         consistency: Consistency,
         query: impl Fn(&[SlotSpan], usize) -> GroupQuery,
         deadline: Instant,
-    ) -> Result<(Vec<GroupAnswer>, Option<Position>)> {
+    ) -> Result<(Vec<GroupResponse>, Option<Position>)> {
         loop {
-            let parts = self.parts(looked)?;
-            let reads = parts.groups.iter().map(|(&group, slots)| {
-                let (timeout_ms, query) = (millis_until(deadline), query(slots, parts.groups.len()));
+            let plan = self.plan_query(range)?;
+            let reads = plan.groups.iter().map(|(&group, slots)| {
+                let (timeout_ms, query) = (millis_until(deadline), query(slots, plan.groups.len()));
                 let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
                 async move { Ok::<_, Error>((group, self.read_group(read, deadline).await?)) }
             });
             let seen = try_join_all(reads).await?;
-            let Some((group, _)) = seen.iter().find(|(_, seen)| seen.answer.findings == Findings::NotOwner)
+            let Some((group, _)) = seen.iter().find(|(_, seen)| seen.reading.output == QueryOutput::NotOwner)
             else {
-                return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), parts.end));
+                return Ok((seen.into_iter().map(|(_, seen)| seen).collect(), plan.end));
             };
             if let Some(error) = moving(*group, deadline) {
                 return Err(error.without_outcome());
@@ -250,28 +247,28 @@ impl Requests {
         }
     }
 
-    /// Returns the slots of each group to ask about.
-    pub(super) fn parts(&self, looked: Looked) -> Result<Parts> {
-        let doc = self.member_doc().map_err(Error::without_outcome)?;
-        let matters = looked.scope == Scope::LedHere;
-        let led = doc.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
-        Ok(Parts::of(&doc, &looked, &led))
+    /// Returns the slots to query in each group.
+    pub(super) fn plan_query(&self, range: QueryRange) -> Result<QueryPlan> {
+        let metadata = self.require_metadata().map_err(Error::without_outcome)?;
+        let matters = range.scope == Scope::LedHere;
+        let led = metadata.groups.keys().copied().filter(|&group| matters && self.storage.leads(group)).collect();
+        Ok(QueryPlan::of(&metadata, &range, &led))
     }
 }
 
-/// The slots that a query covers, and the number of groups that it may ask.
+/// The slots that a query covers, and how many groups it may contact.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Looked {
+pub(crate) struct QueryRange {
     pub(crate) scope: Scope,
     pub(crate) from: Slot,
-    /// The least number of slots to cover, if there are as many after `from`. The last range of slots is
-    /// covered to its end, because it is cheaper to continue within a group than to ask another one.
+    /// The minimum number of slots to cover from `from`. The last slot range is covered to its end, because
+    /// continuing within a group is cheaper than querying another.
     pub(crate) slots: usize,
-    /// The largest number of groups to ask.
+    /// The maximum number of groups to query.
     pub(crate) groups_max: usize,
 }
 
-impl Looked {
+impl QueryRange {
     /// Covers all slots of a scope.
     pub(super) fn all(scope: Scope) -> Self {
         Self { scope, from: 0, slots: SLOTS.into(), groups_max: usize::MAX }
@@ -280,80 +277,80 @@ impl Looked {
 
 /// A page that is being filled.
 #[derive(Debug, Default)]
-struct Filling {
+struct PageBuilder {
     rows: Vec<ScannedKey>,
-    /// For each answer of a group: its group time and, for a local read, the bound on its age, both in ms.
-    looks: Vec<(u64, Option<u64>)>,
+    /// For each group response, its group time and (for a local read) its maximum staleness, in ms.
+    read_times: Vec<(u64, Option<u64>)>,
 }
 
-impl Filling {
-    /// Adds up to `wanted` keys from the answers of groups. Returns the position from which to continue.
-    fn add(&mut self, seen: Vec<GroupAnswer>, end: Option<Position>, wanted: usize) -> Option<Position> {
-        self.looks.extend(seen.iter().map(|seen| (seen.answer.time_ms, seen.staleness_ms)));
-        let pages = seen.into_iter().filter_map(|seen| match seen.answer.findings {
-            Findings::Page(page) => Some((page, seen.answer.time_ms)),
+impl PageBuilder {
+    /// Adds up to `limit` keys from the groups' responses. Returns the position from which to continue.
+    fn add(&mut self, seen: Vec<GroupResponse>, end: Option<Position>, limit: usize) -> Option<Position> {
+        self.read_times.extend(seen.iter().map(|seen| (seen.reading.time_ms, seen.staleness_ms)));
+        let pages = seen.into_iter().filter_map(|seen| match seen.reading.output {
+            QueryOutput::Page(page) => Some((page, seen.reading.time_ms)),
             _ => None,
         });
-        let (rows, next) = merged(pages.collect(), end, wanted);
+        let (rows, next) = merged(pages.collect(), end, limit);
         self.rows.extend(rows);
         next
     }
 
     fn value_bytes(&self) -> usize {
-        self.rows.iter().filter_map(|(_, entry, _)| Some(entry.as_ref()?.plain_bytes())).sum()
+        self.rows.iter().filter_map(|(_, entry, _)| Some(entry.as_ref()?.uncompressed_bytes())).sum()
     }
 
-    /// Returns the page, with all values as clients wrote them.
+    /// Returns the page, with its values decompressed.
     fn finish(self, next: Option<Position>) -> Result<ScanPage, DecodeError> {
-        let time_ms = self.looks.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(0);
+        let time_ms = self.read_times.iter().map(|(time_ms, _)| *time_ms).min().unwrap_or(0);
         // A page is as old as the oldest of its parts. If the age of one part is unknown, so is the age of
         // the page.
-        let ages: Option<Vec<u64>> = self.looks.into_iter().map(|(_, age_ms)| age_ms).collect();
+        let ages: Option<Vec<u64>> = self.read_times.into_iter().map(|(_, age_ms)| age_ms).collect();
         let staleness_ms = ages.and_then(|ages| ages.into_iter().max());
         let plain =
-            |(key, entry, time_ms): ScannedKey| Ok(((key, entry.map(Entry::plain).transpose()?), time_ms));
+            |(key, entry, time_ms): ScannedKey| Ok(((key, entry.map(Entry::decompressed).transpose()?), time_ms));
         let rows: Vec<_> = self.rows.into_iter().map(plain).collect::<Result<_, DecodeError>>()?;
         let (found, times_ms) = rows.into_iter().unzip();
         Ok(ScanPage { found, times_ms, next: next.map_or(0, Position::to_number), time_ms, staleness_ms })
     }
 }
 
-/// The slots to ask about, by group.
+/// The slots to query, by group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Parts {
+pub(crate) struct QueryPlan {
     /// The slots of each group, in order.
     pub(crate) groups: BTreeMap<GroupId, Vec<SlotSpan>>,
-    /// The position from which on slots were left out, or `None` if none were.
+    /// The position of the first slot not covered, or `None` if all are.
     pub(crate) end: Option<Position>,
 }
 
 /// A key of a merged page, its entry, and the group time at which it was read.
 pub(crate) type ScannedKey = (Key, Option<Entry>, u64);
 
-impl Parts {
-    /// Returns the slots to ask about. `led` contains the groups that this node leads.
-    pub(crate) fn of(doc: &ClusterDoc, looked: &Looked, led: &BTreeSet<GroupId>) -> Self {
-        let Looked { scope, from, slots, groups_max } = *looked;
+impl QueryPlan {
+    /// Plans a query. `led` contains the groups that this node leads.
+    pub(crate) fn of(metadata: &ClusterMetadata, range: &QueryRange, led: &BTreeSet<GroupId>) -> Self {
+        let QueryRange { scope, from, slots, groups_max } = *range;
         let (first, last) = match scope {
             Scope::Slot(slot) => (slot.max(from), slot),
             Scope::All | Scope::LedHere => (from, SLOTS - 1),
         };
-        let (mut parts, mut count) = (Self::default(), 0);
-        for range in doc.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group)) {
+        let (mut plan, mut count) = (Self::default(), 0);
+        for range in metadata.slots.iter().filter(|range| scope != Scope::LedHere || led.contains(&range.group)) {
             let span = (range.first.max(first), range.last.min(last));
             if span.0 > span.1 {
                 continue;
             }
             let is_one_too_many =
-                !parts.groups.contains_key(&range.group) && parts.groups.len() == groups_max;
+                !plan.groups.contains_key(&range.group) && plan.groups.len() == groups_max;
             if count >= slots || is_one_too_many {
-                parts.end = Some(Position::start_of(span.0));
+                plan.end = Some(Position::start_of(span.0));
                 break;
             }
-            parts.groups.entry(range.group).or_default().push(span);
+            plan.groups.entry(range.group).or_default().push(span);
             count += usize::from(span.1 - span.0) + 1;
         }
-        parts
+        plan
     }
 }
 
@@ -361,7 +358,7 @@ impl Parts {
 /// Also returns the position from which to continue. If a group did not reach the end of its slots, the
 /// merged page ends there: later keys of other groups are read again for a later page.
 pub(crate) fn merged(
-    pages: Vec<(Page, u64)>,
+    pages: Vec<(KeyPage, u64)>,
     end: Option<Position>,
     limit: usize,
 ) -> (Vec<ScannedKey>, Option<Position>) {

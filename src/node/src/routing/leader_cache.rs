@@ -1,8 +1,8 @@
-//! The leaders of groups, as this node knows them. It learns them from its own replicas, from nodes that name
-//! another leader, and by asking all others (`cluster::leaders`).
+//! The leader cache. Leaders are learned from local replicas, from redirect hints, and by polling the other
+//! nodes.
 //!
-//! Correctness does not depend on them. A node that is wrongly taken for the leader says so, and a silent
-//! node is not asked.
+//! Correctness does not depend on it: a node that is not the leader says so, and unresponsive nodes are
+//! skipped.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use super::Requests;
 
 /// The leaders of groups without a replica here.
 #[derive(Debug, Default)]
-pub(super) struct KnownLeaders {
+pub(super) struct LeaderCache {
     all: Mutex<BTreeMap<GroupId, NodeId>>,
-    /// Wakes the task that asks the others.
-    wanted: Notify,
+    /// Wakes the leader discovery task.
+    refresh: Notify,
 }
 
 impl Requests {
@@ -25,7 +25,7 @@ impl Requests {
         self.leaders.all.lock().get(&group).copied()
     }
 
-    pub(crate) fn note_leader(&self, group: GroupId, leader: Option<NodeId>) {
+    pub(crate) fn cache_leader(&self, group: GroupId, leader: Option<NodeId>) {
         let mut all = self.leaders.all.lock();
         match leader {
             Some(leader) => drop(all.insert(group, leader)),
@@ -33,35 +33,35 @@ impl Requests {
         }
     }
 
-    /// Returns the known leader, unless it is silent.
+    /// Returns the cached leader unless it is unresponsive.
     pub(crate) fn living_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.known_leader(group).filter(|&leader| !self.is_quiet(leader))
+        self.known_leader(group).filter(|&leader| !self.is_unresponsive(leader))
     }
 
-    /// Returns the node to take for the leader: this node, the known leader, or the one that this node's replica follows. A
-    /// silent node is none of them: it may never answer, and the group may elect another leader any moment.
+    /// Returns the probable leader: this node, the cached leader, or the one that the local replica follows.
+    /// Unresponsive nodes are skipped, since the group may be about to elect another.
     pub(crate) fn presumed_leader(&self, group: GroupId) -> Option<NodeId> {
         let own = self.storage.replicas.get(group);
         if own.as_ref().is_some_and(|replica| replica.leads()) {
             return Some(self.id);
         }
-        let followed = || own?.leader().filter(|&leader| leader != self.id && !self.is_quiet(leader));
+        let followed = || own?.leader().filter(|&leader| leader != self.id && !self.is_unresponsive(leader));
         self.living_leader(group).or_else(followed)
     }
 
-    /// Returns whether a node is gone, or has been silent for so long that requests that can wait should not
-    /// be sent to it.
-    pub(crate) fn is_quiet(&self, node: NodeId) -> bool {
+    /// Returns whether a node is down, or has been silent for so long that requests should wait instead of
+    /// going to it.
+    pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
         self.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
-    /// Makes this node ask the others soon which groups they lead.
-    pub(crate) fn want_leaders(&self) {
-        self.leaders.wanted.notify_one();
+    /// Triggers leader discovery.
+    pub(crate) fn request_leader_refresh(&self) {
+        self.leaders.refresh.notify_one();
     }
 
-    /// Waits for a call of [`Self::want_leaders`].
-    pub(crate) async fn leaders_wanted(&self) {
-        self.leaders.wanted.notified().await;
+    /// Waits for a call of [`Self::request_leader_refresh`].
+    pub(crate) async fn leader_refresh_requested(&self) {
+        self.leaders.refresh.notified().await;
     }
 }

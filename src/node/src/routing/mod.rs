@@ -22,30 +22,30 @@ use quorate_base::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::ClusterDoc;
+use crate::cluster::ClusterMetadata;
 use crate::metrics::{Lookups, OperationMetrics};
 use crate::storage::Storage;
 use quorate_util::clock;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::ROUTE_PAUSE;
-use quorate_common::rate_limit::Rates;
+use quorate_common::rate_limit::RateLimiter;
 use quorate_net::transport::Transport;
 use admission::FullPeers;
-use crate::txn::resolver::EndedTxns;
+use crate::txn::resolver::ResolverQueue;
 use forward::Forwarder;
-use leader_cache::KnownLeaders;
+use leader_cache::LeaderCache;
 use stale_read::MonotonicReads;
 use crate::txn::consistent_read::KnownVersions;
-use crate::watch::ChangeTail;
+use crate::watch::WatchDispatcher;
 
-pub(crate) use crate::migration::copy::HandedOver;
+pub(crate) use crate::migration::copy::MigratedSlots;
 pub use crate::backup::import::ImportCounts;
 pub use keyspace::{KeyCount, Scan, ScanPage, Scope};
 pub use crate::watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher};
 
-/// The cluster's document as this node has it; `None` before it has any.
-pub(crate) type DocReceiver = watch::Receiver<Option<Arc<ClusterDoc>>>;
+/// Receives the local copy of the cluster metadata, which is `None` until the first one arrives.
+pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>;
 
 /// The state that is needed to route requests.
 pub(crate) struct Requests {
@@ -53,32 +53,32 @@ pub(crate) struct Requests {
     pub(crate) config: Arc<Config>,
     transport: Transport,
     pub(crate) storage: Arc<Storage>,
-    doc: DocReceiver,
+    metadata: MetadataReceiver,
     forwarder: Forwarder,
-    leaders: KnownLeaders,
+    leaders: LeaderCache,
     /// The newest states that local reads through this node have returned.
     monotonic: MonotonicReads,
-    pub(crate) ended: EndedTxns,
-    /// When a copy of slots last saw that nobody else wrote to the log, unless it has seen others since.
+    pub(crate) resolved: ResolverQueue,
+    /// When a slot migration last saw no other writes to the log. Cleared when it sees any.
     pub(crate) disk_seen_idle: Mutex<Option<Instant>>,
-    /// New transactions over several groups wait until then.
+    /// New cross-group transactions wait until this time.
     pub(crate) txns_pause: Mutex<Option<Instant>>,
     pub(crate) versions: KnownVersions,
-    /// What changes now, for those who watch keys.
-    pub(crate) tail: ChangeTail,
+    /// Distributes live changes to watchers.
+    pub(crate) dispatcher: WatchDispatcher,
     pub(crate) full_peers: FullPeers,
-    /// The `memory-max` of the other nodes that were asked.
+    /// The `memory-max` of the other nodes, as last polled.
     pub(crate) memory_max: Mutex<BTreeMap<NodeId, u64>>,
-    /// The operations a second that each namespace may have through this node.
-    pub(crate) rates: Rates<NamespaceId>,
-    /// Whether any namespace has a loader. Otherwise a read costs one look at this.
+    /// Per-namespace rate limits on this node.
+    pub(crate) rates: RateLimiter<NamespaceId>,
+    /// Whether any namespace has read-through enabled, so that other reads pay only for this check.
     pub(crate) has_loaders: AtomicBool,
     pub(crate) lookups: Lookups,
     pub(crate) operations: OperationMetrics,
 }
 
 impl Requests {
-    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>, doc: DocReceiver) -> Self {
+    pub(crate) fn new(config: Arc<Config>, storage: Arc<Storage>, metadata: MetadataReceiver) -> Self {
         let transport = storage.replicas.deps().transport.clone();
         Self {
             id: config.id,
@@ -86,32 +86,32 @@ impl Requests {
             forwarder: Forwarder::new(transport.clone()),
             transport,
             storage,
-            doc,
-            leaders: KnownLeaders::default(),
+            metadata,
+            leaders: LeaderCache::default(),
             monotonic: MonotonicReads::default(),
-            ended: EndedTxns::default(),
+            resolved: ResolverQueue::default(),
             disk_seen_idle: Mutex::default(),
             txns_pause: Mutex::default(),
             versions: KnownVersions::default(),
-            tail: ChangeTail::default(),
+            dispatcher: WatchDispatcher::default(),
             full_peers: FullPeers::default(),
             memory_max: Mutex::default(),
-            rates: Rates::default(),
+            rates: RateLimiter::default(),
             has_loaders: AtomicBool::new(false),
             lookups: Lookups::default(),
             operations: OperationMetrics::default(),
         }
     }
 
-    /// Lets operations through, each given by its namespace.
+    /// Charges operations to the rate limits of their namespaces.
     ///
     /// # Errors
-    /// Fails if one of the namespaces has had as many as it may. Then none counts.
-    pub(crate) fn let_through(
+    /// If any of the namespaces is over its limit. Nothing is charged in that case.
+    pub(crate) fn check_rate_limits(
         &self,
         operations: impl Iterator<Item = NamespaceId> + Clone,
     ) -> Result<()> {
-        if !self.rates.are_there() {
+        if !self.rates.is_enabled() {
             return Ok(());
         }
         let now_ns = clock::boot_ns();
@@ -119,38 +119,38 @@ impl Requests {
             operations.clone().filter_map(|namespace| self.rates.wait_ms(&namespace, now_ns)).max()
         {
             let detail =
-                format!("this namespace had as many operations as it may; try again in {wait_ms} ms");
+                format!("the namespace's rate limit is exceeded; try again in {wait_ms} ms");
             return Err(Error::not_applied(ErrorKind::RateLimited, detail).retry_after_ms(wait_ms));
         }
-        operations.for_each(|namespace| self.rates.spend(&namespace, 1, now_ns));
+        operations.for_each(|namespace| self.rates.consume(&namespace, 1, now_ns));
         Ok(())
     }
 
-    /// Returns the cluster's document as this node has it. It may be a moment old.
-    pub(crate) fn doc(&self) -> Option<Arc<ClusterDoc>> {
-        self.doc.borrow().clone()
+    /// Returns the local copy of the cluster metadata, which may be slightly stale.
+    pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.metadata.borrow().clone()
     }
 
-    /// Waits for a newer slot table, but at most for [`ROUTE_PAUSE`]. For requests that met an outdated one.
+    /// Waits up to [`ROUTE_PAUSE`] for a newer slot table, after a request was misrouted.
     pub(crate) async fn await_table(&self) {
-        let mut doc = self.doc.clone();
-        doc.mark_unchanged();
-        // If it takes longer, the next try may meet the new owner all the same.
-        let _ = timeout(ROUTE_PAUSE, doc.changed()).await;
+        let mut metadata = self.metadata.clone();
+        metadata.mark_unchanged();
+        // Even after a timeout, the retry may reach the new owner.
+        let _ = timeout(ROUTE_PAUSE, metadata.changed()).await;
     }
 
-    /// Returns the size from which on values of a namespace are compressed, in bytes.
+    /// Returns a namespace's compression threshold in bytes.
     pub(crate) fn compress_from(&self, namespace: NamespaceId) -> Option<u64> {
-        self.doc()?.settings.get(&namespace)?.compress_min_bytes
+        self.metadata()?.settings.get(&namespace)?.compress_min_bytes
     }
 
-    /// Returns the cluster's document as [`Self::doc`] does. Fails with `not-ready` if this node is in no
-    /// cluster, or has not received the document of its cluster yet.
-    pub(crate) fn member_doc(&self) -> Result<Arc<ClusterDoc>> {
-        self.doc().ok_or_else(|| {
+    /// Like [`Self::metadata`], but fails with `not-ready` if this node is in no cluster or has not received the
+    /// metadata yet.
+    pub(crate) fn require_metadata(&self) -> Result<Arc<ClusterMetadata>> {
+        self.metadata().ok_or_else(|| {
             let why = match self.storage.cluster_id() {
                 Some(_) => {
-                    format!("this node waits for a quorum of its cluster{}", self.storage.name_unreached())
+                    format!("this node waits for a quorum of its cluster{}", self.storage.describe_unreachable())
                 }
                 None => "this node is not part of a cluster yet".to_owned(),
             };
@@ -160,7 +160,7 @@ impl Requests {
 
     /// Returns the group of a slot by this node's slot table.
     pub(crate) fn group_of(&self, slot: Slot) -> Result<GroupId> {
-        self.member_doc()?.group_of(slot).ok_or_else(|| {
+        self.require_metadata()?.group_of(slot).ok_or_else(|| {
             Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group"))
         })
     }

@@ -1,4 +1,5 @@
-//! Many reads at once: sorted by group and consistency, sent side by side, answered in the order asked.
+//! Batched reads: grouped by Raft group and consistency level, sent concurrently, and returned in request
+//! order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,22 +11,22 @@ use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
-use super::router::{is_again, millis_until, moving, proof};
+use super::router::{should_reroute, millis_until, moving, proof};
 use quorate_common::client_memory::{current_client_buffer, wait_for_evictions};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Findings, GroupQuery};
-use quorate_common::limits::{NO_LEADER_RETRY_AFTER_MS, READ_ANSWER_BYTES_MAX, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
-use crate::rpc::{GroupAnswer, GroupRead};
+use quorate_group::{QueryOutput, GroupQuery};
+use quorate_common::limits::{NO_LEADER_RETRY_AFTER_MS, READ_RESPONSE_BYTES_MAX, READ_ATTEMPT_MAX, READ_BATCH_BYTES_MAX};
+use crate::rpc::{GroupResponse, GroupRead};
 use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk};
 use quorate_common::trace;
 
-/// The results so far, in the order asked. A result is `None` while the read has to be sent, or sent again.
+/// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
 impl Requests {
-    /// Carries out reads. A read that met an outdated slot table, or did not fit into an answer, is sent again until
-    /// the deadline.
+    /// Executes reads. Those that were misrouted or did not fit into a response are retried until the
+    /// deadline.
     pub(crate) async fn read_many(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         self.read_at_least(reads, reads.len(), deadline).await
     }
@@ -42,22 +43,22 @@ impl Requests {
         let mut charge = None;
         loop {
             wait_for_evictions().await;
-            let asked = self.sort_reads(reads, &mut results).into_iter().map(|((group, _), places)| {
-                let consistency = reads[places[0]].consistency;
+            let requests = self.sort_reads(reads, &mut results).into_iter().map(|((group, _), indexes)| {
+                let consistency = reads[indexes[0]].consistency;
                 let keys =
-                    places.iter().map(|&place| (&reads[place].key, reads[place].part.clone())).collect();
-                async move { (group, places, self.read_keys(group, consistency, keys, deadline).await) }
+                    indexes.iter().map(|&index| (&reads[index].key, reads[index].part.clone())).collect();
+                async move { (group, indexes, self.read_keys(group, consistency, keys, deadline).await) }
             });
-            for (group, places, mut answer) in join_all(asked).await {
-                for (at, place) in places.into_iter().enumerate() {
-                    results[place] = found(group, &reads[place], &mut answer, at, deadline);
+            for (group, indexes, mut response) in join_all(requests).await {
+                for (at, index) in indexes.into_iter().enumerate() {
+                    results[index] = take_result(group, &reads[index], &mut response, at, deadline);
                 }
             }
             let left = results.iter().filter(|result| result.is_none()).count();
             if left == 0 {
                 return results.into_iter().flatten().collect();
             }
-            // What did not fit into an answer is asked for at once. Keys that found no group wait a moment.
+            // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
             if left == missing {
                 self.await_table().await;
             }
@@ -69,23 +70,23 @@ impl Requests {
                 charge.set(bytes);
             }
             let has_required = results.iter().take(required).all(Option::is_some);
-            let bytes_max = if has_required { READ_ANSWER_BYTES_MAX } else { READ_BATCH_BYTES_MAX };
+            let bytes_max = if has_required { READ_RESPONSE_BYTES_MAX } else { READ_BATCH_BYTES_MAX };
             if bytes >= bytes_max {
                 refuse_remaining(&mut results, bytes_max);
             }
         }
     }
 
-    /// Sorts the reads without a result by what can travel together. Reads that have no group get an error.
+    /// Groups the pending reads into batches. Reads whose slot has no group get an error.
     fn sort_reads(&self, reads: &[Read], results: &mut ReadResults) -> BTreeMap<(GroupId, u8), Vec<usize>> {
         let mut sorted: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-        for (place, read) in reads.iter().enumerate() {
-            if results[place].is_some() {
+        for (index, read) in reads.iter().enumerate() {
+            if results[index].is_some() {
                 continue;
             }
             match self.group_of(read.key.slot()) {
-                Ok(group) => sorted.entry((group, read.consistency as u8)).or_default().push(place),
-                Err(error) => results[place] = Some(Err(error.without_outcome())),
+                Ok(group) => sorted.entry((group, read.consistency as u8)).or_default().push(index),
+                Err(error) => results[index] = Some(Err(error.without_outcome())),
             }
         }
         sorted
@@ -97,18 +98,18 @@ impl Requests {
         consistency: Consistency,
         keys: Vec<(&Key, ValuePart)>,
         deadline: Instant,
-    ) -> Result<GroupAnswer> {
+    ) -> Result<GroupResponse> {
         let query = GroupQuery::Keys(keys);
-        // Most reads are answered here. What fails takes the longer way, and so does a traced request, whose steps are
-        // logged there.
+        // Fast path on the leader. Failures fall back to the router, as do traced requests, whose steps it
+        // logs.
         if consistency != Consistency::Local
             && !trace::enabled()
-            && let Some(replica) = self.led_here(group)
+            && let Some(replica) = self.local_leader(group)
             && let within = deadline.min(Instant::now() + READ_ATTEMPT_MAX)
-            && let Ok(Ok(answer)) = timeout_at(within, replica.read(&query, proof(consistency, None))).await
+            && let Ok(Ok(reading)) = timeout_at(within, replica.read(&query, proof(consistency, None))).await
         {
-            trace::note(|noted| noted.group = Some(group));
-            return Ok(GroupAnswer { answer, staleness_ms: None });
+            trace::record(|stats| stats.group = Some(group));
+            return Ok(GroupResponse { reading, staleness_ms: None });
         }
         let timeout_ms = millis_until(deadline);
         self.read_group(GroupRead { group, consistency, follower: None, timeout_ms, query }, deadline).await
@@ -117,7 +118,7 @@ impl Requests {
 
 /// Returns the size of the values in the results so far.
 fn result_bytes(results: &ReadResults) -> usize {
-    results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.plain_bytes())).sum()
+    results.iter().flatten().flatten().filter_map(|read| Some(read.entry.as_ref()?.uncompressed_bytes())).sum()
 }
 
 /// Fails the reads without a result, because the others have reached `bytes_max`.
@@ -127,21 +128,20 @@ fn refuse_remaining(results: &mut ReadResults, bytes_max: usize) {
     results.iter_mut().filter(|result| result.is_none()).for_each(|result| *result = Some(Err(full.clone())));
 }
 
-/// Returns the result of the read at index `at` of an answer, and takes its entry out of the answer. Returns
-/// `None` if the read has to be sent again.
-fn found(
+/// Takes the result at index `at` out of a response. Returns `None` if the read must be retried.
+fn take_result(
     group: GroupId,
     read: &Read,
-    answer: &mut Result<GroupAnswer>,
+    response: &mut Result<GroupResponse>,
     at: usize,
     deadline: Instant,
 ) -> Option<Result<ReadOk>> {
-    let answer = match answer {
-        Ok(answer) => answer,
-        Err(error) if is_again(error, deadline) => return None,
+    let response = match response {
+        Ok(response) => response,
+        Err(error) if should_reroute(error, deadline) => return None,
         Err(error) => return Some(Err(error.clone())),
     };
-    let staleness = answer.staleness_ms.map(Duration::from_millis);
+    let staleness = response.staleness_ms.map(Duration::from_millis);
     if read.consistency == Consistency::Local
         && let Some(allowed) = read.max_staleness
         && staleness.is_none_or(|staleness| staleness > allowed)
@@ -152,12 +152,12 @@ fn found(
         let error = Error::of_read(ErrorKind::TooStale, detail).group(group);
         return Some(Err(error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS)));
     }
-    let Findings::Keys(found) = &mut answer.answer.findings else {
-        let detail = "a read was answered by something else";
+    let QueryOutput::Keys(found) = &mut response.reading.output else {
+        let detail = "unexpected response to a read";
         return Some(Err(Error::of_read(ErrorKind::Internal, detail).group(group)));
     };
     let entry = match found.get_mut(at).map(|found| std::mem::replace(found, Lookup::Miss)) {
-        Some(Lookup::Hit(entry)) => match entry.plain() {
+        Some(Lookup::Hit(entry)) => match entry.decompressed() {
             Ok(entry) => Some(entry),
             Err(error) => {
                 return Some(Err(Error::of_read(ErrorKind::Internal, error.to_string()).group(group)));
@@ -165,17 +165,17 @@ fn found(
         },
         Some(Lookup::Miss) => None,
         Some(Lookup::NotOwner) => return moving(group, deadline).map(|error| Err(error.without_outcome())),
-        // The answer was full before this key.
+        // The response was truncated before this key.
         None => return None,
     };
     Some(Ok(ReadOk {
         group,
         entry,
-        version: answer.answer.version,
-        parted: answer.answer.parted,
-        time_ms: answer.answer.time_ms,
+        version: response.reading.version,
+        last_cross_group_commit: response.reading.last_txn_version,
+        time_ms: response.reading.time_ms,
         consistency: read.consistency,
-        staleness_ms: answer.staleness_ms,
+        staleness_ms: response.staleness_ms,
     }))
 }
 

@@ -1,4 +1,4 @@
-//! Reads values where they stand, at the node that leads their group, so that an adapter copies them once: into its answer.
+//! The read fast path: on a group's leader, values are copied directly from the map into the reply.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use quorate_base::slot::Slot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Requests;
-use quorate_group::{Group, Proof};
+use quorate_group::{Group, LeadershipProof};
 use quorate_common::limits::READ_ATTEMPT_MAX;
 use quorate_common::config::consistency::Consistency;
 use crate::Node;
@@ -31,29 +31,30 @@ impl LedReplica {
 }
 
 impl Node {
-    /// Returns whether the operations of a namespace are counted, which only [`Self::read_many`] does.
+    /// Returns whether a namespace has a rate limit. If so, reads must use [`Self::read_many`], which
+    /// enforces it.
     pub fn has_rate(&self, namespace: NamespaceId) -> bool {
-        self.parts.requests.rates.has(&namespace)
+        self.inner.requests.rates.has(&namespace)
     }
 
-    /// Returns the replica that answers linearizable or lease reads of these slots, if this node leads their
-    /// group. If the leadership has to be confirmed first, which lease reads seldom need, all slots must be
-    /// in one group: the others would have to wait once more.
+    /// Returns the local replica for linearizable or lease reads of these slots, if this node leads their
+    /// group. If leadership must be confirmed first (rare for lease reads), all slots must be in that group,
+    /// since the others would need a second round trip.
     pub async fn led_replica(
         &self,
         mut slots: impl Iterator<Item = Slot>,
         consistency: Consistency,
     ) -> Option<LedReplica> {
-        let doc = self.parts.requests.doc()?;
-        let group = doc.group_of(slots.next()?)?;
-        let replica = self.parts.requests.led_here(group)?;
+        let metadata = self.inner.requests.metadata()?;
+        let group = metadata.group_of(slots.next()?)?;
+        let replica = self.inner.requests.local_leader(group)?;
         let proof = match consistency {
-            Consistency::Linearizable => Proof::Quorum,
-            Consistency::Lease => Proof::Lease,
+            Consistency::Linearizable => LeadershipProof::Quorum,
+            Consistency::Lease => LeadershipProof::Lease,
             Consistency::Local => return None,
         };
-        if !(proof == Proof::Lease && replica.holds_lease()) {
-            if slots.any(|slot| doc.group_of(slot) != Some(group)) {
+        if !(proof == LeadershipProof::Lease && replica.can_read_by_lease()) {
+            if slots.any(|slot| metadata.group_of(slot) != Some(group)) {
                 return None;
             }
             let within = Instant::now() + READ_ATTEMPT_MAX;
@@ -76,15 +77,15 @@ impl Node {
             *if value.is_some() { &mut hits } else { &mut misses } += 1;
             visit(value)
         });
-        let requests = &self.parts.requests;
+        let requests = &self.inner.requests;
         requests.lookups.add(hits, misses);
         requests.operations.read_in_place(protocol, *consistency, hits, misses);
     }
 }
 
 impl Requests {
-    /// Returns this node's replica of a group, if it leads and may answer.
-    pub(super) fn led_here(&self, group: GroupId) -> Option<Arc<Group>> {
+    /// Returns the local replica of a group if it is the leader and can serve requests.
+    pub(super) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
         self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }
 }

@@ -1,7 +1,7 @@
-//! Finds the replica that answers for a key: this node's own or, over a peer connection, another node's.
+//! Routes a request to the local or remote replica that can serve it.
 //!
-//! A request is sent again as long as it is certain that it was not proposed, and never after that. A request
-//! that was not proposed before its deadline fails with `no-leader`, not applied.
+//! A request is retried only while it is certain that it was not proposed. One that is not proposed before
+//! its deadline fails with `no-leader`, not applied.
 
 use std::time::Duration;
 
@@ -12,34 +12,32 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::Requests;
-use crate::txn::held_too_long;
+use crate::txn::contention_timeout;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Batch, Follower, Proof, ProposeError, ReadIndexError};
+use quorate_group::{Batch, Follower, LeadershipProof, ProposeError, ReadIndexError};
 use quorate_common::limits::{NO_LEADER_RETRY_AFTER_MS, PROPOSAL_BYTES_MAX, READ_ATTEMPT_MAX, ROUTE_PAUSE};
 use quorate_common::config::consistency::Consistency;
 use crate::cluster::META_GROUP;
 use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupAnswer, GroupRead, ToRead};
+use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead, ToRead};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_net::transport::{CallError, Lane};
 
-/// The result of one attempt to carry out a request.
+/// The result of one attempt to execute a request.
 pub(crate) enum Attempt<T> {
-    /// The request was carried out, or failed for good.
-    Ended(Result<T>),
-    /// The request was not proposed, because the node does not lead. Contains the leader, if the node knows
-    /// another one.
-    Elsewhere(Option<NodeId>),
-    /// The request was not proposed: the node could not be asked, or a read got no answer that can be used.
-    /// Contains the reason.
-    Nobody(String),
+    /// The request was executed or failed permanently.
+    Finished(Result<T>),
+    /// The request was not proposed because the node is not the leader. Contains its leader hint.
+    Redirect(Option<NodeId>),
+    /// The request is safe to retry: the node was unreachable, or a read got no usable response. Contains the
+    /// reason.
+    Unavailable(String),
 }
 
 impl Requests {
-    /// Proposes commands of one group at its leader, wherever that is. Commands that are too large for any
-    /// leader are refused here: no frame could hold them, which would look like a leader that cannot be
-    /// reached.
+    /// Proposes a batch at a group's leader. Oversized batches are rejected here: they fit into no frame, so
+    /// the leader would appear unreachable.
     pub(crate) async fn write_group(
         &self,
         group: GroupId,
@@ -49,10 +47,10 @@ impl Requests {
         if batch.commands.len() > PROPOSAL_BYTES_MAX {
             return Err(too_large(group));
         }
-        trace::note(|noted| noted.group = Some(group));
+        trace::record(|stats| stats.group = Some(group));
         let attempt = |node| self.try_write(node, group, &batch, deadline);
         let replies = self.until_done(group, deadline, attempt).await?;
-        replies.plain().map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
+        replies.decompressed().map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))
     }
 
     /// Reads in one group: at its leader or, if the read is local, at any replica.
@@ -60,9 +58,9 @@ impl Requests {
         &self,
         read: GroupRead<impl ToRead>,
         deadline: Instant,
-    ) -> Result<GroupAnswer> {
+    ) -> Result<GroupResponse> {
         let group = read.group;
-        trace::note(|noted| noted.group = Some(group));
+        trace::record(|stats| stats.group = Some(group));
         if read.consistency == Consistency::Local
             && let Some(replica) = self.storage.replicas.get(group)
             && self.check_log(group).is_ok()
@@ -70,7 +68,7 @@ impl Requests {
         {
             let reached = self.monotonic.reached(group);
             let found = self.read_local(&replica, &read.query).await;
-            if !found.answer.findings.lack_slots() && self.monotonic.show(group, reached, &found.answer) {
+            if !found.reading.output.is_not_owner() && self.monotonic.admit(group, reached, &found.reading) {
                 return Ok(found);
             }
         }
@@ -78,7 +76,7 @@ impl Requests {
         self.until_done(group, deadline, attempt).await.map_err(Error::without_outcome)
     }
 
-    /// Makes attempts at the node that seems to lead, until one ends the request or the deadline passes.
+    /// Retries at the probable leader until an attempt finishes or the deadline passes.
     pub(crate) async fn until_done<T, F: Future<Output = Attempt<T>> + Send>(
         &self,
         group: GroupId,
@@ -87,7 +85,7 @@ impl Requests {
     ) -> Result<T> {
         let mut tried = 0;
         loop {
-            if self.doc().is_some_and(|doc| doc.removed_groups.contains(&group)) {
+            if self.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&group)) {
                 return Err(
                     Error::not_applied(ErrorKind::Moving, format!("group {group} was removed")).group(group)
                 );
@@ -96,13 +94,13 @@ impl Requests {
             let led_by = self.storage.replicas.get(group).and_then(|replica| replica.last_leader());
             match self.target(group, tried) {
                 Some(node) => match attempt(node).await {
-                    Attempt::Ended(result) => return result,
-                    Attempt::Elsewhere(hint) => {
-                        self.note_leader(group, hint.filter(|&hint| hint != node));
-                        last_seen = format!("node {node} does not lead it");
+                    Attempt::Finished(result) => return result,
+                    Attempt::Redirect(hint) => {
+                        self.cache_leader(group, hint.filter(|&hint| hint != node));
+                        last_seen = format!("node {node} is not the leader");
                     }
-                    Attempt::Nobody(why) => {
-                        self.note_leader(group, None);
+                    Attempt::Unavailable(why) => {
+                        self.cache_leader(group, None);
                         last_seen = format!("node {node}: {why}");
                     }
                 },
@@ -112,8 +110,7 @@ impl Requests {
             if Instant::now() + ROUTE_PAUSE >= deadline {
                 return Err(no_leader(group, &last_seen));
             }
-            // The first hints are followed at once. After that there are pauses, so that two nodes that name
-            // each other as leader are not asked in a tight loop.
+            // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
             if tried > 2 || self.living_leader(group).is_none() {
                 self.pause_for_leader(group, led_by).await;
             }
@@ -126,31 +123,31 @@ impl Requests {
         match self.storage.replicas.get(group) {
             Some(replica) => tokio::select! {
                 () = pause => {}
-                () = replica.leader_but(before) => {}
+                () = replica.await_other_leader(before) => {}
             },
             None => pause.await,
         }
     }
 
-    /// Returns the node to ask: the leader if one is known, or else any replica in turn. If this node's own
-    /// replica followed a leader until a moment ago, returns `None`, because that replica learns of the next
-    /// leader first.
+    /// Returns the node to try: the probable leader, or else the replicas in rotation. Returns `None` if the
+    /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
+    /// one.
     fn target(&self, group: GroupId, tried: usize) -> Option<NodeId> {
-        let hears = || self.storage.replicas.get(group).is_some_and(|replica| replica.leader().is_some());
-        self.presumed_leader(group).or_else(|| if hears() { None } else { self.nth_replica(group, tried) })
+        let has_leader = || self.storage.replicas.get(group).is_some_and(|replica| replica.leader().is_some());
+        self.presumed_leader(group).or_else(|| if has_leader() { None } else { self.nth_replica(group, tried) })
     }
 
     /// Returns another node that may hold the group or know its leader, a different one for each attempt.
     fn nth_replica(&self, group: GroupId, tried: usize) -> Option<NodeId> {
-        let nodes: Vec<NodeId> = match (self.doc(), group) {
-            (Some(doc), META_GROUP) => doc.nodes.keys().copied().collect(),
-            (Some(doc), _) => doc.groups.get(&group)?.iter().copied().collect(),
+        let nodes: Vec<NodeId> = match (self.metadata(), group) {
+            (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect(),
+            (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
             (None, _) => {
                 self.storage.identity.lock().identity.cluster.as_ref()?.peers.keys().copied().collect()
             }
         };
-        let may_answer = |node: &NodeId| *node != self.id && !self.is_quiet(*node);
-        let others: Vec<NodeId> = nodes.into_iter().filter(may_answer).collect();
+        let is_candidate = |node: &NodeId| *node != self.id && !self.is_unresponsive(*node);
+        let others: Vec<NodeId> = nodes.into_iter().filter(is_candidate).collect();
         others.get(tried % others.len().max(1)).copied()
     }
 
@@ -163,15 +160,15 @@ impl Requests {
     ) -> Attempt<Replies> {
         tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
         if node == self.id {
-            return attempt_of(self.propose_here(group, batch.clone(), deadline).await);
+            return attempt_of(self.propose_local(group, batch.clone(), deadline).await);
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let result = self.forwarder.write(node, group, batch.clone(), deadline).await;
-        note_forwarded(began);
+        record_forwarded(started);
         match result {
-            Ok(answer) => attempt_of(answer),
+            Ok(response) => attempt_of(response),
             Err(CallError::Lost(why)) => ended(unknown(group, deadline, format!("node {node}: {why}"))),
-            Err(CallError::NotSent(why) | CallError::Refused(why)) => Attempt::Nobody(why),
+            Err(CallError::NotSent(why) | CallError::Refused(why)) => Attempt::Unavailable(why),
         }
     }
 
@@ -180,14 +177,14 @@ impl Requests {
         node: NodeId,
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
-    ) -> Attempt<GroupAnswer> {
+    ) -> Attempt<GroupResponse> {
         let reached = self.monotonic.reached(read.group);
         match self.try_any_read(node, read, deadline).await {
-            Attempt::Ended(Ok(found))
+            Attempt::Finished(Ok(found))
                 if read.consistency == Consistency::Local
-                    && !self.monotonic.show(read.group, reached, &found.answer) =>
+                    && !self.monotonic.admit(read.group, reached, &found.reading) =>
             {
-                Attempt::Nobody("its replica is behind what this node has shown".into())
+                Attempt::Unavailable("its replica is older than an earlier read through this node".into())
             }
             other => other,
         }
@@ -198,29 +195,29 @@ impl Requests {
         node: NodeId,
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
-    ) -> Attempt<GroupAnswer> {
-        // A read without an answer may be sent again, so no single attempt takes all the time that is left.
+    ) -> Attempt<GroupResponse> {
+        // Reads are safe to retry, so limit each attempt instead of spending the entire deadline on one.
         let deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX);
         tracing::debug!(target: TARGET, group = read.group, node, "route");
         if node == self.id {
-            return attempt_of(self.read_here(read, deadline).await);
+            return attempt_of(self.read_from_replica(read, deadline).await);
         }
         let follower = self.follows(node, read.group, read.consistency).await;
         let read = GroupRead { follower, timeout_ms: millis_until(deadline), ..read.clone() };
-        let body = rpc::put_read(&read, trace::traced().as_deref());
-        let began = Instant::now();
-        let answer = self.transport.call(node, Lane::Control, rpc::READ, body, left(deadline)).await;
-        note_forwarded(began);
-        // A read changes nothing, so another node may be asked if there is no answer.
-        match answer.map(|answer| rpc::forwarded(answer, rpc::answer)) {
-            Ok(Ok(answer)) => attempt_of(answer),
-            Ok(Err(error)) => Attempt::Nobody(error.to_string()),
-            Err(error) => Attempt::Nobody(error.to_string()),
+        let body = rpc::put_read(&read, trace::current_trace().as_deref());
+        let started = Instant::now();
+        let response = self.transport.call(node, Lane::Control, rpc::READ, body, left(deadline)).await;
+        record_forwarded(started);
+        // Reads have no side effects, so any failure can be retried on another node.
+        match response.map(|response| rpc::forwarded(response, rpc::response)) {
+            Ok(Ok(response)) => attempt_of(response),
+            Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
+            Err(error) => Attempt::Unavailable(error.to_string()),
         }
     }
 
     /// Proposes commands at this node's own replica.
-    pub(crate) async fn propose_here(
+    pub(crate) async fn propose_local(
         &self,
         group: GroupId,
         batch: Batch,
@@ -228,8 +225,8 @@ impl Requests {
     ) -> Forwarded<Replies> {
         let Some(replica) = self.storage.replicas.get(group) else { return Err(Declined::NotLeader(None)) };
         self.admit_write(&replica, &batch)?;
-        if timeout_at(deadline, replica.await_held_keys(&batch)).await.is_err() {
-            return Err(Declined::Error(held_too_long().group(group)));
+        if timeout_at(deadline, replica.await_locked_keys(&batch)).await.is_err() {
+            return Err(Declined::Error(contention_timeout().group(group)));
         }
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         match timeout_at(deadline, replica.propose(batch).instrument(span)).await {
@@ -242,8 +239,8 @@ impl Requests {
         }
     }
 
-    /// Returns this node's replica as a follower, if it follows the leader to which a linearizable read goes.
-    /// The leader may then answer without asking other voters.
+    /// Returns this node's follower status if it follows the target of a linearizable read. The leader can
+    /// count that as an acknowledgement and skip a heartbeat round.
     async fn follows(&self, leader: NodeId, group: GroupId, consistency: Consistency) -> Option<Follower> {
         let replica =
             self.storage.replicas.get(group).filter(|_| consistency == Consistency::Linearizable)?;
@@ -251,11 +248,11 @@ impl Requests {
     }
 
     /// Reads at this node's own replica. It must lead, unless the read is local.
-    pub(crate) async fn read_here(
+    pub(crate) async fn read_from_replica(
         &self,
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
-    ) -> Forwarded<GroupAnswer> {
+    ) -> Forwarded<GroupResponse> {
         let Some(replica) = self.storage.replicas.get(read.group) else {
             return Err(Declined::NotLeader(None));
         };
@@ -269,30 +266,30 @@ impl Requests {
         self.admit_leading(&replica)?;
         let reading = replica.read(&read.query, proof(read.consistency, read.follower));
         let span = tracing::debug_span!(target: TARGET, "read", group = read.group);
-        let answer = confirmed(read.group, timeout_at(deadline, reading.instrument(span)).await)?;
-        Ok(GroupAnswer { answer, staleness_ms: None })
+        let reading = confirmed(read.group, timeout_at(deadline, reading.instrument(span)).await)?;
+        Ok(GroupResponse { reading, staleness_ms: None })
     }
 }
 
-/// Returns how a leader has to prove that it leads. `follower` is the node that forwarded the read, if one
-/// did.
-pub(super) fn proof(consistency: Consistency, follower: Option<Follower>) -> Proof {
+/// Returns how the leader must confirm its leadership. `follower` is the node that forwarded the read, if
+/// any.
+pub(super) fn proof(consistency: Consistency, follower: Option<Follower>) -> LeadershipProof {
     if consistency == Consistency::Lease {
-        return Proof::Lease;
+        return LeadershipProof::Lease;
     }
-    follower.map_or(Proof::Quorum, Proof::Follower)
+    follower.map_or(LeadershipProof::Quorum, LeadershipProof::Follower)
 }
 
-pub(crate) fn attempt_of<T>(answer: Forwarded<T>) -> Attempt<T> {
-    match answer {
-        Ok(value) => Attempt::Ended(Ok(value)),
-        Err(Declined::NotLeader(hint)) => Attempt::Elsewhere(hint),
+pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
+    match response {
+        Ok(value) => Attempt::Finished(Ok(value)),
+        Err(Declined::NotLeader(hint)) => Attempt::Redirect(hint),
         Err(Declined::Error(error)) => ended(error),
     }
 }
 
-/// Returns the answer to a read at a leader. If the leadership could not be confirmed, another node may be
-/// asked.
+/// Converts the result of a leader read. If leadership could not be confirmed, the read may be retried
+/// elsewhere.
 fn confirmed<T>(group: GroupId, read: Result<Result<T, ReadIndexError>, Elapsed>) -> Forwarded<T> {
     match read {
         Ok(Ok(found)) => Ok(found),
@@ -304,14 +301,14 @@ fn confirmed<T>(group: GroupId, read: Result<Result<T, ReadIndexError>, Elapsed>
 
 fn ended<T>(error: Error) -> Attempt<T> {
     if mutant!(RetryProposed) && error.outcome == Some(quorate_util::outcome::Outcome::Unknown) {
-        return Attempt::Nobody(error.detail);
+        return Attempt::Unavailable(error.detail);
     }
-    Attempt::Ended(Err(error))
+    Attempt::Finished(Err(error))
 }
 
-/// Notes how long another node took to answer.
-fn note_forwarded(began: Instant) {
-    trace::note(|noted| noted.times.forwarded = noted.times.forwarded.max(began.elapsed()));
+/// Records the round-trip time of a forwarded request.
+fn record_forwarded(started: Instant) {
+    trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
 
 pub(crate) fn left(deadline: Instant) -> Duration {
@@ -335,11 +332,11 @@ fn declined(group: GroupId, deadline: Instant, error: ProposeError) -> Declined 
 }
 
 fn too_large(group: GroupId) -> Error {
-    Error::not_applied(ErrorKind::TooLarge, "the writes of one group are too large together").group(group)
+    Error::not_applied(ErrorKind::TooLarge, "the batch of writes to one group is too large").group(group)
 }
 
 fn queue_full(group: GroupId) -> Error {
-    Error::not_applied(ErrorKind::QueueFull, format!("too much waits for group {group}"))
+    Error::not_applied(ErrorKind::QueueFull, format!("too many requests are queued for group {group}"))
         .group(group)
         .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }
@@ -347,14 +344,13 @@ fn queue_full(group: GroupId) -> Error {
 fn no_leader(group: GroupId, last_seen: &str) -> Error {
     Error::not_applied(
         ErrorKind::NoLeader,
-        format!("group {group} has no leader that could be asked: {last_seen}"),
+        format!("group {group} has no reachable leader: {last_seen}"),
     )
     .group(group)
     .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }
 
-/// Returns the error for commands that were proposed and got no answer: the time was over, or their leader
-/// was lost.
+/// Returns the error for commands that were proposed but timed out or lost their leader.
 fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
     let kind = if Instant::now() >= deadline { ErrorKind::Timeout } else { ErrorKind::NoLeader };
     Error::unknown(kind, format!("group {group} may or may not have applied this: {why}"))
@@ -362,15 +358,15 @@ fn unknown(group: GroupId, deadline: Instant, why: String) -> Error {
         .retry_after_ms(NO_LEADER_RETRY_AFTER_MS)
 }
 
-/// Returns `moving` if there is no time left to ask another group for a slot that this one does not own; `None` if there is.
+/// Returns a `moving` error if there is no time left to retry a misrouted request, or else `None`.
 pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
     let detail = format!("group {group} does not own the key's slot yet or any more");
     let error = Error::not_applied(ErrorKind::Moving, detail).group(group);
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
 }
 
-/// Returns whether a request met an outdated slot table, and there is time to try it again.
-pub(crate) fn is_again(error: &Error, deadline: Instant) -> bool {
+/// Returns whether a request was misrouted and there is time to retry it.
+pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {
     error.kind == ErrorKind::Moving && Instant::now() + ROUTE_PAUSE < deadline
 }
 

@@ -1,4 +1,4 @@
-//! Sends rare questions to one node, or to the leader of a group.
+//! Admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,47 +17,47 @@ use quorate_group::ChangeError;
 use quorate_common::limits::{ROUTE_PAUSE, TXNS_PAUSE_MAX};
 use crate::Cluster;
 use crate::rpc;
-use crate::rpc::{Ask, JsonAnswer};
+use crate::rpc::{AdminRequest, JsonResponse};
 use crate::rpc::server::deadline;
 use quorate_util::random;
 use quorate_net::transport::{CallError, Lane};
 use quorate_common::api_types::GroupView;
 
 impl Cluster {
-    /// Sends a rare question to a node and returns its answer.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    /// Sends an admin request to a node and returns its response.
+    pub(crate) async fn call_node<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: NodeId,
-        ask: &Ask,
+        request: &AdminRequest,
         timeout: Duration,
     ) -> Result<T> {
-        let answered: JsonAnswer = if node == self.id {
-            self.clone().answer(ask.clone()).await
+        let result: JsonResponse = if node == self.id {
+            self.clone().handle_admin(request.clone()).await
         } else {
-            let call = self.transport.call(node, Lane::Control, rpc::ASK, rpc::json(ask), timeout).await;
-            let answer = call.map_err(|error| unreachable_node(node, &error))?;
-            rpc::from_json(&answer).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
+            let call = self.transport.call(node, Lane::Control, rpc::ADMIN, rpc::json(request), timeout).await;
+            let response = call.map_err(|error| unreachable_node(node, &error))?;
+            rpc::from_json(&response).map_err(|e| Error::unknown(ErrorKind::Internal, e.to_string()))?
         };
-        let value = answered?;
+        let value = result?;
         serde_json::from_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
     }
 
-    /// Sends a rare question to the leader of a group. Follows hints until a node answers or the deadline
-    /// passes.
-    pub(crate) async fn ask_leader<T: DeserializeOwned>(
+    /// Sends an admin request to a group's leader, following leader hints until it gets a response or the
+    /// deadline passes.
+    pub(crate) async fn call_leader<T: DeserializeOwned>(
         self: &Arc<Self>,
         group: GroupId,
-        ask: &Ask,
+        request: &AdminRequest,
         deadline: Instant,
     ) -> Result<T> {
         loop {
-            let answer = match self.leader_for_ask(group) {
-                Some(node) => self.ask(node, ask, deadline.saturating_duration_since(Instant::now())).await,
+            let response = match self.leader_or_any_replica(group) {
+                Some(node) => self.call_node(node, request, deadline.saturating_duration_since(Instant::now())).await,
                 None => Err(Error::not_applied(ErrorKind::NoLeader, format!("group {group} has no leader"))),
             };
-            match answer {
-                Err(error) if may_ask_again(&error) && Instant::now() + ROUTE_PAUSE < deadline => {
-                    self.requests.note_leader(group, error.leader);
+            match response {
+                Err(error) if is_retryable(&error) && Instant::now() + ROUTE_PAUSE < deadline => {
+                    self.requests.cache_leader(group, error.leader);
                     tokio::time::sleep(ROUTE_PAUSE).await;
                 }
                 other => return other.map_err(|error| error.group(group)),
@@ -65,7 +65,7 @@ impl Cluster {
         }
     }
 
-    fn leader_for_ask(&self, group: GroupId) -> Option<NodeId> {
+    fn leader_or_any_replica(&self, group: GroupId) -> Option<NodeId> {
         self.requests.presumed_leader(group).or_else(|| self.any_replica(group))
     }
 
@@ -75,84 +75,86 @@ impl Cluster {
     }
 
     fn any_replica(&self, group: GroupId) -> Option<NodeId> {
-        let replicas = match (self.doc(), group) {
-            (Some(doc), META_GROUP) => doc.nodes.keys().copied().collect::<Vec<_>>(),
-            (Some(doc), _) => doc.groups.get(&group)?.iter().copied().collect(),
-            // A node that restarts has no document until a leader tells it what is committed. A removed node
-            // gets no message from any leader, and has to ask whether it is still a member.
+        let replicas = match (self.metadata(), group) {
+            (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect::<Vec<_>>(),
+            (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
+            // A restarted node has no metadata until it learns the commit index from a leader. No leader
+            // contacts a removed node, so the node must query its last known peers to find out whether it is
+            // still a member.
             (None, META_GROUP) => self.last_known_peers(),
             (None, _) => return None,
         };
         let replicas: Vec<NodeId> =
-            replicas.into_iter().filter(|&node| !self.requests.is_quiet(node)).collect();
+            replicas.into_iter().filter(|&node| !self.requests.is_unresponsive(node)).collect();
         replicas.get(random::below(replicas.len())).copied()
     }
 
-    /// Answers a rare question. The future is boxed, because an answer may need further questions.
-    pub(crate) fn answer(self: Arc<Self>, ask: Ask) -> BoxFuture<'static, JsonAnswer> {
-        self.answer_unboxed(ask).boxed()
+    /// Handles an admin request. The future is boxed because handlers may recurse by sending further
+    /// requests.
+    pub(crate) fn handle_admin(self: Arc<Self>, request: AdminRequest) -> BoxFuture<'static, JsonResponse> {
+        self.handle_admin_unboxed(request).boxed()
     }
 
-    async fn answer_unboxed(self: Arc<Self>, ask: Ask) -> JsonAnswer {
-        match ask {
-            Ask::Node => json_answer(&self.own_view()),
-            Ask::Whereabouts(of_asker) => json_answer(&self.answer_whereabouts(&of_asker)),
-            Ask::Reads { group, news } => {
-                self.storage.replica(group)?.hear_reads(news);
-                json_answer(&())
+    async fn handle_admin_unboxed(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
+        match request {
+            AdminRequest::Node => json_response(&self.own_view()),
+            AdminRequest::Addresses(sender) => json_response(&self.handle_address_query(&sender)),
+            AdminRequest::Reads { group, report: news } => {
+                self.storage.replica(group)?.record_remote_reads(news);
+                json_response(&())
             }
-            Ask::Heat { group, part } => json_answer(&self.storage.replica(group)?.join_heat(&part)),
-            Ask::Parts { group, keys, waited_ms, tried_ms } => {
-                self.await_for_other(group, keys, [waited_ms, tried_ms]).await;
-                json_answer(&())
+            AdminRequest::Frequencies { group, chunk: part } => json_response(&self.storage.replica(group)?.merge_frequencies(&part)),
+            AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms } => {
+                self.await_for_peer(group, keys, [waited_ms, tried_ms]).await;
+                json_response(&())
             }
-            Ask::PauseTxns { ms } => {
+            AdminRequest::PauseTxns { ms } => {
                 self.requests.pause_txns(Duration::from_millis(ms).min(TXNS_PAUSE_MAX));
-                json_answer(&())
+                json_response(&())
             }
-            Ask::Cut { group, id, known } => json_answer(&self.cut_here(group, id, known).await?),
-            Ask::AloneSince { group, version } => json_answer(&self.is_alone_since(group, version).await?),
-            Ask::ForgetCut { id } => {
-                self.storage.cuts.forget(id);
-                json_answer(&())
+            AdminRequest::Checkpoint { group, id, base_versions: known } => json_response(&self.checkpoint_local(group, id, known).await?),
+            AdminRequest::SettledSince { group, version } => json_response(&self.is_settled_since(group, version).await?),
+            AdminRequest::ReleaseCheckpoint { id } => {
+                self.storage.checkpoints.release(id);
+                json_response(&())
             }
-            Ask::History => json_answer(&self.own_history()),
-            Ask::Led => json_answer(&self.led_groups()),
-            Ask::Group { group, digest } => json_answer(&self.storage.replica(group)?.view(digest)),
-            Ask::GroupAtLeader { group } => json_answer(&self.group_view(group, false).await?),
-            Ask::LedGroup { group, digest } => json_answer(&self.led_view(group, digest)?),
-            Ask::Change { group, change, reason } => {
-                json_answer(&self.change_here(group, change, reason).await?)
+            AdminRequest::History => json_response(&self.own_history()),
+            AdminRequest::Led => json_response(&self.led_groups()),
+            AdminRequest::Group { group, digest } => json_response(&self.storage.replica(group)?.view(digest)),
+            AdminRequest::GroupAtLeader { group } => json_response(&self.group_view(group, false).await?),
+            AdminRequest::LedGroup { group, digest } => json_response(&self.leader_view(group, digest)?),
+            AdminRequest::Change { group, change, reason } => {
+                json_response(&self.change_group_local(group, change, reason).await?)
             }
-            Ask::GiveSlots { group, to, slots } => json_answer(&self.give_slots(group, to, &slots).await?),
-            Ask::Rebalance => json_answer(&self.rebalance_view().await?),
-            Ask::Transfer { group, to, timeout_ms } => {
-                self.check_heir(group, to).await?;
+            AdminRequest::MigrateSlots { group, to, slots } => json_response(&self.migrate_slots_local(group, to, &slots).await?),
+            AdminRequest::Rebalance => json_response(&self.rebalance_view().await?),
+            AdminRequest::Transfer { group, to, timeout_ms } => {
+                self.check_transferee(group, to).await?;
                 let moved = self.storage.replica(group)?.transfer_to(to, deadline(timeout_ms)).await;
-                json_answer(&moved.map_err(|error| crate::membership::change_error(group, error))?)
+                json_response(&moved.map_err(|error| crate::membership::change_error(group, error))?)
             }
-            Ask::Snapshot { group, timeout_ms } => {
+            AdminRequest::Snapshot { group, timeout_ms } => {
                 let replica = self.storage.replica(group)?;
-                let (began, map_bytes) = (Instant::now(), replica.map().read().bytes());
+                let (started, map_bytes) = (Instant::now(), replica.map().read().bytes());
                 let taken = replica.snapshot(deadline(timeout_ms)).await;
                 let last = taken.map_err(|error| crate::membership::change_error(group, error))?;
-                self.storage.snapshots.succeeded(group, began.elapsed(), map_bytes);
-                json_answer(&last)
+                self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
+                json_response(&last)
             }
-            Ask::RemoveMember { node } => json_answer(&self.remove_member(node).await?),
-            Ask::Excludes { group, node } => {
+            AdminRequest::RemoveMember { node } => json_response(&self.remove_member(node).await?),
+            AdminRequest::Excludes { group, node } => {
                 let excludes = self.storage.replica(group)?.excludes(node).await;
-                json_answer(&excludes.map_err(|error| crate::membership::change_error(group, error))?)
+                json_response(&excludes.map_err(|error| crate::membership::change_error(group, error))?)
             }
-            Ask::Retire { group } => {
+            AdminRequest::Retire { group } => {
                 self.retire(group).await;
-                json_answer(&())
+                json_response(&())
             }
         }
     }
 
     /// Returns the state of a group that this node leads.
-    fn led_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
+    fn leader_view(&self, group: GroupId, digest: bool) -> Result<GroupView> {
         let replica = self.storage.replica(group)?;
         if !replica.leads() {
             return Err(crate::membership::change_error(group, ChangeError::NotLeader(replica.leader())));
@@ -161,9 +163,9 @@ impl Cluster {
     }
 }
 
-/// Returns whether the question may be sent again, to another node. It may if the node that was asked does not lead, or has no
-/// replica or a damaged one, and the question certainly had no effect.
-fn may_ask_again(error: &Error) -> bool {
+/// Returns whether the request can be retried on another node: it certainly had no effect, and the target is
+/// not the leader or has no usable replica.
+fn is_retryable(error: &Error) -> bool {
     let does_not_lead =
         matches!(error.kind, ErrorKind::NoLeader | ErrorKind::UnknownGroup | ErrorKind::NotReady);
     does_not_lead && error.outcome == Some(Outcome::NotApplied)
@@ -177,6 +179,6 @@ fn unreachable_node(node: NodeId, error: &CallError) -> Error {
     }
 }
 
-pub(crate) fn json_answer<T: Serialize>(value: &T) -> JsonAnswer {
+pub(crate) fn json_response<T: Serialize>(value: &T) -> JsonResponse {
     serde_json::to_value(value).map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! The request of `READ`, about the entries of one group, and its answer.
+//! The request and response of the `READ` RPC, which queries one group.
 
 use std::borrow::Borrow;
 
@@ -7,12 +7,12 @@ use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
 use quorate_state::command::{condition, put_condition};
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Count, Page, Position, SlotSpan, Walk, entry, lookup, part, put_entry, put_lookup, put_part, put_watched, watched};
+use quorate_state::map::{Usage, KeyPage, Position, SlotSpan, ScanRequest, entry, lookup, part, put_entry, put_lookup, put_part, put_change_record, change_record};
 use quorate_base::slot::{SLOTS, Slot};
 
-use quorate_group::{ChangePlace, ChangesAfter, ChangesPage, Findings, Follower, GroupQuery, PlacedChange, Reading, WatchedKeys};
+use quorate_group::{ChangePosition, ChangesAfter, ChangesPage, QueryOutput, Follower, GroupQuery, PositionedChange, QueryResult, WatchedKeys};
 use quorate_common::config::consistency::Consistency;
-use quorate_common::trace::Traced;
+use quorate_common::trace::RequestTrace;
 
 /// A key to read, or a reference to one.
 pub(crate) trait ToRead: Borrow<Key> + Clone + Send + Sync {}
@@ -31,14 +31,14 @@ pub(crate) struct GroupRead<K = Key> {
     pub(crate) query: GroupQuery<K>,
 }
 
-/// The answer to a [`GroupRead`]. For a local read it includes an upper bound on its age, if one is known.
+/// The response to a [`GroupRead`]. A local read also reports its maximum staleness, if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupAnswer {
-    pub(crate) answer: Reading,
+pub(crate) struct GroupResponse {
+    pub(crate) reading: QueryResult,
     pub(crate) staleness_ms: Option<u64>,
 }
 
-pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&Traced>) -> Bytes {
+pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
         put_u32(out, read.group);
         out.push(read.consistency as u8);
@@ -72,9 +72,9 @@ pub(crate) fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&Traced>) ->
                     put_condition(out, *condition);
                 }
             }
-            GroupQuery::Changes(wanted) => {
+            GroupQuery::Changes(query) => {
                 out.push(4);
-                put_changes_after(out, wanted);
+                put_changes_after(out, query);
             }
         }
     })
@@ -99,22 +99,22 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     Ok(GroupRead { group, consistency, follower, timeout_ms, query })
 }
 
-pub(crate) fn put_answer(out: &mut Vec<u8>, GroupAnswer { answer, staleness_ms }: &GroupAnswer) {
+pub(crate) fn put_response(out: &mut Vec<u8>, GroupResponse { reading: response, staleness_ms }: &GroupResponse) {
     put_option(out, *staleness_ms, put_u64);
-    put_u64(out, answer.time_ms);
-    put_u64(out, answer.version);
-    put_varint(out, answer.parted);
-    match &answer.findings {
-        Findings::Keys(found) => {
+    put_u64(out, response.time_ms);
+    put_u64(out, response.version);
+    put_varint(out, response.last_txn_version);
+    match &response.output {
+        QueryOutput::Keys(found) => {
             out.push(0);
             put_varint(out, found.len() as u64);
             found.iter().for_each(|one| put_lookup(out, one));
         }
-        Findings::Page(page) => {
+        QueryOutput::Page(page) => {
             out.push(1);
             put_page(out, page);
         }
-        Findings::Count(counts) => {
+        QueryOutput::Count(counts) => {
             out.push(2);
             put_varint(out, counts.len() as u64);
             for (namespace, count) in counts {
@@ -122,30 +122,30 @@ pub(crate) fn put_answer(out: &mut Vec<u8>, GroupAnswer { answer, staleness_ms }
                 put_count(out, count);
             }
         }
-        Findings::NotOwner => out.push(3),
-        Findings::Compared(met) => out.extend_from_slice(&[4, u8::from(*met)]),
-        Findings::Changes(page) => {
+        QueryOutput::NotOwner => out.push(3),
+        QueryOutput::Compared(met) => out.extend_from_slice(&[4, u8::from(*met)]),
+        QueryOutput::Changes(page) => {
             out.push(5);
             put_option(out, page.as_ref(), put_changes);
         }
     }
 }
 
-pub(crate) fn answer(input: &mut Decoder) -> Result<GroupAnswer, DecodeError> {
+pub(crate) fn response(input: &mut Decoder) -> Result<GroupResponse, DecodeError> {
     let staleness_ms = input.option(Decoder::u64)?;
-    let (time_ms, version, parted) = (input.u64()?, input.u64()?, input.varint()?);
+    let (time_ms, version, last_cross_group_commit) = (input.u64()?, input.u64()?, input.varint()?);
     let findings = match input.u8()? {
-        0 => Findings::Keys((0..input.count()?).map(|_| lookup(input)).collect::<Result<_, _>>()?),
-        1 => Findings::Page(page(input)?),
-        2 => Findings::Count(
+        0 => QueryOutput::Keys((0..input.count()?).map(|_| lookup(input)).collect::<Result<_, _>>()?),
+        1 => QueryOutput::Page(page(input)?),
+        2 => QueryOutput::Count(
             (0..input.count()?).map(|_| Ok((namespace(input)?, count(input)?))).collect::<Result<_, _>>()?,
         ),
-        3 => Findings::NotOwner,
-        4 => Findings::Compared(input.bool()?),
-        5 => Findings::Changes(input.option(changes)?),
-        other => return Err(DecodeError::Unknown { what: "answer", value: other.into() }),
+        3 => QueryOutput::NotOwner,
+        4 => QueryOutput::Compared(input.bool()?),
+        5 => QueryOutput::Changes(input.option(changes)?),
+        other => return Err(DecodeError::Unknown { what: "response", value: other.into() }),
     };
-    Ok(GroupAnswer { answer: Reading { time_ms, version, parted, findings }, staleness_ms })
+    Ok(GroupResponse { reading: QueryResult { time_ms, version, last_txn_version: last_cross_group_commit, output: findings }, staleness_ms })
 }
 
 fn consistency(input: &mut Decoder) -> Result<Consistency, DecodeError> {
@@ -161,7 +161,7 @@ fn key(input: &mut Decoder) -> Result<Key, DecodeError> {
     Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))
 }
 
-fn put_walk(out: &mut Vec<u8>, walk: &Walk) {
+fn put_walk(out: &mut Vec<u8>, walk: &ScanRequest) {
     put_varint(out, walk.namespace.into());
     put_slots(out, &walk.slots);
     put_u64(out, walk.from.to_number());
@@ -171,8 +171,8 @@ fn put_walk(out: &mut Vec<u8>, walk: &Walk) {
     out.push(u8::from(walk.values));
 }
 
-fn walk(input: &mut Decoder) -> Result<Walk, DecodeError> {
-    Ok(Walk {
+fn walk(input: &mut Decoder) -> Result<ScanRequest, DecodeError> {
+    Ok(ScanRequest {
         namespace: namespace(input)?,
         slots: slots(input)?,
         from: position(input)?,
@@ -183,19 +183,19 @@ fn walk(input: &mut Decoder) -> Result<Walk, DecodeError> {
     })
 }
 
-fn put_count(out: &mut Vec<u8>, count: &Count) {
+fn put_count(out: &mut Vec<u8>, count: &Usage) {
     let [upper, lower] = [(count.deadlines_ms >> u64::BITS) as u64, count.deadlines_ms as u64];
     let parts = [count.keys, count.bytes, count.lock_bytes, count.expiring, upper, lower];
     parts.into_iter().for_each(|part| put_u64(out, part));
 }
 
-fn count(input: &mut Decoder) -> Result<Count, DecodeError> {
+fn count(input: &mut Decoder) -> Result<Usage, DecodeError> {
     let (keys, bytes, lock_bytes, expiring) = (input.u64()?, input.u64()?, input.u64()?, input.u64()?);
     let deadlines_ms = u128::from(input.u64()?) << u64::BITS | u128::from(input.u64()?);
-    Ok(Count { keys, bytes, lock_bytes, expiring, deadlines_ms })
+    Ok(Usage { keys, bytes, lock_bytes, expiring, deadlines_ms })
 }
 
-fn put_page(out: &mut Vec<u8>, page: &Page) {
+fn put_page(out: &mut Vec<u8>, page: &KeyPage) {
     put_option(out, page.next.map(Position::to_number), put_u64);
     put_option(out, page.deadline, put_u64);
     put_varint(out, page.found.len() as u64);
@@ -205,26 +205,26 @@ fn put_page(out: &mut Vec<u8>, page: &Page) {
     }
 }
 
-fn page(input: &mut Decoder) -> Result<Page, DecodeError> {
+fn page(input: &mut Decoder) -> Result<KeyPage, DecodeError> {
     let next = input.option(position)?;
     let deadline = input.option(Decoder::u64)?;
     let one =
         |input: &mut Decoder| -> Result<(Key, _), DecodeError> { Ok((key(input)?, input.option(entry)?)) };
     let found = (0..input.count()?).map(|_| one(input)).collect::<Result<_, _>>()?;
-    Ok(Page { found, next, deadline })
+    Ok(KeyPage { found, next, deadline })
 }
 
-fn put_place(out: &mut Vec<u8>, place: ChangePlace) {
-    put_u64(out, place.index);
-    put_u32(out, place.item);
+fn put_change_position(out: &mut Vec<u8>, position: ChangePosition) {
+    put_u64(out, position.index);
+    put_u32(out, position.item);
 }
 
-fn place(input: &mut Decoder) -> Result<ChangePlace, DecodeError> {
-    Ok(ChangePlace { index: input.u64()?, item: input.u32()? })
+fn change_position(input: &mut Decoder) -> Result<ChangePosition, DecodeError> {
+    Ok(ChangePosition { index: input.u64()?, item: input.u32()? })
 }
 
 fn put_changes_after(out: &mut Vec<u8>, ChangesAfter { after, keys, waits_for_txns }: &ChangesAfter) {
-    put_option(out, *after, put_place);
+    put_option(out, *after, put_change_position);
     let (WatchedKeys::One(bytes) | WatchedKeys::Prefix(bytes)) = keys;
     out.push(u8::from(matches!(keys, WatchedKeys::One(_))));
     put_bytes(out, bytes);
@@ -232,25 +232,25 @@ fn put_changes_after(out: &mut Vec<u8>, ChangesAfter { after, keys, waits_for_tx
 }
 
 fn changes_after(input: &mut Decoder) -> Result<ChangesAfter, DecodeError> {
-    let after = input.option(place)?;
+    let after = input.option(change_position)?;
     let kind = if input.bool()? { WatchedKeys::One } else { WatchedKeys::Prefix };
     Ok(ChangesAfter { after, keys: kind(input.bytes()?.to_vec()), waits_for_txns: input.bool()? })
 }
 
 fn put_changes(out: &mut Vec<u8>, ChangesPage { changes, end, version }: &ChangesPage) {
-    put_place(out, *end);
+    put_change_position(out, *end);
     put_u64(out, *version);
     put_varint(out, changes.len() as u64);
-    for PlacedChange { place, change } in changes {
-        put_place(out, *place);
-        put_watched(out, change);
+    for PositionedChange { position, change } in changes {
+        put_change_position(out, *position);
+        put_change_record(out, change);
     }
 }
 
 fn changes(input: &mut Decoder) -> Result<ChangesPage, DecodeError> {
-    let (end, version) = (place(input)?, input.u64()?);
+    let (end, version) = (change_position(input)?, input.u64()?);
     let one = |input: &mut Decoder| -> Result<_, DecodeError> {
-        Ok(PlacedChange { place: place(input)?, change: watched(input)? })
+        Ok(PositionedChange { position: change_position(input)?, change: change_record(input)? })
     };
     let changes = (0..input.count()?).map(|_| one(input)).collect::<Result<_, _>>()?;
     Ok(ChangesPage { changes, end, version })

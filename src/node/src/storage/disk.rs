@@ -1,17 +1,14 @@
-//! Watches the node's disk: how much space is free, and whether clients may still write.
+//! The disk monitor: tracks free space and decides whether clients may write.
 //!
-//! A client's write is refused (`disk-full`, not applied) while the log or the snapshot store reports that it
-//! is full, or while less than the reserve is free. The leader of the group refuses it, before it is
-//! proposed. Deletes are refused as well: they take space in the log like any other write, and free none
-//! before the next snapshot. Reads of every kind, Raft's own entries, the cluster's own document, ticks and
-//! purges go on; the reserve is for them. Writes resume by themselves once enough space is free. That takes
-//! more than the reserve, so that a nearly full disk does not switch back and forth.
+//! The leader rejects client writes (`disk-full`, not applied) while the log or snapshot store is full, or
+//! free space is below the reserve. Deletes are rejected too, since they use log space and free none until
+//! the next snapshot. Reads, Raft's own entries, metadata writes, ticks and purges continue, using the
+//! reserve. Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!
-//! A leader whose disk is full hands its groups to healthy voters whose disks are not
-//! ([`Cluster::flee_full_disk`](crate::Cluster::flee_full_disk)). It also refuses writes while the
-//! disks of most voters are full ([`Requests::check_voters_room`](crate::Requests::check_voters_room)).
+//! A leader with a full disk transfers its groups to healthy voters with free space. It also rejects writes
+//! while most voters' disks are full.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,20 +30,20 @@ use quorate_common::limits::*;
 use crate::Storage;
 use crate::rpc::Declined;
 
-/// A function that returns the free bytes in a folder's file system, for a process without privileges.
+/// Returns the bytes available to an unprivileged process on a directory's file system.
 pub(crate) type Probe = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct DiskState {
-    /// The free bytes, or `None` if the system did not say.
+    /// The free bytes, or `None` if they could not be determined.
     pub(crate) free_bytes: Option<u64>,
-    /// The reason why no client may write, or `None` if clients may.
+    /// Why the disk counts as full, or `None` if clients may write.
     pub(crate) full: Option<String>,
 }
 
-/// The disk under the data folder.
-pub(crate) struct DiskWatch {
+/// Monitors the disk that contains the data directory.
+pub(crate) struct DiskMonitor {
     dir: PathBuf,
     /// The disk is full while fewer bytes than this are free.
     pub(crate) reserve_bytes: u64,
@@ -54,19 +51,19 @@ pub(crate) struct DiskWatch {
     resume_bytes: u64,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
-    /// The number of attempts in a row to hand over each group.
+    /// The number of consecutive leadership transfer attempts for each group.
     attempts: Mutex<BTreeMap<GroupId, u32>>,
 }
 
-impl fmt::Debug for DiskWatch {
+impl fmt::Debug for DiskMonitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "DiskWatch({}, {:?})", self.dir.display(), *self.state.lock())
+        write!(f, "DiskMonitor({}, {:?})", self.dir.display(), *self.state.lock())
     }
 }
 
-impl DiskWatch {
-    /// Returns a watch on the data folder of `config`. `probe` measures the free space. The reserve grows
-    /// with the log's segments.
+impl DiskMonitor {
+    /// Creates a monitor for the data directory. `probe` measures the free space. The reserve is proportional
+    /// to the log segment size.
     pub(crate) fn new(config: &Config, probe: Probe) -> Self {
         Self {
             dir: config.data_dir.clone(),
@@ -84,53 +81,53 @@ impl DiskWatch {
     }
 
     /// Checks the disk. Logs when it becomes full, and when it is no longer full.
-    pub(crate) fn look(&self, log: &SharedLog, snapshots: &SnapshotStore) {
+    pub(crate) fn poll(&self, log: &SharedLog, snapshots: &SnapshotStore) {
         let probe = self.probe.lock().clone();
         let free_bytes = probe(&self.dir).ok();
         let mut state = self.state.lock();
         let store_full = log.full().or_else(|| snapshots.full());
         let full = store_full.or_else(|| self.short_of_space(free_bytes, state.full.is_some()));
         match (&state.full, &full) {
-            (None, Some(why)) => tracing::error!(why, "disk full: clients' writes are refused, reads go on"),
+            (None, Some(why)) => tracing::error!(why, "disk full: client writes are rejected, reads continue"),
             (Some(_), None) => tracing::info!(free_bytes, "disk no longer full: clients may write again"),
             _ => {}
         }
         *state = DiskState { free_bytes, full };
     }
 
-    /// Fails if the data folder no longer exists. Its files are still open in that case, so writes would
-    /// continue to succeed.
-    fn check_folder(&self) -> Result<(), String> {
+    /// Fails if the data directory no longer exists. Writes would not reveal this, because its files are
+    /// still open.
+    fn check_data_dir(&self) -> Result<(), String> {
         let dir = self.dir.display();
         match IdentityFile::is_gone(&self.dir) {
             true => Err(format!(
-                "the data folder {dir} was removed or unmounted: a restart would find nothing of it"
+                "the data directory {dir} was removed or unmounted: its data would be lost on restart"
             )),
             false => Ok(()),
         }
     }
 
     fn short_of_space(&self, free_bytes: Option<u64>, was_full: bool) -> Option<String> {
-        let wanted = if was_full { self.resume_bytes } else { self.reserve_bytes };
-        let free = free_bytes.filter(|&free| free < wanted)?;
-        Some(format!("{free} bytes are free and {wanted} are kept in reserve"))
+        let required = if was_full { self.resume_bytes } else { self.reserve_bytes };
+        let free = free_bytes.filter(|&free| free < required)?;
+        Some(format!("{free} bytes are free and {required} are kept in reserve"))
     }
 
-    /// Refuses a client's write while the disk is full.
+    /// Rejects a client write while the disk is full.
     pub(crate) fn check(&self, node: NodeId, group: GroupId) -> Result<(), Declined> {
         let Some(why) = self.state.lock().full.clone() else { return Ok(()) };
         let detail = format!(
-            "the disk of node {node} is full: {why}; free space in {} or give it more, and writes resume by \
-             themselves",
+            "the disk of node {node} is full: {why}; free space in {} or enlarge the disk, and writes \
+             resume automatically",
             self.dir.display()
         );
         let error = Error::not_applied(ErrorKind::DiskFull, detail).group(group);
         Err(Declined::Error(error.retry_after_ms(DISK_CHECK_INTERVAL.as_millis() as u64)))
     }
 
-    /// Returns whether the node may try once more to hand over a group.
+    /// Returns whether another leadership transfer may be attempted for a group.
     pub(crate) fn may_attempt(&self, group: GroupId) -> bool {
-        self.attempts.lock().get(&group).is_none_or(|made| *made < DISK_HAND_OVERS_MAX)
+        self.attempts.lock().get(&group).is_none_or(|made| *made < DISK_FULL_TRANSFERS_MAX)
     }
 
     pub(crate) fn count_attempt(&self, group: GroupId) {
@@ -144,34 +141,34 @@ impl DiskWatch {
 
     /// Replaces the probe for all later checks.
     #[cfg(test)]
-    pub(crate) fn pretend(&self, probe: fn(&Path) -> io::Result<u64>) {
+    pub(crate) fn set_probe(&self, probe: fn(&Path) -> io::Result<u64>) {
         *self.probe.lock() = Arc::new(probe);
     }
 }
 
-/// Returns the free bytes in a folder's file system, as the system reports them.
+/// Returns the bytes available on a directory's file system.
 pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 impl Storage {
-    /// Watches the disk until the log or the snapshot store fails. Then the node notes why it cannot go on,
-    /// and the caller hands over its leaderships and stops its replicas. If the log has failed, or no restart
-    /// would find it, the node takes no more requests either. Without snapshots the node could go on, but its
-    /// log would grow, and no new replica could catch up.
+    /// Monitors the disk until the log or snapshot store fails, and records that as a fatal failure. The
+    /// caller then transfers leaderships and stops the replicas. If the log has failed or its directory is
+    /// gone, requests are rejected immediately. A snapshot store failure is fatal because the log would grow
+    /// without limit and new replicas could not catch up.
     pub(crate) async fn watch_disk(self: Arc<Self>) {
         let deps = self.replicas.deps();
-        let mut looks_without_folder = 0;
+        let mut checks_without_dir = 0;
         loop {
-            self.disk.look(&deps.log, &deps.snapshots);
+            self.disk.poll(&deps.log, &deps.snapshots);
             let failed =
                 deps.log.health().map_err(|error| format!("the log cannot be written any more: {error}"));
-            // Only the second failed check in a row counts, and none while the identity file is replaced: for
-            // a moment, some network file systems show neither the old file nor the new one.
-            let folder = self.identity.try_lock().map_or(Ok(()), |_unchanged| self.disk.check_folder());
-            looks_without_folder = if folder.is_err() { looks_without_folder + 1 } else { 0 };
-            if let Err(why) = failed.and(if looks_without_folder > 1 { folder } else { Ok(()) }) {
+            // Require two consecutive failures, and skip the check while the identity file is being replaced:
+            // some network file systems briefly show neither the old nor the new file.
+            let dir = self.identity.try_lock().map_or(Ok(()), |_unchanged| self.disk.check_data_dir());
+            checks_without_dir = if dir.is_err() { checks_without_dir + 1 } else { 0 };
+            if let Err(why) = failed.and(if checks_without_dir > 1 { dir } else { Ok(()) }) {
                 self.log_failed.store(true, Ordering::Release);
                 self.fail(why);
                 return;

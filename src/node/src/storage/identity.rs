@@ -1,5 +1,5 @@
-//! The identity of this node. It is a small file in the data folder, written before the node takes part in
-//! anything.
+//! The node's identity: a small file in the data directory, written before the node communicates with any
+//! other.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,8 +10,8 @@ use anyhow::{Context as _, bail, ensure};
 use quorate_base::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use quorate_group::{Floor, ManualRepairs};
-use crate::cluster::Founding;
+use quorate_group::{LogFloor, ManualRepairs};
+use crate::cluster::BootstrapPlan;
 use quorate_util::random;
 
 const FILE: &str = "node.json";
@@ -23,24 +23,24 @@ const FORMAT: u32 = 2;
 pub(crate) struct NodeIdentity {
     format: u32,
     pub(crate) node: NodeId,
-    /// The id of this disk, created together with the data folder.
+    /// A random id, generated when the data directory is created.
     pub(crate) store: String,
-    /// The cluster to which the node belongs, once it has entered one.
+    /// The node's cluster, once it has joined one.
     pub(crate) cluster: Option<ClusterMembership>,
-    /// The ends that the logs of former groups of this node had when their data was removed from the disk.
+    /// For each group that this node has left, where its log ended when it was deleted.
     #[serde(default)]
-    pub(crate) floors: BTreeMap<GroupId, Floor>,
+    pub(crate) floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
     #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]
     pub(crate) repairs: ManualRepairs,
 }
 
-/// What the node remembers about its cluster.
+/// The node's persisted cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterMembership {
     pub(crate) cluster_id: String,
-    /// For founders: what they agreed on, so that the founding can be completed after a crash.
-    pub(crate) founding: Option<Founding>,
+    /// On initial members, the bootstrap plan, so that the bootstrap can be completed after a crash.
+    pub(crate) bootstrap: Option<BootstrapPlan>,
     /// The last known addresses at which the other nodes listen for peers.
     pub(crate) peers: BTreeMap<NodeId, String>,
 }
@@ -53,7 +53,7 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Returns the identity in a data folder, if there is one.
+    /// Returns the identity in a data directory, if there is one.
     pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Option<NodeIdentity>> {
         let path = data_dir.join(FILE);
         let read = match fs::read(&path) {
@@ -64,13 +64,13 @@ impl IdentityFile {
         read.with_context(|| format!("reading {}", path.display()))
     }
 
-    /// Returns whether the identity is missing from a data folder that had one. A data folder has it from the
-    /// first moment on, so the folder was removed, or its volume was unmounted.
+    /// Returns whether the identity file is missing. It is created with the data directory, so the directory
+    /// must have been removed or unmounted.
     pub(crate) fn is_gone(data_dir: &Path) -> bool {
         fs::symlink_metadata(data_dir.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Reads the identity in a data folder, or creates one for `node`.
+    /// Reads the identity in a data directory, or creates one for `node`.
     pub(crate) fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);
@@ -107,28 +107,27 @@ impl IdentityFile {
                 known.cluster_id,
                 membership.cluster_id
             );
-            // What the founders agreed on is never forgotten.
-            membership.founding = membership.founding.or_else(|| known.founding.clone());
+            // Never discard the bootstrap plan.
+            membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
-        // The disk comes first: this node must not claim more than it would find after a restart.
+        // Persist first, so that the node never acts on state that a restart would lose.
         let identity = NodeIdentity { cluster: Some(membership), ..self.identity.clone() };
         self.save(&identity)?;
         self.identity = identity;
         Ok(())
     }
 
-    /// Binds the disk to a new cluster, whatever it belonged to. No node of the old one is known any more. The change is durable
-    /// on return.
-    pub(crate) fn found_again(&mut self, cluster_id: String) -> anyhow::Result<()> {
-        let cluster = ClusterMembership { cluster_id, founding: None, peers: BTreeMap::new() };
+    /// Durably assigns the disk to a new cluster and forgets all peers.
+    pub(crate) fn reset_cluster(&mut self, cluster_id: String) -> anyhow::Result<()> {
+        let cluster = ClusterMembership { cluster_id, bootstrap: None, peers: BTreeMap::new() };
         let identity = NodeIdentity { cluster: Some(cluster), ..self.identity.clone() };
         self.save(&identity)?;
         self.identity = identity;
         Ok(())
     }
 
-    /// Notes the end of a group's log that is about to be cleared. The note is durable on return.
-    pub(crate) fn set_floor(&mut self, group: GroupId, floor: Floor) -> anyhow::Result<()> {
+    /// Durably records the end of a group's log before it is cleared.
+    pub(crate) fn set_floor(&mut self, group: GroupId, floor: LogFloor) -> anyhow::Result<()> {
         let mut identity = self.identity.clone();
         identity.floors.insert(group, floor);
         self.save(&identity)?;
@@ -145,26 +144,26 @@ impl IdentityFile {
     }
 
     fn save(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
-        self.write_aside(identity).with_context(|| format!("writing {}", self.path.display()))
+        self.replace_atomically(identity).with_context(|| format!("writing {}", self.path.display()))
     }
 
     /// Writes a new file next to the old one and renames it over the old one. After a crash, one of the two
     /// is there.
-    fn write_aside(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
+    fn replace_atomically(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
         let new = self.path.with_extension("new");
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec_pretty(identity)?)?;
         file.sync_all()?;
         fs::rename(&new, &self.path)?;
-        let folder = self.path.parent().context("the identity file stands in a folder")?;
-        File::open(folder)?.sync_all()?;
+        let dir = self.path.parent().context("the identity file has no parent directory")?;
+        File::open(dir)?.sync_all()?;
         Ok(())
     }
 }
 
-/// Creates `dir` and its missing parents. The name of `dir` is made durable even if the folder exists: the
-/// process that created it may have died before it did so. If a power failure then removed the folder, the
-/// node would have forgotten its votes.
+/// Creates `dir` and its missing parents. Syncs the directory entry even if it already exists, because its
+/// creator may have crashed before doing so. Losing the directory in a power failure would lose the node's
+/// votes.
 fn create_durably(dir: &Path) -> std::io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let absent = dir.ancestors().take_while(|path| !path.exists()).count();
@@ -193,18 +192,18 @@ mod tests {
     use super::*;
 
     fn membership(cluster_id: &str) -> ClusterMembership {
-        ClusterMembership { cluster_id: cluster_id.into(), founding: None, peers: BTreeMap::new() }
+        ClusterMembership { cluster_id: cluster_id.into(), bootstrap: None, peers: BTreeMap::new() }
     }
 
     #[test]
-    fn an_identity_is_kept_and_belongs_to_one_node_and_one_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut first = IdentityFile::open(folder.path(), 3).unwrap();
+    fn identity_persists_and_is_tied_to_one_node_and_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut first = IdentityFile::open(dir.path(), 3).unwrap();
         first.set_cluster(membership("a")).unwrap();
-        let mut again = IdentityFile::open(folder.path(), 3).unwrap();
+        let mut again = IdentityFile::open(dir.path(), 3).unwrap();
         assert_eq!(again.identity, first.identity);
         assert!(again.set_cluster(membership("b")).is_err());
-        assert!(IdentityFile::open(folder.path(), 4).is_err());
+        assert!(IdentityFile::open(dir.path(), 4).is_err());
     }
 
     #[test]
@@ -217,22 +216,22 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_written_is_not_believed() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut file = IdentityFile::open(folder.path(), 3).unwrap();
-        let in_the_way = folder.path().join("node.new");
+    fn failed_write_leaves_the_identity_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = IdentityFile::open(dir.path(), 3).unwrap();
+        let in_the_way = dir.path().join("node.new");
         fs::create_dir(&in_the_way).unwrap();
         assert!(file.set_cluster(membership("a")).is_err());
         assert_eq!(file.identity.cluster, None, "it is not on disk");
         fs::remove_dir(&in_the_way).unwrap();
         file.set_cluster(membership("b")).unwrap();
-        assert_eq!(IdentityFile::read(folder.path()).unwrap(), Some(file.identity));
+        assert_eq!(IdentityFile::read(dir.path()).unwrap(), Some(file.identity));
     }
 
     #[test]
-    fn a_damaged_identity_is_an_error_and_not_a_fresh_start() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(FILE), b"{").unwrap();
-        assert!(IdentityFile::open(folder.path(), 1).is_err());
+    fn corrupt_identity_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), b"{").unwrap();
+        assert!(IdentityFile::open(dir.path(), 1).is_err());
     }
 }

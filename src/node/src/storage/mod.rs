@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use tokio::sync::{Notify, watch};
 
-use crate::backup::Cuts;
+use crate::backup::Checkpoints;
 use crate::cluster::META_GROUP;
 use crate::metrics::LeaderChanges;
 use quorate_common::config::Config;
@@ -23,7 +23,7 @@ use quorate_group::{Group, GroupDeps, SnapshotReceiver};
 use quorate_net::transport::Transport;
 use snapshots::Snapshots;
 
-pub(crate) use disk::{DiskWatch, free_bytes};
+pub(crate) use disk::{DiskMonitor, free_bytes};
 pub(crate) use identity::{ClusterMembership, IdentityFile, NodeIdentity, random_id};
 pub(crate) use replicas::Replicas;
 
@@ -37,14 +37,14 @@ pub(crate) struct Storage {
     pub(crate) transport: Transport,
     pub(crate) replicas: Replicas,
     pub(crate) identity: Mutex<IdentityFile>,
-    pub(crate) disk: DiskWatch,
+    pub(crate) disk: DiskMonitor,
     pub(crate) snapshots: Snapshots,
-    /// The groups as they were when backups began.
-    pub(crate) cuts: Arc<Cuts>,
-    /// The group that is repaired now, and the receiver of the snapshot for it.
+    /// The checkpoints of running backups.
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    /// The group being repaired, and the receiver for its snapshot.
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
     pub(crate) leader_changes: LeaderChanges,
-    /// Bytes that maps and log hold, as last measured.
+    /// The memory used by the maps and the log, in bytes, as last measured.
     memory: AtomicU64,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub(crate) log_failed: AtomicBool,
@@ -52,7 +52,7 @@ pub(crate) struct Storage {
     pub(crate) check_disk: Notify,
     /// Wakes the reconciliation, after a replica was repaired.
     pub(crate) repaired: Notify,
-    /// The reason why the node cannot go on, or `None` if it can.
+    /// The reason for the node's fatal failure, if there was one.
     pub(crate) failure: watch::Sender<Option<String>>,
 }
 
@@ -61,7 +61,7 @@ impl Storage {
         config: Arc<Config>,
         deps: GroupDeps,
         identity: IdentityFile,
-        disk: DiskWatch,
+        disk: DiskMonitor,
     ) -> Self {
         Self {
             id: config.id,
@@ -71,7 +71,7 @@ impl Storage {
             identity: Mutex::new(identity),
             disk,
             snapshots: Snapshots::default(),
-            cuts: Arc::default(),
+            checkpoints: Arc::default(),
             repairing: Mutex::default(),
             leader_changes: LeaderChanges::default(),
             memory: AtomicU64::new(0),
@@ -87,7 +87,7 @@ impl Storage {
         self.identity.lock().identity.store.clone()
     }
 
-    /// Returns the id of the node's cluster, once it has entered one.
+    /// Returns the cluster id, or `None` if the node has not joined a cluster.
     pub(crate) fn cluster_id(&self) -> Option<String> {
         self.identity.lock().identity.cluster.as_ref().map(|cluster| cluster.cluster_id.clone())
     }
@@ -111,38 +111,38 @@ impl Storage {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
-    /// Returns the open groups that hold clients' keys.
+    /// Returns the open data groups.
     pub(crate) fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
-    /// Returns the bytes that maps and log hold, as last measured.
+    /// Returns the memory used by the maps and the log, in bytes, as last measured.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// Measures the bytes that maps and log hold.
+    /// Measures the memory used by the maps and the log, in bytes.
     pub(crate) fn measure_memory(&self) -> u64 {
         let maps: u64 = self.replicas.all().iter().map(|group| group.memory_bytes()).sum();
-        let held = maps + self.replicas.deps().log.stats().memory_bytes();
-        self.memory.store(held, Ordering::Relaxed);
-        held
+        let used = maps + self.replicas.deps().log.stats().memory_bytes();
+        self.memory.store(used, Ordering::Relaxed);
+        used
     }
 
-    /// Counts changes of leaders, and stops the node when a replica has stopped by itself.
+    /// Counts leader changes, and fails the node if a replica has stopped unexpectedly.
     pub(crate) fn watch_replicas(&self) {
         for group in self.replicas.all() {
             if let Some(leadership) = group.leadership_seen() {
                 self.leader_changes.see(group.id(), leadership);
             }
-            // `watch_disk` reports a failed log, and knows more of it.
+            // `watch_disk` reports a failed log with more detail.
             if let Some(why) = group.failure().filter(|_| self.replicas.deps().log.health().is_ok()) {
                 self.fail(format!("group {} stopped: {why}", group.id()));
             }
         }
     }
 
-    /// Notes why the node cannot go on. The first reason stays.
+    /// Records a fatal failure. Only the first reason is kept.
     pub(crate) fn fail(&self, why: String) {
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
@@ -151,21 +151,21 @@ impl Storage {
         });
     }
 
-    /// Returns the other members, and where they were last known to listen.
+    /// Returns the other members and their last known addresses.
     pub(crate) fn peers(&self) -> Addresses {
         let file = self.identity.lock();
         let known = file.identity.cluster.iter().flat_map(|cluster| &cluster.peers);
         known.filter(|(node, _)| **node != self.id).map(|(&node, addr)| (node, addr.clone())).collect()
     }
 
-    /// Returns the members without a connection to this node, and where they were last known to listen.
-    pub(crate) fn unreached(&self) -> Addresses {
+    /// Returns the unreachable members and their last known addresses.
+    pub(crate) fn unreachable_peers(&self) -> Addresses {
         self.peers().into_iter().filter(|(node, _)| !self.transport.reaches(*node)).collect()
     }
 
-    /// Returns the text that names these members to people, as the end of a sentence.
-    pub(crate) fn name_unreached(&self) -> String {
-        let unreached = self.unreached().into_iter();
+    /// Lists the unreachable members as a suffix for an error message.
+    pub(crate) fn describe_unreachable(&self) -> String {
+        let unreached = self.unreachable_peers().into_iter();
         let named: Vec<String> = unreached.map(|(node, addr)| format!("node {node} at {addr}")).collect();
         if named.is_empty() { String::new() } else { format!("; it does not reach {}", named.join(", ")) }
     }

@@ -1,4 +1,4 @@
-//! The groups of which this node holds replicas.
+//! The registry of this node's replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use quorate_group;
-use quorate_group::{Floor, Group, GroupDeps, NeedsSnapshot};
+use quorate_group::{LogFloor, Group, GroupDeps, NeedsSnapshot};
 
 /// Opens, finds and closes groups.
 #[derive(Debug)]
 pub(crate) struct Replicas {
     deps: GroupDeps,
-    /// A time at which this process already held the disk and no group was open yet.
-    began: Instant,
+    /// A time at which this process had locked the disk but opened no group yet.
+    started: Instant,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     /// The groups that stay closed until a peer has sent a snapshot, each with the result of the last
     /// attempt.
     repairs: Mutex<BTreeMap<GroupId, (NeedsSnapshot, String)>>,
-    /// The ends that the logs of groups had when their data was removed from this disk.
-    floors: Mutex<BTreeMap<GroupId, Floor>>,
-    /// The groups that were closed for good, and whose data is still on this disk.
+    /// Where each group's log ended when it was deleted from this disk.
+    floors: Mutex<BTreeMap<GroupId, LogFloor>>,
+    /// Groups that were retired but whose data has not been deleted yet.
     retiring: Mutex<BTreeSet<GroupId>>,
-    /// Held while a group opens or closes, so that no group is ever open twice.
+    /// Locked while a group opens or closes, so that no group is ever open twice.
     changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
     /// Wakes the task that repairs groups, after a group was kept closed.
@@ -36,12 +36,11 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// Returns an empty set of replicas. `deps` holds the disk, so no earlier process has a group open any
-    /// more.
-    pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, Floor>) -> Self {
+    /// Creates an empty registry. `deps` has locked the disk, so no earlier process still has a group open.
+    pub(crate) fn new(deps: GroupDeps, floors: BTreeMap<GroupId, LogFloor>) -> Self {
         Self {
             deps,
-            began: Instant::now(),
+            started: Instant::now(),
             groups: RwLock::default(),
             repairs: Mutex::default(),
             floors: Mutex::new(floors),
@@ -84,13 +83,13 @@ impl Replicas {
         Ok(group)
     }
 
-    fn floor(&self, id: GroupId) -> Option<Floor> {
+    fn floor(&self, id: GroupId) -> Option<LogFloor> {
         self.floors.lock().get(&id).copied()
     }
 
     /// Returns whether the data of a group was removed from this disk, and only its vote is left.
     pub(crate) fn has_left(&self, id: GroupId) -> anyhow::Result<bool> {
-        Ok(self.floor(id).is_some() && quorate_group::held(id, &self.deps)?.is_none())
+        Ok(self.floor(id).is_some() && quorate_group::stored_log_end(id, &self.deps)?.is_none())
     }
 
     async fn open_or_keep_closed(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
@@ -113,17 +112,16 @@ impl Replicas {
         self.repairs.lock().get(&id).map(|(need, tried)| format!("{need}; {tried}"))
     }
 
-    /// Notes the result of the last attempt to repair a group. Returns whether it differs from the one
-    /// before.
-    pub(crate) fn note_repair(&self, id: GroupId, what: String) -> bool {
+    /// Records the result of the last repair attempt. Returns whether it differs from the previous one.
+    pub(crate) fn record_repair_attempt(&self, id: GroupId, what: String) -> bool {
         let mut repairs = self.repairs.lock();
         let Some((_, tried)) = repairs.get_mut(&id).filter(|(_, tried)| *tried != what) else { return false };
         *tried = what;
         true
     }
 
-    /// Notes that a closed group now has a peer's snapshot, which is whole. So it must not be set aside.
-    pub(crate) fn note_adopted(&self, id: GroupId) {
+    /// Records that a closed group has received an intact snapshot, which must not be set aside as damaged.
+    pub(crate) fn mark_adopted(&self, id: GroupId) {
         if let Some((need, _)) = self.repairs.lock().get_mut(&id) {
             need.damaged = false;
         }
@@ -141,7 +139,7 @@ impl Replicas {
 
     fn keep_closed(&self, need: NeedsSnapshot) {
         tracing::error!(group = need.group, %need, "group kept closed until a peer gives it a snapshot");
-        self.repairs.lock().insert(need.group, (need, "no peer was asked yet".to_owned()));
+        self.repairs.lock().insert(need.group, (need, "no peer has been contacted yet".to_owned()));
         self.repair_soon.notify_one();
     }
 
@@ -152,10 +150,10 @@ impl Replicas {
         let _changing = self.changing.lock().await;
         let cores = blocking::cores();
         let opening = |id| {
-            let (deps, floor, began) = (self.deps.clone(), self.floor(id), self.began);
+            let (deps, floor, started) = (self.deps.clone(), self.floor(id), self.started);
             // Each group opens in its own task, so that the groups also compute in parallel and not only wait
             // in parallel.
-            tokio::spawn(async move { Group::open(id, &deps, floor, began).await })
+            tokio::spawn(async move { Group::open(id, &deps, floor, started).await })
         };
         let mut groups = futures_util::stream::iter(ids).map(opening).buffer_unordered(cores);
         let mut count = 0;
@@ -171,18 +169,19 @@ impl Replicas {
         Ok(())
     }
 
-    /// Gives a group its first voters if this replica holds nothing but a vote, and its candidate never sent
-    /// anything else. openraft initializes only replicas that never voted. The replica keeps its vote.
-    pub(crate) async fn begin(&self, id: GroupId, voters: &BTreeSet<NodeId>) -> anyhow::Result<()> {
+    /// Writes a group's initial membership if the replica contains only a vote, because the candidate failed
+    /// before sending anything else. openraft can initialise only replicas that have never voted. The vote is
+    /// kept.
+    pub(crate) async fn force_initialize(&self, id: GroupId, voters: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
-        // A replica with a floor has held data before. It comes back only if a leader of its group adds it.
+        // A replica with a floor has had data before, and may return only when its group's leader adds it.
         let blank = |group: &Arc<Group>| group.is_empty() && self.floor(id).is_none();
         let Some(group) = self.get(id).filter(blank) else { return Ok(()) };
         self.groups.write().remove(&id);
         group.shutdown().await;
-        if quorate_group::held(id, &self.deps)?.is_none() {
-            recovery::begin(&self.deps.log, id, self.deps.node, voters).await?;
+        if quorate_group::stored_log_end(id, &self.deps)?.is_none() {
+            recovery::bootstrap(&self.deps.log, id, self.deps.node, voters).await?;
         }
         let group = self.open_or_keep_closed(id).await?;
         self.groups.write().insert(id, group);
@@ -204,14 +203,14 @@ impl Replicas {
         self.retiring.lock().iter().copied().collect()
     }
 
-    /// Stops a replica. If `excluded` then resolves to `true`, the group no longer includes this node: the
-    /// replica's data is removed from the disk, and `true` is returned. Before that, `note` makes the end of
-    /// its log durable. The group stays closed meanwhile.
+    /// Stops a replica and, if `excluded` then confirms that the group no longer includes this node, deletes
+    /// its data and returns `true`. `save_floor` first persists the end of its log. The group stays closed
+    /// throughout.
     pub(crate) async fn retire(
         &self,
         id: GroupId,
         excluded: impl Future<Output = bool>,
-        note: impl FnOnce(Floor) -> anyhow::Result<()>,
+        save_floor: impl FnOnce(LogFloor) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(self.repair_of(id).is_none(), "group {id} waits for a peer's snapshot");
@@ -223,8 +222,8 @@ impl Replicas {
         if !excluded.await {
             return Ok(false);
         }
-        if let Some(floor) = quorate_group::held(id, &self.deps)?.max(self.floor(id)) {
-            note(floor)?;
+        if let Some(floor) = quorate_group::stored_log_end(id, &self.deps)?.max(self.floor(id)) {
+            save_floor(floor)?;
             self.floors.lock().insert(id, floor);
             quorate_group::clear(id, &self.deps).await?;
         }
@@ -234,7 +233,7 @@ impl Replicas {
 
     /// Makes the node refuse to open groups, or lets it open them again.
     #[cfg(test)]
-    pub(crate) fn pretend_stopping(&self, stopping: bool) {
+    pub(crate) fn set_stopping(&self, stopping: bool) {
         self.stopping.store(stopping, Ordering::Release);
     }
 

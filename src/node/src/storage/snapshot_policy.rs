@@ -1,31 +1,29 @@
-//! Decides when a group needs a snapshot, and how long its log is kept for a follower. Pure.
+//! The snapshot policy: when a group needs a snapshot, and how long its log is retained for a follower. Pure.
 //!
-//! A snapshot writes the whole map, so a group with a large map collects more log first: half the size of its
-//! last snapshot, but at least `snapshot-log` and at most [`SNAPSHOT_LOG_TIMES_MAX`] times that. So for
-//! snapshots of up to eight times `snapshot-log`, at most two bytes of snapshot are written for each byte of
-//! log. For larger ones, the log that a start applies stays bounded.
+//! A snapshot writes the whole map, so a larger map accumulates more log first: half the size of its last
+//! snapshot, clamped between `snapshot-log` and [`SNAPSHOT_LOG_TIMES_MAX`] times that. For snapshots of up to
+//! eight times `snapshot-log`, at most two snapshot bytes are written per log byte. For larger ones, the log
+//! to replay at startup stays limited.
 //!
-//! The bytes of the log alone do not bound the time that a start takes. To apply a change of a few bytes
-//! takes nearly as long as to apply one of a hundred, and several times as long as to load an entry from a
-//! snapshot. So a snapshot is also due after [`SNAPSHOT_CHANGES`] changes. If the group's number of entries
-//! divided by [`SNAPSHOT_CHANGES_PARTS`] is more than that, it counts instead. So the rest of a large group's
-//! log takes at most a time in proportion to its snapshot, and at most four entries are written to snapshots
-//! for each change.
+//! Log size alone does not limit startup time: a tiny change takes nearly as long to apply as one of a
+//! hundred bytes, and several times longer than loading a snapshot entry. So a snapshot is also due after
+//! [`SNAPSHOT_CHANGES`] changes, or after the group's entry count divided by [`SNAPSHOT_CHANGES_DIVISOR`] if
+//! that is larger. Replay time is then proportional to snapshot size, and at most four entries are written to
+//! snapshots per change.
 //!
-//! While a node is filled fast, by an import or by slots that come, a snapshot would only write again what the log holds,
-//! and be outdated at once. So its logs may then grow as long as they may for a follower: to four times the usual
-//! length, or by as much as their maps have grown.
+//! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
+//! outdated at once. Logs may then grow as long as they may for a follower: to four times the usual size, or
+//! by as much as the map has grown.
 //!
-//! A node keeps 12 bytes in memory for each entry of its logs. So if it has more than
-//! [`SNAPSHOT_GROUPS_FULL`] groups, they share the log that this many groups may have. Neither memory nor
-//! disk grows with the number of groups.
+//! Each log entry takes 12 bytes of memory. So a node with more than [`SNAPSHOT_GROUPS_FULL`] groups divides
+//! the log budget of that many groups among them, and neither memory nor disk use grows with the number of
+//! groups.
 
 use std::time::Duration;
 
-use quorate_common::limits::{SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_PARTS, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_GROUPS_FULL, SNAPSHOT_HELD_TIMES_MAX, SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_PARTS};
+use quorate_common::limits::{SNAPSHOT_CHANGES, SNAPSHOT_CHANGES_DIVISOR, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_GROUPS_FULL, SNAPSHOT_PINNED_LOG_FACTOR_MAX, SNAPSHOT_LOG_TIMES_MAX, SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR};
 
-/// The pause between two attempts to replace a damaged snapshot is as long as the pause after this many
-/// failures.
+/// Attempts to replace a damaged snapshot are spaced like retries after this many failures.
 const DAMAGED_PAUSED_AS_FAILED: u32 = 3;
 
 /// The rules for the snapshots of each group of a node.
@@ -39,9 +37,9 @@ pub struct Policy {
     interval: Duration,
 }
 
-/// The state of a group, as far as the policy needs it.
+/// The inputs to the snapshot policy for one group.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Seen {
+pub(crate) struct GroupStats {
     /// The bytes of its log.
     pub(crate) log_bytes: u64,
     /// The approximate bytes of its log after the snapshot.
@@ -60,8 +58,8 @@ pub(crate) struct Seen {
     pub(crate) failures: u32,
     /// Whether a follower is receiving its snapshot. If so, a new snapshot would not allow any log to be
     /// purged.
-    pub(crate) under_way: bool,
-    /// Whether maps of its node grow fast.
+    pub(crate) in_flight: bool,
+    /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
     /// Whether its snapshot is damaged on disk.
     pub(crate) damaged: bool,
@@ -83,45 +81,45 @@ impl Policy {
 
     /// Returns the number of changes after which a snapshot of `items` entries is replaced.
     pub fn changes(&self, items: u64) -> u64 {
-        self.changes.max(items / SNAPSHOT_CHANGES_PARTS)
+        self.changes.max(items / SNAPSHOT_CHANGES_DIVISOR)
     }
 
-    /// Returns the bytes of log that are kept although the snapshot covers them, for followers that lag a
-    /// little.
-    pub(crate) fn kept(&self) -> u64 {
+    /// Returns how many bytes of log to retain before the snapshot, for slightly lagging followers.
+    pub(crate) fn retained_bytes(&self) -> u64 {
         self.log / 4
     }
 
-    /// Returns whether the log has grown too long to be kept for a follower that receives a snapshot.
-    pub(crate) fn gives_up(&self, seen: &Seen) -> bool {
-        seen.under_way && seen.log_bytes > self.longest(seen)
+    /// Returns whether the log has grown too long to be retained for a follower that is receiving a snapshot.
+    pub(crate) fn exceeds_retention(&self, stats: &GroupStats) -> bool {
+        stats.in_flight && stats.log_bytes > self.longest(stats)
     }
 
-    /// Returns the most bytes of log while a snapshot has to wait.
-    fn longest(&self, seen: &Seen) -> u64 {
-        let usual = self.threshold(seen.snapshot_bytes);
-        usual.saturating_mul(SNAPSHOT_HELD_TIMES_MAX).max(usual.saturating_add(seen.grown_bytes))
+    /// Returns the maximum log size while a snapshot is postponed.
+    fn longest(&self, stats: &GroupStats) -> u64 {
+        let usual = self.threshold(stats.snapshot_bytes);
+        usual.saturating_mul(SNAPSHOT_PINNED_LOG_FACTOR_MAX).max(usual.saturating_add(stats.grown_bytes))
     }
 
     /// Returns how urgently a group needs a snapshot, or `None` if it needs none. The group with the largest
     /// number comes first.
-    pub(crate) fn urgency(&self, seen: &Seen) -> Option<f64> {
-        let paused = seen.failures > 0 && seen.waited < pause_after(seen.failures);
-        // The map in memory is whole, and whatever needs the snapshot has to wait for a whole one.
-        if seen.damaged && !paused && seen.waited >= pause_after(DAMAGED_PAUSED_AS_FAILED) {
+    pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
+        let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
+        // The map in memory is intact, and everything that needs the snapshot is blocked until it is
+        // replaced.
+        if stats.damaged && !paused && stats.waited >= pause_after(DAMAGED_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
-        if paused || seen.under_way || seen.new_bytes == 0 {
+        if paused || stats.in_flight || stats.new_bytes == 0 {
             return None;
         }
-        let (mut bytes, mut changes) = (self.threshold(seen.snapshot_bytes), self.changes(seen.items));
-        if seen.filling {
-            bytes = self.longest(seen);
-            changes *= SNAPSHOT_HELD_TIMES_MAX;
+        let (mut bytes, mut changes) = (self.threshold(stats.snapshot_bytes), self.changes(stats.items));
+        if stats.filling {
+            bytes = self.longest(stats);
+            changes *= SNAPSHOT_PINNED_LOG_FACTOR_MAX;
         }
-        let by_log = (seen.new_bytes as f64 / bytes as f64).max(seen.changes as f64 / changes as f64);
-        let by_time = seen.waited.as_secs_f64() / self.interval.as_secs_f64();
-        let worth = seen.new_bytes >= seen.snapshot_bytes / SNAPSHOT_WORTH_PARTS;
+        let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
+        let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
+        let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR;
         let urgency = if worth { by_log.max(by_time) } else { by_log };
         (urgency >= 1.0).then_some(urgency)
     }
@@ -139,81 +137,81 @@ mod tests {
     const POLICY: Policy =
         Policy { log: 1000, changes: SNAPSHOT_CHANGES, interval: Duration::from_secs(600) };
 
-    fn seen(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> Seen {
+    fn stats(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> GroupStats {
         let waited = Duration::from_secs(waited);
-        Seen { log_bytes: new_bytes, new_bytes, snapshot_bytes, waited, ..Seen::default() }
+        GroupStats { log_bytes: new_bytes, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
     }
 
     #[test]
     fn large_snapshots_wait_for_more_log() {
         for (snapshot, threshold) in [(0, 1000), (2000, 1000), (5000, 2500), (8000, 4000), (u64::MAX, 4000)] {
             assert_eq!(POLICY.threshold(snapshot), threshold, "{snapshot}");
-            assert_eq!(POLICY.urgency(&seen(threshold - 1, snapshot, 0)), None);
-            assert_eq!(POLICY.urgency(&seen(threshold, snapshot, 0)), Some(1.0));
+            assert_eq!(POLICY.urgency(&stats(threshold - 1, snapshot, 0)), None);
+            assert_eq!(POLICY.urgency(&stats(threshold, snapshot, 0)), Some(1.0));
         }
     }
 
     #[test]
-    fn many_small_changes_are_as_good_as_much_log() {
+    fn many_small_changes_trigger_a_snapshot() {
         let few = 4 * SNAPSHOT_CHANGES - 1;
         for (items, changes) in [(0, 500_000), (few, 500_000), (8_000_000, 2_000_000)] {
-            let after = |changes| POLICY.urgency(&Seen { items, changes, ..seen(10, 6400, 0) });
+            let after = |changes| POLICY.urgency(&GroupStats { items, changes, ..stats(10, 6400, 0) });
             assert_eq!((after(changes - 1), after(changes)), (None, Some(1.0)), "{items} entries");
         }
-        let held = Seen { changes: u64::MAX, under_way: true, ..seen(10, 0, 0) };
-        assert_eq!((POLICY.urgency(&held), POLICY.gives_up(&held)), (None, false), "the log waits");
+        let sending = GroupStats { changes: u64::MAX, in_flight: true, ..stats(10, 0, 0) };
+        assert_eq!((POLICY.urgency(&sending), POLICY.exceeds_retention(&sending)), (None, false), "the log waits");
     }
 
     #[test]
     fn many_groups_share_the_log_of_a_few() {
         let of = |groups| Policy::new(64 << 20, POLICY.interval, groups);
-        let terms = |policy: Policy| (policy.kept(), policy.threshold(0), policy.changes(0));
+        let terms = |policy: Policy| (policy.retained_bytes(), policy.threshold(0), policy.changes(0));
         let whole = (16 << 20, 64 << 20, SNAPSHOT_CHANGES);
         assert_eq!([0, 1, SNAPSHOT_GROUPS_FULL].map(|groups| terms(of(groups))), [whole; 3]);
         let part = (whole.0 / 4, whole.1 / 4, whole.2 / 4);
         assert_eq!(terms(of(4 * SNAPSHOT_GROUPS_FULL)), part);
-        assert_eq!(Policy::new(1, POLICY.interval, 1000).threshold(0), 1, "never nothing");
+        assert_eq!(Policy::new(1, POLICY.interval, 1000).threshold(0), 1, "the threshold is never 0");
     }
 
     #[test]
-    fn time_asks_for_a_snapshot_only_of_what_is_worth_it() {
-        assert_eq!(POLICY.urgency(&seen(1, 0, 600)), Some(1.0));
-        assert_eq!(POLICY.urgency(&seen(1, 0, 599)), None);
-        assert_eq!(POLICY.urgency(&seen(0, 0, 6000)), None, "nothing is new");
-        assert_eq!(POLICY.urgency(&seen(1, 6400, 600)), None, "6400 bytes for one");
-        assert_eq!(POLICY.urgency(&seen(100, 6400, 600)), Some(1.0));
+    fn interval_triggers_only_with_enough_new_log() {
+        assert_eq!(POLICY.urgency(&stats(1, 0, 600)), Some(1.0));
+        assert_eq!(POLICY.urgency(&stats(1, 0, 599)), None);
+        assert_eq!(POLICY.urgency(&stats(0, 0, 6000)), None, "nothing is new");
+        assert_eq!(POLICY.urgency(&stats(1, 6400, 600)), None, "6400 bytes for one");
+        assert_eq!(POLICY.urgency(&stats(100, 6400, 600)), Some(1.0));
     }
 
     #[test]
-    fn the_log_waits_for_a_follower_up_to_its_bound() {
-        let held = |bytes| Seen { under_way: true, ..seen(bytes, 0, 0) };
-        assert_eq!(POLICY.urgency(&held(4000)), None);
-        assert!(!POLICY.gives_up(&held(4000)));
-        assert!(POLICY.gives_up(&held(4001)));
-        assert!(!POLICY.gives_up(&Seen { grown_bytes: 4000, ..held(4001) }), "a snapshot would be as large");
-        assert!(!POLICY.gives_up(&seen(4001, 0, 0)), "nothing to give up");
+    fn log_is_retained_for_a_follower_up_to_a_limit() {
+        let sending = |bytes| GroupStats { in_flight: true, ..stats(bytes, 0, 0) };
+        assert_eq!(POLICY.urgency(&sending(4000)), None);
+        assert!(!POLICY.exceeds_retention(&sending(4000)));
+        assert!(POLICY.exceeds_retention(&sending(4001)));
+        assert!(!POLICY.exceeds_retention(&GroupStats { grown_bytes: 4000, ..sending(4001) }), "a snapshot would be as large");
+        assert!(!POLICY.exceeds_retention(&stats(4001, 0, 0)), "no follower is receiving a snapshot");
     }
 
     #[test]
-    fn a_node_that_is_being_filled_collects_more_log() {
+    fn bulk_load_postpones_snapshots() {
         let filling =
-            |bytes, grown_bytes| POLICY.urgency(&Seen { filling: true, grown_bytes, ..seen(bytes, 0, 0) });
+            |bytes, grown_bytes| POLICY.urgency(&GroupStats { filling: true, grown_bytes, ..stats(bytes, 0, 0) });
         assert_eq!((filling(3999, 0), filling(4000, 0)), (None, Some(1.0)));
         assert_eq!((filling(9999, 9000), filling(10_000, 9000)), (None, Some(1.0)));
-        assert_eq!(POLICY.urgency(&Seen { grown_bytes: 9000, ..seen(1000, 0, 0) }), Some(1.0));
+        assert_eq!(POLICY.urgency(&GroupStats { grown_bytes: 9000, ..stats(1000, 0, 0) }), Some(1.0));
     }
 
     #[test]
-    fn a_damaged_snapshot_is_replaced_whatever_is_new() {
-        let damaged = |waited| Seen { damaged: true, under_way: true, ..seen(0, 6400, waited) };
+    fn damaged_snapshot_is_replaced_without_new_log() {
+        let damaged = |waited| GroupStats { damaged: true, in_flight: true, ..stats(0, 6400, waited) };
         assert_eq!(POLICY.urgency(&damaged(7)), None);
         assert_eq!(POLICY.urgency(&damaged(8)), Some(f64::INFINITY));
-        assert_eq!(POLICY.urgency(&Seen { failures: 4, ..damaged(8) }), None);
+        assert_eq!(POLICY.urgency(&GroupStats { failures: 4, ..damaged(8) }), None);
     }
 
     #[test]
-    fn failures_are_tried_again_ever_later() {
-        let failed = |failures, waited| POLICY.urgency(&Seen { failures, ..seen(5000, 0, waited) });
+    fn failures_are_retried_with_backoff() {
+        let failed = |failures, waited| POLICY.urgency(&GroupStats { failures, ..stats(5000, 0, waited) });
         assert_eq!((failed(1, 1), failed(1, 2)), (None, Some(5.0)));
         assert_eq!((failed(3, 7), failed(3, 8)), (None, Some(5.0)));
         assert_eq!(failed(u32::MAX, SNAPSHOT_RETRY_MAX.as_secs()), Some(5.0));

@@ -1,32 +1,28 @@
-//! Takes the snapshots of the groups when they are due, one at a time for the whole node, and purges the log
-//! that they cover. [`Policy`] decides when a snapshot is due. The most urgent group comes first.
+//! The snapshot scheduler: takes due snapshots one at a time, most urgent first, and purges the log that they
+//! cover. [`Policy`] decides when one is due.
 //!
-//! # How much disk a node takes
+//! # Disk usage
 //!
 //! Let L be `snapshot-log`, or a group's share of it if there are many groups ([`Policy::new`]). Let S be
-//! `log-segment`. For each group g, let C(g) be the stored bytes of its snapshot, and T(g) = C(g) / 2, but at
-//! least L and at most 4 L.
+//! `log-segment`. For each group g, let C(g) be the stored size of its snapshot, and T(g) = C(g) / 2, clamped
+//! between L and 4 L.
 //!
-//! - The log of a group holds at most L / 4 + T(g) + W(g). W(g) is what is written until the group's turn
-//!   comes and its snapshot is written. While a follower receives the group's snapshot, or the node is filled fast,
-//!   the log holds at most 4 T(g) + W(g), or T(g) + W(g) and what the map has grown by.
-//! - With small changes the log stays smaller: a snapshot is also due after max(500,000, a quarter of the
-//!   group's entries) changes, because a start applies them again one by one. Many groups share the 500,000
-//!   as they share L (`snapshot_policy.rs`).
-//! - The files of the log take at most max(8 S, 2 x the sum over all groups) and three segments: the current
-//!   one, the next one and the one that is being removed. (If there are more than 8 segments and they are
-//!   half empty, `quorate_wal` moves what is left of the old ones.) A node without writes does that
-//!   only until a quarter of its log is live.
-//! - The snapshots take C(g) for each group. They take C(g) once more for each group that sends a snapshot to
-//!   a follower while a newer one was taken, for each group that receives one, and for the one that is being
-//!   written. A snapshot that was given up is removed within
-//!   [`SNAPSHOT_RESUME_WITHIN`](quorate_common::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
-//!   Between snapshots, all files together take at most 3 x the current snapshots and 32 MiB, and a reserve
-//!   of 4 MiB.
+//! - A group's log is at most L / 4 + T(g) + W(g), where W(g) is what is written while its snapshot is queued
+//!   and being taken. While a follower receives the snapshot, or during a bulk load, it is at most 4 T(g) +
+//!   W(g), or T(g) + W(g) plus the map's growth.
+//! - With small changes the log stays smaller, because a snapshot is also due after max(500,000, a quarter of
+//!   the group's entries) changes. Many groups share the 500,000 as they share L.
+//! - The log files take at most max(8 S, 2 x the sum over all groups), plus the current segment, the next one
+//!   and the one being removed. (With more than 8 segments that are half empty, the WAL compacts the old
+//!   ones.) An idle node compacts only until a quarter of its log is live.
+//! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
+//!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
+//!   [`SNAPSHOT_RESUME_WITHIN`](crate::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of any group.
+//!   Between snapshots, the files total at most 3 x the current snapshots plus 32 MiB, and a reserve of 4
+//!   MiB.
 //!
-//! The metrics `quorate_log_disk_bytes`, `quorate_snapshot_disk_bytes` and, for each group,
-//! `quorate_group_log_bytes` and `quorate_group_snapshot_bytes` show these sizes. In every round,
-//! `node/tests/soak.rs` checks the log and the snapshots against their bounds.
+//! The metrics `quorate_log_disk_bytes`, `quorate_snapshot_disk_bytes`, `quorate_group_log_bytes` and
+//! `quorate_group_snapshot_bytes` report these sizes, and the soak test checks them against these limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,9 +33,9 @@ use parking_lot::Mutex;
 use quorate_base::{GroupId, blocking};
 use tokio::time::Instant;
 
-use super::snapshot_policy::{Policy, Seen};
+use super::snapshot_policy::{Policy, GroupStats};
 use quorate_group::{ChangeError, Group};
-use quorate_common::limits::{FILLING_BYTES_MIN, SNAPSHOT_ASKED_AGAIN, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_SPREAD_PARTS};
+use quorate_common::limits::{FILLING_BYTES_MIN, SNAPSHOT_REQUEST_INTERVAL, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_STAGGER_STEPS};
 use crate::Storage;
 use crate::metrics::Exposition;
 
@@ -51,11 +47,11 @@ struct LastSnapshot {
     failures: u32,
     /// The time that it took.
     took: Duration,
-    /// The fewest bytes that the map was seen to have since then.
+    /// The smallest size of the map since then.
     map_bytes_min: u64,
 }
 
-/// What this node knows about its snapshots.
+/// The sizes and timings of this node's snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     taken: Mutex<BTreeMap<GroupId, LastSnapshot>>,
@@ -65,12 +61,12 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Notes the bytes that the snapshots take on disk.
+    /// Records the snapshots' disk usage.
     pub(crate) fn measured(&self, disk_bytes: u64) {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
 
-    /// Notes the bytes of a group's map, and returns its last snapshot. One that has taken none counts from `opened`.
+    /// Records a group's map size and returns its last snapshot. A group without one counts from `opened`.
     fn last(&self, group: GroupId, map_bytes: u64, opened: Instant) -> LastSnapshot {
         let none = LastSnapshot { at: opened, failures: 0, took: Duration::ZERO, map_bytes_min: map_bytes };
         let mut all = self.taken.lock();
@@ -79,16 +75,15 @@ impl Snapshots {
         *taken
     }
 
-    /// Notes that a group's snapshot was taken, how long that took, and the bytes that its map had when it began. What came
-    /// meanwhile is in the log, so it has to count as growth.
+    /// Records a successful snapshot, its duration and the map size at its start. Later writes are in the
+    /// log, so they count as growth.
     pub(crate) fn succeeded(&self, group: GroupId, took: Duration, map_bytes: u64) {
         if let Some(taken) = self.taken.lock().get_mut(&group) {
             *taken = LastSnapshot { at: Instant::now(), failures: 0, took, map_bytes_min: map_bytes };
         }
     }
 
-    /// Notes that a group's snapshot failed. Returns the number of failures since the last snapshot was
-    /// taken.
+    /// Records a failed snapshot. Returns the number of consecutive failures.
     pub(crate) fn failed(&self, group: GroupId) -> u32 {
         let mut all = self.taken.lock();
         let Some(taken) = all.get_mut(&group) else { return 0 };
@@ -103,7 +98,7 @@ impl Snapshots {
 }
 
 impl Storage {
-    /// Takes snapshots for ever, whenever they are due.
+    /// Background task that takes snapshots when they are due.
     pub(crate) async fn take_snapshots(self: Arc<Self>) {
         let interval = Duration::from_secs(self.config.snapshot_interval);
         loop {
@@ -116,10 +111,10 @@ impl Storage {
             self.measure_snapshots().await;
             let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
             for group in &groups {
-                group.purge_up_to_snapshot(policy.kept()).await;
-                let seen = self.look_at(group, &policy, filling);
-                let urgency = policy.urgency(&seen);
-                if seen.damaged && urgency.is_some() {
+                group.purge_up_to_snapshot(policy.retained_bytes()).await;
+                let stats = self.group_stats(group, &policy, filling);
+                let urgency = policy.urgency(&stats);
+                if stats.damaged && urgency.is_some() {
                     tracing::error!(group = group.id(), "the snapshot is damaged on disk: another is taken");
                 }
                 due.extend(urgency.map(|urgency| (urgency, group)));
@@ -127,7 +122,7 @@ impl Storage {
             due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
             for (_, group) in due {
                 self.take_snapshot(group).await;
-                group.purge_up_to_snapshot(policy.kept()).await;
+                group.purge_up_to_snapshot(policy.retained_bytes()).await;
             }
         }
     }
@@ -141,18 +136,17 @@ impl Storage {
         self.snapshots.taken.lock().retain(|id, _| open.contains(id));
     }
 
-    /// Returns what the policy needs to know about a group. If the log has grown too long because a follower
-    /// is slow to receive a snapshot, it is no longer kept for that follower.
-    fn look_at(&self, group: &Group, policy: &Policy, filling: bool) -> Seen {
+    /// Returns a group's policy inputs. Stops retaining the log for a slow follower if it has grown too long.
+    fn group_stats(&self, group: &Group, policy: &Policy, filling: bool) -> GroupStats {
         let spread = Duration::from_secs(self.config.snapshot_interval)
-            * (group.id() % SNAPSHOT_SPREAD_PARTS)
-            / SNAPSHOT_SPREAD_PARTS;
+            * (group.id() % SNAPSHOT_STAGGER_STEPS)
+            / SNAPSHOT_STAGGER_STEPS;
         let now = Instant::now();
-        // The snapshots of groups that were opened together must not be due together.
+        // Stagger the snapshots of groups that were opened at the same time.
         let (opened, map_bytes) = (now.checked_sub(spread).unwrap_or(now), group.map().read().bytes());
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [log_bytes, new_bytes] = group.log_bytes_and_new();
-        let seen = Seen {
+        let stats = GroupStats {
             log_bytes,
             new_bytes,
             changes: group.changes_since_snapshot(),
@@ -161,28 +155,28 @@ impl Storage {
             snapshot_bytes: self.snapshot_bytes(group.id()),
             waited: taken.at.elapsed(),
             failures: taken.failures,
-            under_way: group.snapshot_under_way(policy.kept()).is_some(),
+            in_flight: group.pinned_snapshot_index(policy.retained_bytes()).is_some(),
             filling,
             damaged: self.replicas.deps().snapshots.is_damaged(group.id()),
         };
-        if !policy.gives_up(&seen) {
-            return seen;
+        if !policy.exceeds_retention(&stats) {
+            return stats;
         }
         tracing::warn!(
             group = group.id(),
-            "a follower takes its snapshot too slowly: its log is kept no longer"
+            "a follower is receiving its snapshot too slowly; its log is no longer retained"
         );
-        group.give_up_snapshot_under_way();
-        Seen { under_way: false, ..seen }
+        group.release_pinned_snapshot();
+        GroupStats { in_flight: false, ..stats }
     }
 
     async fn take_snapshot(&self, group: &Group) {
-        let (began, map_bytes) = (Instant::now(), group.map().read().bytes());
+        let (started, map_bytes) = (Instant::now(), group.map().read().bytes());
         let store = &self.replicas.deps().snapshots;
-        let taking = group.snapshot(began + SNAPSHOT_INSTALL_TIMEOUT);
-        let result = while_room(taking, || store.full()).await;
+        let taking = group.snapshot(started + SNAPSHOT_INSTALL_TIMEOUT);
+        let result = unless_full(taking, || store.full()).await;
         match result {
-            Ok(_) => self.snapshots.succeeded(group.id(), began.elapsed(), map_bytes),
+            Ok(_) => self.snapshots.succeeded(group.id(), started.elapsed(), map_bytes),
             Err(error) => {
                 let failures = self.snapshots.failed(group.id());
                 tracing::warn!(group = group.id(), error, failures, "no snapshot taken");
@@ -214,7 +208,7 @@ impl Storage {
     /// Writes the metrics of the snapshots.
     pub(crate) fn snapshot_metrics(&self, text: &mut Exposition) {
         let disk_bytes = self.snapshots.disk_bytes();
-        text.one("quorate_snapshot_disk_bytes", "gauge", "Bytes all snapshots take on disk.", disk_bytes);
+        text.one("quorate_snapshot_disk_bytes", "gauge", "Disk space used by all snapshots, in bytes.", disk_bytes);
         let taken = self.snapshots.taken.lock().clone();
         let bytes = taken.keys().map(|&group| (group, self.snapshot_bytes(group)));
         text.each("quorate_group_snapshot_bytes", "gauge", "Bytes of the snapshot.", "group", bytes);
@@ -222,12 +216,12 @@ impl Storage {
         text.each(
             "quorate_group_snapshot_changes_behind",
             "gauge",
-            "Changes applied since the snapshot, about: what a start carries out again.",
+            "Approximate number of changes since the snapshot, which a restart must replay.",
             "group",
             groups.iter().map(|group| (group.id(), group.changes_since_snapshot())),
         );
         let failures = taken.iter().map(|(&group, taken)| (group, taken.failures));
-        let help = "Snapshots tried in vain since one was taken.";
+        let help = "Consecutive failed snapshot attempts.";
         text.each("quorate_group_snapshot_failures", "gauge", help, "group", failures);
         let took = taken.iter().map(|(&group, taken)| (group, taken.took.as_secs_f64()));
         text.each(
@@ -248,31 +242,30 @@ impl Storage {
     }
 }
 
-/// Returns the bytes by which those maps have grown that did. Slots that move make another one shrink.
+/// Returns the total growth of the maps that grew. Shrinking maps, such as a migration's source, are ignored.
 fn grown(before: &BTreeMap<GroupId, u64>, now: &BTreeMap<GroupId, u64>) -> u64 {
     now.iter().filter_map(|(group, bytes)| bytes.checked_sub(*before.get(group)?)).sum()
 }
 
-/// Waits for a requested snapshot, but gives up while the store has no room: other groups wait for their
-/// turn, and for the purges between the turns. The snapshot is requested even if the store is full. A store
-/// may have met a full disk that the system does not show, such as a quota. It then learns only by trying
-/// whether there is space again, and decides itself how often it tries.
-async fn while_room<T>(
+/// Waits for a snapshot, but stops waiting while the store is full, so that other groups' snapshots and
+/// purges are not blocked. The snapshot is still requested: a store that hit a limit invisible to the OS,
+/// such as a quota, can only find out by retrying, and paces those retries itself.
+async fn unless_full<T>(
     taking: impl Future<Output = Result<T, ChangeError>>,
     full: impl Fn() -> Option<String>,
 ) -> Result<T, String> {
-    let no_room = async {
+    let became_full = async {
         loop {
             if let Some(why) = full() {
                 return why;
             }
-            tokio::time::sleep(SNAPSHOT_ASKED_AGAIN).await;
+            tokio::time::sleep(SNAPSHOT_REQUEST_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
         taken = taking => taken.map_err(|error| error.to_string()),
-        why = no_room => Err(format!("there is no room for it: {why}")),
+        why = became_full => Err(format!("not enough disk space: {why}")),
     }
 }
 
@@ -284,9 +277,10 @@ mod tests {
 
     use super::*;
 
-    /// Otherwise a group that is filled fast seems to have grown by less than its log, and takes the next snapshot soon.
+    /// Otherwise a bulk-loaded group would seem to have grown less than its log, and take the next snapshot
+    /// too early.
     #[test]
-    fn what_comes_while_a_snapshot_is_taken_counts_as_growth() {
+    fn writes_during_a_snapshot_count_as_growth() {
         let snapshots = Snapshots::default();
         let least = |map_bytes| snapshots.last(1, map_bytes, Instant::now()).map_bytes_min;
         assert_eq!([least(5), least(0), least(10)], [5, 0, 0]);
@@ -295,36 +289,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_without_room_is_asked_for_and_not_waited_for() {
-        let (asked, looked) = (Cell::new(false), Cell::new(0));
+    async fn snapshot_is_requested_but_not_awaited_when_full() {
+        let (requested, checks) = (Cell::new(false), Cell::new(0));
         let taking = async {
-            asked.set(true);
+            requested.set(true);
             std::future::pending::<Result<(), ChangeError>>().await
         };
         let full = || {
-            looked.set(looked.get() + 1);
+            checks.set(checks.get() + 1);
             Some("7 bytes are left".to_owned())
         };
-        let ended = timeout(SNAPSHOT_ASKED_AGAIN / 2, while_room(taking, full)).await.unwrap();
-        assert!(ended.is_err_and(|why| why.contains("7 bytes are left")) && asked.get());
-        assert_eq!(looked.get(), 1, "it ended at the first look");
+        let result = timeout(SNAPSHOT_REQUEST_INTERVAL / 2, unless_full(taking, full)).await.unwrap();
+        assert!(result.is_err_and(|why| why.contains("7 bytes are left")) && requested.get());
+        assert_eq!(checks.get(), 1, "it stopped at the first check");
     }
 
     #[tokio::test]
-    async fn a_wait_ends_when_the_room_does() {
-        let looked = Cell::new(0);
+    async fn wait_stops_when_the_store_fills() {
+        let checks = Cell::new(0);
         let full = || {
-            looked.set(looked.get() + 1);
-            (looked.get() > 1).then(|| "full".to_owned())
+            checks.set(checks.get() + 1);
+            (checks.get() > 1).then(|| "full".to_owned())
         };
-        let waiting = while_room(std::future::pending::<Result<(), ChangeError>>(), full);
-        let ended = timeout(SNAPSHOT_ASKED_AGAIN * 5, waiting).await.unwrap();
-        assert!(ended.is_err());
-        assert_eq!(looked.get(), 2);
+        let waiting = unless_full(std::future::pending::<Result<(), ChangeError>>(), full);
+        let result = timeout(SNAPSHOT_REQUEST_INTERVAL * 5, waiting).await.unwrap();
+        assert!(result.is_err());
+        assert_eq!(checks.get(), 2);
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_was_taken_counts_whatever_the_room() {
-        assert_eq!(while_room(async { Ok(7) }, || Some("full".to_owned())).await, Ok(7));
+    async fn completed_snapshot_succeeds_even_when_full() {
+        assert_eq!(unless_full(async { Ok(7) }, || Some("full".to_owned())).await, Ok(7));
     }
 }

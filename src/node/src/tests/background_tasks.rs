@@ -1,4 +1,4 @@
-//! What a node does by itself again and again, it does with pauses, however it ends.
+//! Background loops pause between attempts, even when they fail immediately.
 
 use std::io;
 use std::sync::Arc;
@@ -6,27 +6,28 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_base::simulation::Chance;
+use quorate_base::simulation::TestRng;
 
-use crate::cluster::ClusterDoc;
-use crate::cluster::DocChange;
+use crate::cluster::ClusterMetadata;
+use crate::cluster::MetadataChange;
 use quorate_group::probe::Role;
 use super::simulated::{Cluster, Simulated};
 use quorate_common::error::Result;
 use quorate_common::limits::RECONCILE_INTERVAL;
 use quorate_common::api_types::MemberSpec;
 
-/// How long tries are counted, simulated.
+/// The simulated time over which attempts are counted.
 const WHILE: Duration = Duration::from_secs(20);
-/// What a try says.
+/// The log message of an attempt.
 const TRIED: &[u8] = b"node added to the meta group";
 
-/// Counts the tries to add a node, and ends the task that makes too many: it would never let time pass.
+/// Counts attempts to add a node, and panics in a task that makes too many, since it would stop simulated
+/// time.
 #[derive(Clone, Default)]
 struct Tries(Arc<AtomicUsize>);
 
 impl Tries {
-    /// One a turn, and each node's first.
+    /// One per reconciliation round, plus the first for each node.
     fn max() -> usize {
         WHILE.div_duration_f64(RECONCILE_INTERVAL) as usize + NEW.len()
     }
@@ -36,7 +37,7 @@ impl io::Write for Tries {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if line.windows(TRIED.len()).any(|part| part == TRIED) {
             let tries = self.0.fetch_add(1, Ordering::Relaxed);
-            // Once: what is dropped because of it may have something to say as well.
+            // Panic only once: the resulting drops may log as well.
             assert_ne!(tries, Self::max() + 1, "too many tries");
         }
         Ok(line.len())
@@ -47,7 +48,7 @@ impl io::Write for Tries {
     }
 }
 
-/// Nodes that are in the document and nowhere else.
+/// Nodes that exist only in the metadata.
 const NEW: [NodeId; 3] = [4, 5, 6];
 
 fn nowhere(id: NodeId) -> MemberSpec {
@@ -62,16 +63,16 @@ fn nowhere(id: NodeId) -> MemberSpec {
     }
 }
 
-fn admit_all(doc: &mut ClusterDoc) -> Result<DocChange<()>> {
+fn admit_all(metadata: &mut ClusterMetadata) -> Result<MetadataChange<()>> {
     for id in NEW {
-        doc.admit(&nowhere(id), Some(format!("disk {id}"))).expect("they are new");
+        metadata.admit(&nowhere(id), Some(format!("disk {id}"))).expect("they are new");
     }
-    Ok(DocChange::Write(()))
+    Ok(MetadataChange::Write(()))
 }
 
-/// Without a quorum no change is ever committed, and while one is not, the next is refused at once.
+/// Without a quorum the first change never commits, so later ones are rejected immediately.
 #[test]
-fn a_leader_that_cannot_add_a_node_tries_once_a_turn() {
+fn failing_to_add_a_node_retries_once_per_round() {
     let tries = Tries::default();
     let writer = tries.clone();
     let counting = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).finish();
@@ -80,9 +81,9 @@ fn a_leader_that_cannot_add_a_node_tries_once_a_turn() {
     let mut cluster = Cluster::start(7);
     let leads = |node: &Simulated| node.node.probe(0, false).is_some_and(|probe| probe.role == Role::Leader);
     let leader = cluster.nodes.iter().position(leads).expect("the cluster is ready");
-    cluster.at(leader, |node| async move { node.parts.cluster.change_doc(admit_all).await }).unwrap();
+    cluster.at(leader, |node| async move { node.inner.cluster.update_metadata(admit_all).await }).unwrap();
     let leader = cluster.nodes.remove(leader);
-    cluster.nodes.drain(..).for_each(|node| drop(node.crash(&mut Chance(7))));
+    cluster.nodes.drain(..).for_each(|node| drop(node.crash(&mut TestRng(7))));
     cluster.nodes.push(leader);
     cluster.drive(WHILE);
     let tries = tries.0.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! A fresh node and the seeds it asks to be let in.
+//! Joining a cluster through seeds.
 
 use std::sync::Arc;
 
@@ -6,45 +6,45 @@ use bytes::Bytes;
 
 use crate::Node;
 use crate::rpc;
-use crate::rpc::{JsonAnswer, Probed};
-use super::fakes::{Alone, anywhere};
+use crate::rpc::{JsonResponse, ProbeResponse};
+use super::fakes::{SingleNode, any_local_addr};
 use super::harness::until;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::transport::{AnswerSender, From, Handler, Net, Service, Transport, TransportConfig};
+use quorate_net::transport::{Responder, CallOrigin, Handler, Net, Service, Transport, TransportConfig};
 
-/// A node that has left its cluster and does not know: it says it is a member, and can let nobody in.
+/// A node that was removed without knowing it: it claims membership but cannot admit other nodes.
 struct Left;
 
 impl Handler for Left {
-    fn handle(&self, _from: From, service: Service, _body: Bytes, answer: AnswerSender) {
-        let late: JsonAnswer = Err(Error::not_applied(ErrorKind::NotReady, "no quorum"));
+    fn handle(&self, _from: CallOrigin, service: Service, _body: Bytes, responder: Responder) {
+        let late: JsonResponse = Err(Error::not_applied(ErrorKind::NotReady, "no quorum"));
         match service {
-            rpc::PROBE => answer.send(rpc::json(&Probed::Member)),
-            rpc::JOIN => answer.send(rpc::json(&late)),
+            rpc::PROBE => responder.send(rpc::json(&ProbeResponse::Member)),
+            rpc::JOIN => responder.send(rpc::json(&late)),
             _ => {}
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_seed_that_can_let_nobody_in_does_not_keep_a_node_from_the_others() {
-    let (listen, net, pulse) = (anywhere(), Net::Tcp, quorate_common::limits::pulse(50));
-    let left = Transport::bind(TransportConfig { node: 9, listen, net, pulse }).await.unwrap();
+async fn join_falls_back_to_another_seed() {
+    let (listen, net, heartbeat_interval) = (any_local_addr(), Net::Tcp, quorate_common::limits::peer_heartbeat_interval(50));
+    let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval }).await.unwrap();
     left.serve(Arc::new(Left));
-    let alone = Alone::start().await;
+    let single = SingleNode::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let member = alone.parts().cluster.transport.local_addr();
+    let member = single.inner().cluster.transport.local_addr();
     let config = Config {
         id: 2,
         data_dir: dir.path().to_owned(),
-        peer: anywhere(),
+        peer: any_local_addr(),
         seeds: vec![left.local_addr().to_string(), member.to_string()],
         log_segment: 1 << 20,
         ..Config::default()
     };
-    let node = Node::start(config, anywhere()).await.unwrap();
-    until("the other seed lets it in", || node.parts.storage.cluster_id().is_some()).await;
-    assert_eq!(node.parts.storage.cluster_id(), alone.parts().storage.cluster_id());
+    let node = Node::start(config, any_local_addr()).await.unwrap();
+    until("the other seed lets it in", || node.inner.storage.cluster_id().is_some()).await;
+    assert_eq!(node.inner.storage.cluster_id(), single.inner().storage.cluster_id());
     node.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! What nodes send each other reads back as it was, and anything else is an error and no panic.
+//! Peer messages round-trip, and malformed ones are errors instead of panics.
 
 use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
@@ -7,15 +7,15 @@ use proptest::prelude::*;
 use quorate_base::codec::Decoder;
 use quorate_state::command::{Condition, Content, Rejection, Replies, Reply, Written, put_replies};
 use quorate_base::key::Key;
-use quorate_state::map::{Count, Ends, Entry, Lookup, Page, Position, RemovalCause, SlotSpan, ValuePart, Walk, WatchedChange, WhatChanged};
+use quorate_state::map::{Usage, IndexRange, Entry, Lookup, KeyPage, Position, RemovalCause, SlotSpan, ValuePart, ScanRequest, ChangeRecord, ChangeKind};
 use quorate_base::slot::SLOTS;
 
 use quorate_common::config::consistency::Consistency;
 use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupAnswer, GroupRead};
+use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead};
 use quorate_common::error::{Error, ErrorKind};
-use quorate_group::{Batch, ChangePlace, ChangesAfter, ChangesPage, Findings, Follower, GroupQuery, PlacedChange, Reading, WatchedKeys};
-use quorate_common::trace::{Protocol, Traced};
+use quorate_group::{Batch, ChangePosition, ChangesAfter, ChangesPage, QueryOutput, Follower, GroupQuery, PositionedChange, QueryResult, WatchedKeys};
+use quorate_common::trace::{Protocol, RequestTrace};
 
 fn bytes() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..40).prop_map(Bytes::from)
@@ -60,13 +60,13 @@ fn slots() -> impl Strategy<Value = Vec<SlotSpan>> {
 }
 
 fn query() -> impl Strategy<Value = GroupQuery> {
-    let between = any::<(i64, i64)>().prop_map(|(start, end)| ValuePart::Between(Ends { start, end }));
-    let part = prop_oneof![Just(ValuePart::Whole), Just(ValuePart::Head), between];
+    let between = any::<(i64, i64)>().prop_map(|(start, end)| ValuePart::Range(IndexRange { start, end }));
+    let part = prop_oneof![Just(ValuePart::Full), Just(ValuePart::Metadata), between];
     let keys = vec((key(), part), 0..5).prop_map(GroupQuery::Keys);
     let walk = (any::<u16>(), slots(), position(), vec(any::<u8>(), 0..9), any::<(u32, u32, bool)>())
         .prop_map(|(namespace, slots, from, prefix, (limit, bytes, values))| {
             let (limit, bytes) = (limit as usize, bytes as usize);
-            GroupQuery::Page(Walk { namespace, slots, from, prefix, limit, bytes, values })
+            GroupQuery::Page(ScanRequest { namespace, slots, from, prefix, limit, bytes, values })
         });
     let count = slots().prop_map(GroupQuery::Count);
     let condition = prop_oneof![Just(Condition::Absent), any::<u64>().prop_map(Condition::Version)];
@@ -74,27 +74,27 @@ fn query() -> impl Strategy<Value = GroupQuery> {
     let watched = (any::<bool>(), vec(any::<u8>(), 0..9));
     let watched =
         watched.prop_map(|(one, keys)| if one { WatchedKeys::One(keys) } else { WatchedKeys::Prefix(keys) });
-    let changes = (option::of(place()), watched).prop_map(|(after, keys)| {
+    let changes = (option::of(change_position()), watched).prop_map(|(after, keys)| {
         GroupQuery::Changes(ChangesAfter { after, keys, waits_for_txns: after.is_some() })
     });
     prop_oneof![keys, walk, count, compare, changes]
 }
 
-fn place() -> impl Strategy<Value = ChangePlace> {
-    any::<(u64, u32)>().prop_map(|(index, item)| ChangePlace { index, item })
+fn change_position() -> impl Strategy<Value = ChangePosition> {
+    any::<(u64, u32)>().prop_map(|(index, item)| ChangePosition { index, item })
 }
 
 fn changes() -> impl Strategy<Value = ChangesPage> {
     let what = prop_oneof![
-        key().prop_map(WhatChanged::Put),
-        key().prop_map(|key| WhatChanged::Removed(key, RemovalCause::Evict)),
-        any::<u32>().prop_map(WhatChanged::TookSlots),
+        key().prop_map(ChangeKind::Put),
+        key().prop_map(|key| ChangeKind::Removed(key, RemovalCause::Evict)),
+        any::<u32>().prop_map(ChangeKind::AcquiredSlots),
     ];
-    let change = (place(), what, any::<u64>()).prop_map(|(place, what, version)| PlacedChange {
-        place,
-        change: WatchedChange { what, version, time_ms: version },
+    let change = (change_position(), what, any::<u64>()).prop_map(|(index, what, version)| PositionedChange {
+        position: index,
+        change: ChangeRecord { kind: what, version, time_ms: version },
     });
-    (vec(change, 0..4), place(), any::<u64>()).prop_map(|(changes, end, version)| ChangesPage {
+    (vec(change, 0..4), change_position(), any::<u64>()).prop_map(|(changes, end, version)| ChangesPage {
         changes,
         end,
         version,
@@ -113,20 +113,20 @@ fn read() -> impl Strategy<Value = GroupRead> {
     )
 }
 
-fn answer() -> impl Strategy<Value = GroupAnswer> {
-    let keys = vec(lookup(), 0..5).prop_map(Findings::Keys);
+fn response() -> impl Strategy<Value = GroupResponse> {
+    let keys = vec(lookup(), 0..5).prop_map(QueryOutput::Keys);
     let page = (vec((key(), option::of(entry())), 0..5), option::of(position()), option::of(any::<u64>()))
-        .prop_map(|(found, next, deadline)| Findings::Page(Page { found, next, deadline }));
+        .prop_map(|(found, next, deadline)| QueryOutput::Page(KeyPage { found, next, deadline }));
     let count = any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], deadlines_ms)| {
-        Count { keys, bytes, lock_bytes, expiring, deadlines_ms }
+        Usage { keys, bytes, lock_bytes, expiring, deadlines_ms }
     });
-    let count = btree_map(any::<u16>(), count, 0..3).prop_map(Findings::Count);
-    let compared = any::<bool>().prop_map(Findings::Compared);
-    let changes = option::of(changes()).prop_map(Findings::Changes);
-    let findings = prop_oneof![keys, page, count, compared, changes, Just(Findings::NotOwner)];
+    let count = btree_map(any::<u16>(), count, 0..3).prop_map(QueryOutput::Count);
+    let compared = any::<bool>().prop_map(QueryOutput::Compared);
+    let changes = option::of(changes()).prop_map(QueryOutput::Changes);
+    let findings = prop_oneof![keys, page, count, compared, changes, Just(QueryOutput::NotOwner)];
     (any::<u64>(), any::<u64>(), findings, option::of(any::<u64>())).prop_map(
-        |(time_ms, version, findings, staleness_ms)| GroupAnswer {
-            answer: Reading { time_ms, version, parted: version / 2, findings },
+        |(time_ms, version, findings, staleness_ms)| GroupResponse {
+            reading: QueryResult { time_ms, version, last_txn_version: version / 2, output: findings },
             staleness_ms,
         },
     )
@@ -167,9 +167,9 @@ fn declined() -> impl Strategy<Value = Declined> {
 
 proptest! {
     #[test]
-    fn a_forwarded_write_arrives_as_it_left(group: u32, timeout_ms: u64, count: u32, commands in bytes()) {
+    fn forwarded_write_round_trips(group: u32, timeout_ms: u64, count: u32, commands in bytes()) {
         let batch = Batch::received(commands, count);
-        for trace in [None, Some(Traced::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
+        for trace in [None, Some(RequestTrace::begin(Protocol::Resp, "set", "resp-1-1".into(), None))] {
             let body = rpc::put_write(group, timeout_ms, &batch, trace.as_deref());
             let message = trace.map(|trace| trace.message());
             prop_assert_eq!(rpc::traced(body, rpc::write), Ok((message, (group, timeout_ms, batch.clone()))));
@@ -177,36 +177,36 @@ proptest! {
     }
 
     #[test]
-    fn a_forwarded_read_arrives_as_it_left(read in read()) {
+    fn forwarded_read_round_trips(read in read()) {
         prop_assert_eq!(rpc::traced(rpc::put_read(&read, None), rpc::read), Ok((None, read)));
     }
 
     #[test]
-    fn what_was_written_is_told_as_it_was(replies in replies(), declined in declined()) {
-        for answer in [Ok(replies), Err(declined)] {
-            let body = rpc::put_forwarded(&answer, put_replies);
-            prop_assert_eq!(rpc::forwarded(body, quorate_state::command::replies), Ok(answer));
+    fn write_response_round_trips(replies in replies(), declined in declined()) {
+        for response in [Ok(replies), Err(declined)] {
+            let body = rpc::put_forwarded(&response, put_replies);
+            prop_assert_eq!(rpc::forwarded(body, quorate_state::command::replies), Ok(response));
         }
     }
 
     #[test]
-    fn what_was_found_is_told_as_it_was(found in answer(), declined in declined()) {
-        for answer in [Ok(found), Err(declined)] {
-            let body = rpc::put_forwarded(&answer, rpc::put_answer);
-            prop_assert_eq!(rpc::forwarded(body, rpc::answer), Ok(answer));
+    fn read_response_round_trips(found in response(), declined in declined()) {
+        for response in [Ok(found), Err(declined)] {
+            let body = rpc::put_forwarded(&response, rpc::put_response);
+            prop_assert_eq!(rpc::forwarded(body, rpc::response), Ok(response));
         }
     }
 
     #[test]
-    fn a_message_cut_short_or_made_up_is_an_error(found in answer(), noise in bytes(), cut: prop::sample::Index) {
-        let whole = rpc::put_forwarded(&Ok(found), rpc::put_answer);
+    fn truncated_or_random_message_is_an_error(found in response(), noise in bytes(), cut: prop::sample::Index) {
+        let whole = rpc::put_forwarded(&Ok(found), rpc::put_response);
         let short = whole.slice(..cut.index(whole.len()));
-        prop_assert!(rpc::forwarded(short, rpc::answer).is_err());
-        // Noise may happen to say something; it only must not take the node down.
+        prop_assert!(rpc::forwarded(short, rpc::response).is_err());
+        // Random bytes may happen to be valid; they just must not cause a panic.
         let _ = rpc::traced(noise.clone(), rpc::write);
         let _ = rpc::traced(noise.clone(), rpc::read);
         let _: Result<Forwarded<u64>, _> = rpc::forwarded(noise.clone(), Decoder::u64);
-        let _ = rpc::forwarded(noise.clone(), rpc::answer);
+        let _ = rpc::forwarded(noise.clone(), rpc::response);
         let _ = rpc::forwarded(noise, quorate_state::command::replies);
     }
 }

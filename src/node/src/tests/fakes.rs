@@ -1,4 +1,4 @@
-//! A node alone in its cluster, and peers whose answers are a test's own.
+//! Test fixtures: a single-node cluster and scripted fake peers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,35 +12,35 @@ use quorate_base::{GroupId, NodeId};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::{Node, NodeParts};
+use crate::{Node, NodeInner};
 use quorate_common::config::Config;
-use quorate_net::transport::{AnswerSender, From, Handler, Net, Service, Transport, TransportConfig};
+use quorate_net::transport::{Responder, CallOrigin, Handler, Net, Service, Transport, TransportConfig};
 
-/// A group this node holds no replica of.
-pub(super) const ELSEWHERE: GroupId = 77;
-/// Where nobody listens.
-pub(super) const NOWHERE: &str = "127.0.0.1:1";
-/// Longer than anything here takes; reaching it is a failure.
+/// A group without a local replica.
+pub(super) const REMOTE_GROUP: GroupId = 77;
+/// An address with no listener.
+pub(super) const DEAD_ADDR: &str = "127.0.0.1:1";
+/// A timeout that only a failing test reaches.
 const LONG: Duration = Duration::from_secs(15);
 
-/// A node that is its whole cluster.
-pub(super) struct Alone {
+/// A single-node cluster.
+pub(super) struct SingleNode {
     pub(super) node: Node,
     _dir: TempDir,
 }
 
-impl Alone {
+impl SingleNode {
     pub(super) async fn start() -> Self {
         Self::with(|_| {}).await
     }
 
-    /// With some settings of a test's own.
+    /// Starts the node with custom settings.
     pub(super) async fn with(settings: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config {
             id: 1,
             data_dir: dir.path().to_owned(),
-            peer: anywhere(),
+            peer: any_local_addr(),
             bootstrap_expect: 1,
             groups: 3,
             log_segment: 1 << 20,
@@ -48,37 +48,38 @@ impl Alone {
             ..Config::default()
         };
         settings(&mut config);
-        let node = Node::start(config, anywhere()).await.unwrap();
-        let alone = Self { node, _dir: dir };
-        let ends = Instant::now() + LONG;
-        while !alone.node.ready().ready {
-            assert!(Instant::now() < ends, "never ready: {:?}", alone.node.ready());
+        let node = Node::start(config, any_local_addr()).await.unwrap();
+        let single = Self { node, _dir: dir };
+        let deadline = Instant::now() + LONG;
+        while !single.node.ready().ready {
+            assert!(Instant::now() < deadline, "never ready: {:?}", single.node.ready());
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        alone
+        single
     }
 
-    pub(super) fn parts(&self) -> &Arc<NodeParts> {
-        &self.node.parts
+    pub(super) fn inner(&self) -> &Arc<NodeInner> {
+        &self.node.inner
     }
 
-    /// Makes a peer known, and the first one the presumed leader of [`ELSEWHERE`].
+    /// Registers a peer. The first one becomes the cached leader of [`REMOTE_GROUP`].
     pub(super) fn introduce(&self, node: NodeId, addr: &str) {
-        self.parts().cluster.transport.set_peer(node, addr);
-        if self.parts().requests.known_leader(ELSEWHERE).is_none() {
-            self.parts().requests.note_leader(ELSEWHERE, Some(node));
+        self.inner().cluster.transport.set_peer(node, addr);
+        if self.inner().requests.known_leader(REMOTE_GROUP).is_none() {
+            self.inner().requests.cache_leader(REMOTE_GROUP, Some(node));
         }
     }
 }
 
-pub(super) fn anywhere() -> SocketAddr {
+pub(super) fn any_local_addr() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
 }
 
 type Reply = Box<dyn FnMut(usize) -> Option<Bytes> + Send>;
 
-/// A peer that answers the nth call of one service as it is told; `None`: it takes the call and never answers.
-pub(super) struct Fake {
+/// A peer whose response to the nth call of one service is scripted. `None` accepts the call and never
+/// responds.
+pub(super) struct FakePeer {
     transport: Transport,
     state: Arc<FakeState>,
 }
@@ -89,7 +90,7 @@ struct FakeState {
     reply: Mutex<Reply>,
 }
 
-impl Fake {
+impl FakePeer {
     pub(super) async fn start(
         node: NodeId,
         service: Service,
@@ -97,9 +98,9 @@ impl Fake {
     ) -> Self {
         let transport = Transport::bind(TransportConfig {
             node,
-            listen: anywhere(),
+            listen: any_local_addr(),
             net: Net::Tcp,
-            pulse: quorate_common::limits::pulse(50),
+            heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
         })
         .await
         .unwrap();
@@ -120,7 +121,7 @@ impl Fake {
 }
 
 impl Handler for FakeState {
-    fn handle(&self, _from: From, service: Service, _body: Bytes, answer: AnswerSender) {
+    fn handle(&self, _from: CallOrigin, service: Service, _body: Bytes, responder: Responder) {
         if service != self.service {
             return;
         }
@@ -130,7 +131,7 @@ impl Handler for FakeState {
             *calls
         };
         if let Some(body) = (self.reply.lock())(call) {
-            answer.send(body);
+            responder.send(body);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Of many readers that miss a key one fetches it, and what it brings late is refused.
+//! Only one of many readers fetches a missing key, and late fills are rejected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -10,21 +10,21 @@ use quorate_state::map::ValuePart;
 use tokio::time::{Instant, sleep};
 
 use quorate_common::config::consistency::Consistency;
-use crate::{FillTurn, Node, Read, WantedFill};
+use crate::{FillLease, Node, Read, FillOptions};
 use super::fakes::{key, within};
-use super::harness::{LONG, Three};
-use super::watch::go_around;
+use super::harness::{LONG, TestCluster};
+use super::watch::rotate_slots_and_leaders;
 
-/// Where the values come from, slowly.
+/// A slow origin.
 #[derive(Default)]
 struct Origin {
     value: AtomicU64,
-    asked: AtomicUsize,
+    fetches: AtomicUsize,
 }
 
 impl Origin {
     async fn fetch(&self, takes_ms: u64) -> u64 {
-        self.asked.fetch_add(1, SeqCst);
+        self.fetches.fetch_add(1, SeqCst);
         let value = self.value.load(SeqCst);
         sleep(Duration::from_millis(takes_ms)).await;
         value
@@ -32,7 +32,7 @@ impl Origin {
 }
 
 fn read(name: &str) -> Read {
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Whole);
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
     Read { key: key(name), consistency, max_staleness: None, part }
 }
 
@@ -42,86 +42,86 @@ fn value(name: &str, value: u64, tags: &[&str]) -> Set {
     Set { key, value, content, expiry, condition: Condition::None }
 }
 
-/// Reads a key through the cache. Returns `None` if it could not be had.
+/// Reads a key through the cache. Returns `None` if the read fails.
 async fn get(node: &Node, name: &str, origin: &Origin, takes_ms: u64) -> Option<u64> {
-    // Whoever could not write what it fetched has the turn until its time is over, and the others wait for longer.
-    let wanted = WantedFill { within: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
-    let (found, turn) = node.read_or_fill(read(name), wanted, within(LONG)).await.ok()?;
+    // A reader whose fill fails keeps the lease until it expires, so the others must wait longer than that.
+    let options = FillOptions { lease_ttl: LONG / 4, wait_until: Instant::now() + LONG, refresh: Duration::ZERO };
+    let (found, lease) = node.read_or_fill(read(name), options, within(LONG)).await.ok()?;
     if let Some(entry) = found.entry {
         return std::str::from_utf8(&entry.value).unwrap().parse().ok();
     }
     let fetched = origin.fetch(takes_ms).await;
-    let FillTurn::Yours(token) = turn else { panic!("nobody waits so long: {turn:?}") };
+    let FillLease::Granted(token) = lease else { panic!("timed out waiting for the fill lease: {lease:?}") };
     let _ = node.write_filled(value(name, fetched, &["red"]), token, within(LONG)).await;
     Some(fetched)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn many_readers_of_a_missing_key_ask_its_origin_once() {
-    let (cluster, origin) = (Three::start().await, Origin::default());
+async fn concurrent_misses_fetch_from_the_origin_once() {
+    let (cluster, origin) = (TestCluster::start().await, Origin::default());
     origin.value.store(7, SeqCst);
     let readers = (0..300).map(|reader| get(cluster.at(reader % 3 + 1), "k", &origin, 50));
     assert!(join_all(readers).await.into_iter().all(|value| value == Some(7)));
-    assert_eq!(origin.asked.load(SeqCst), 1);
+    assert_eq!(origin.fetches.load(SeqCst), 1);
     // Many keys at once: once for each.
     let names: Vec<String> = (0..100).map(|number| format!("k:{number}")).collect();
     let readers = names.iter().flat_map(|name| (1..=3).map(|node| get(cluster.at(node), name, &origin, 20)));
     assert!(join_all(readers).await.into_iter().all(|value| value == Some(7)));
-    assert_eq!(origin.asked.load(SeqCst), 101);
+    assert_eq!(origin.fetches.load(SeqCst), 101);
 }
 
-/// Who has the turn and does not come back keeps others waiting for its time, and no longer.
+/// A reader that abandons its fill lease blocks the others only until the lease expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_turn_of_a_reader_that_died_ends() {
-    let (cluster, origin) = (Three::start().await, Origin::default());
-    let began = Instant::now();
+async fn abandoned_fill_lease_expires() {
+    let (cluster, origin) = (TestCluster::start().await, Origin::default());
+    let started = Instant::now();
     let (took, refresh) = (Duration::from_millis(300), Duration::ZERO);
-    let wanted = WantedFill { within: took, wait_until: began, refresh };
-    let (_, turn) = cluster.at(1).read_or_fill(read("k"), wanted, within(LONG)).await.unwrap();
-    let FillTurn::Yours(token) = turn else { panic!("{turn:?}") };
-    let (_, other) = cluster.at(2).read_or_fill(read("k"), wanted, within(LONG)).await.unwrap();
-    assert!(other == FillTurn::Other || began.elapsed() > took);
+    let options = FillOptions { lease_ttl: took, wait_until: started, refresh };
+    let (_, lease) = cluster.at(1).read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    let FillLease::Granted(token) = lease else { panic!("{lease:?}") };
+    let (_, other) = cluster.at(2).read_or_fill(read("k"), options, within(LONG)).await.unwrap();
+    assert!(other == FillLease::Busy || started.elapsed() > took);
     assert_eq!(get(cluster.at(2), "k", &origin, 0).await, Some(0));
     let late = cluster.at(1).write_filled(value("k", 9, &[]), token, within(LONG)).await;
     assert!(late.is_err(), "{late:?}");
     assert_eq!(get(cluster.at(1), "k", &origin, 0).await, Some(0));
 }
 
-/// A value is fetched anew in the last part of its life, by one reader. What is known to be absent is fetched by nobody.
+/// One reader refreshes a value that is about to expire. A key known to be absent is not fetched.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_value_is_refreshed_and_an_absent_one_is_left_alone() {
-    let cluster = Three::start().await;
-    let ask = async |node, refresh| {
-        let wanted = WantedFill { within: LONG, wait_until: Instant::now(), refresh };
-        cluster.at(node).read_or_fill(read("k"), wanted, within(LONG)).await.unwrap()
+async fn refresh_ahead_and_negative_caching() {
+    let cluster = TestCluster::start().await;
+    let read_or_fill = async |node, refresh| {
+        let options = FillOptions { lease_ttl: LONG, wait_until: Instant::now(), refresh };
+        cluster.at(node).read_or_fill(read("k"), options, within(LONG)).await.unwrap()
     };
     let Set { key, content, .. } = value("k", 1, &[]);
     let expiry = Expiry::AfterMs(LONG.as_millis() as u64);
     let set = Set { key: key.clone(), value: "1".into(), content, expiry, condition: Condition::None };
     cluster.at(1).write(Command::Set(set), within(LONG)).await.unwrap();
-    assert_eq!(ask(1, Duration::ZERO).await.1, FillTurn::Nobody);
-    assert_eq!(ask(1, Duration::from_millis(1)).await.1, FillTurn::Nobody);
-    let (found, turn) = ask(2, LONG).await;
-    let FillTurn::Yours(token) = turn else { panic!("{turn:?}") };
-    let (still, other) = ask(3, LONG).await;
-    assert!(found.entry.is_some() && still.entry.is_some() && other == FillTurn::Other);
+    assert_eq!(read_or_fill(1, Duration::ZERO).await.1, FillLease::NotNeeded);
+    assert_eq!(read_or_fill(1, Duration::from_millis(1)).await.1, FillLease::NotNeeded);
+    let (found, lease) = read_or_fill(2, LONG).await;
+    let FillLease::Granted(token) = lease else { panic!("{lease:?}") };
+    let (still, other) = read_or_fill(3, LONG).await;
+    assert!(found.entry.is_some() && still.entry.is_some() && other == FillLease::Busy);
     // Its origin has nothing any more.
     let ttl_ms = LONG.as_millis() as u64;
     cluster.at(2).write_absent(&key, ttl_ms, Some(token), within(LONG)).await.unwrap();
-    let (found, turn) = ask(1, LONG).await;
-    assert!(found.entry.is_none() && turn == FillTurn::Nobody, "{turn:?}");
+    let (found, lease) = read_or_fill(1, LONG).await;
+    assert!(found.entry.is_none() && lease == FillLease::NotNeeded, "{lease:?}");
     assert!(cluster.at(1).write_absent(&key, ttl_ms, Some(token), within(LONG)).await.is_err());
     cluster
         .at(1)
         .write(Command::Delete(Delete { key, condition: Condition::None }), within(LONG))
         .await
         .unwrap();
-    assert!(matches!(ask(1, LONG).await.1, FillTurn::Yours(_)));
+    assert!(matches!(read_or_fill(1, LONG).await.1, FillLease::Granted(_)));
 }
 
 /// How the key is taken out of the cache after a change of its origin.
 #[derive(Clone, Copy)]
-enum Gone {
+enum Removal {
     Deleted,
     /// By its tag.
     Tagged,
@@ -129,8 +129,8 @@ enum Gone {
     Prefixed,
 }
 
-impl Gone {
-    async fn happen(self, node: &Node) -> bool {
+impl Removal {
+    async fn apply(self, node: &Node) -> bool {
         let invalidation = match self {
             Self::Deleted => {
                 let delete = Command::Delete(Delete { key: key("k"), condition: Condition::None });
@@ -145,24 +145,24 @@ impl Gone {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nobody_reads_what_was_there_before_a_delete() {
-    nobody_reads_older(Gone::Deleted).await;
+async fn no_stale_fill_after_a_delete() {
+    check_no_stale_fill(Removal::Deleted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nor_before_its_tag_was_invalidated() {
-    nobody_reads_older(Gone::Tagged).await;
+async fn no_stale_fill_after_a_tag_invalidation() {
+    check_no_stale_fill(Removal::Tagged).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nor_before_its_prefix_was_invalidated() {
-    nobody_reads_older(Gone::Prefixed).await;
+async fn no_stale_fill_after_a_prefix_invalidation() {
+    check_no_stale_fill(Removal::Prefixed).await;
 }
 
-/// The origin changes all the time. After each change the key is taken out, whether it is there or not. From then on nobody may read
-/// what was there before.
-async fn nobody_reads_older(gone: Gone) {
-    let cluster = Arc::new(Three::start().await);
+/// The origin changes constantly, and the key is removed after each change, whether cached or not. No later
+/// read may return an older value.
+async fn check_no_stale_fill(gone: Removal) {
+    let cluster = Arc::new(TestCluster::start().await);
     let (origin, floor) = (Arc::new(Origin::default()), Arc::new(AtomicU64::new(0)));
     let (is_done, hits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let reader = |id: u64| {
@@ -170,10 +170,10 @@ async fn nobody_reads_older(gone: Gone) {
         let (is_done, hits) = (is_done.clone(), hits.clone());
         tokio::spawn(async move {
             while !is_done.load(SeqCst) {
-                let (least, asked) = (floor.load(SeqCst), origin.asked.load(SeqCst));
+                let (least, fetches) = (floor.load(SeqCst), origin.fetches.load(SeqCst));
                 let value = get(cluster.at(id % 3 + 1), "k", &origin, id).await;
                 assert!(value.is_none_or(|value| value >= least), "{value:?} came after {least} was set");
-                hits.fetch_add(usize::from(asked == origin.asked.load(SeqCst)), SeqCst);
+                hits.fetch_add(usize::from(fetches == origin.fetches.load(SeqCst)), SeqCst);
             }
         })
     };
@@ -181,10 +181,10 @@ async fn nobody_reads_older(gone: Gone) {
     let changes = async {
         loop {
             let value = origin.value.fetch_add(1, SeqCst) + 1;
-            if gone.happen(cluster.at(value % 3 + 1)).await {
+            if gone.apply(cluster.at(value % 3 + 1)).await {
                 floor.store(value, SeqCst);
             }
-            // Now and then the value stays until somebody has read it from the cache.
+            // Occasionally wait for a cache hit before the next change.
             let before = hits.load(SeqCst);
             while value % 8 == 0 && hits.load(SeqCst) == before {
                 sleep(Duration::from_millis(1)).await;
@@ -193,7 +193,7 @@ async fn nobody_reads_older(gone: Gone) {
         }
     };
     tokio::select! {
-        () = go_around(&cluster) => {}
+        () = rotate_slots_and_leaders(&cluster) => {}
         () = changes => {}
     }
     is_done.store(true, SeqCst);

@@ -1,4 +1,4 @@
-//! Writes for another node's group that travel in one message, and what each of them is told.
+//! Batching of forwarded writes, and the result that each write gets.
 
 use std::time::Duration;
 
@@ -23,34 +23,35 @@ fn written(outcome: &Forwarded<Replies>) -> Option<Bytes> {
     Some(rpc::put_forwarded(outcome, put_replies))
 }
 
-/// What two writes that begin together end as, and how many messages went out, when the leader answers the nth so.
+/// Sends two concurrent writes to a leader with scripted responses. Returns their results and the number of
+/// messages.
 async fn two_at_once(
     reply: impl FnMut(usize) -> Option<Bytes> + Send + 'static,
 ) -> ([Result<Replies>; 2], usize) {
-    let alone = Alone::start().await;
-    let leader = Fake::start(2, rpc::WRITE, reply).await;
-    alone.introduce(2, &leader.addr());
+    let single = SingleNode::start().await;
+    let leader = FakePeer::start(2, rpc::WRITE, reply).await;
+    single.introduce(2, &leader.addr());
     let write =
-        |key| alone.parts().requests.write_group(ELSEWHERE, Batch::new(&[append(key, "x")]), within(SECOND));
+        |key| single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append(key, "x")]), within(SECOND));
     let (one, other) = tokio::join!(write("one"), write("other"));
     ([one, other], leader.calls())
 }
 
 #[tokio::test]
-async fn writes_that_gather_travel_together_and_each_gets_its_own_reply() {
-    let (told, calls) = two_at_once(|_| written(&Ok(replied(&[Reply::Done, REFUSED])))).await;
-    assert_eq!(told, [Ok(replied(&[Reply::Done])), Ok(replied(&[REFUSED]))]);
+async fn concurrent_writes_are_batched_and_get_their_own_replies() {
+    let (returned, calls) = two_at_once(|_| written(&Ok(replied(&[Reply::Done, REFUSED])))).await;
+    assert_eq!(returned, [Ok(replied(&[Reply::Done])), Ok(replied(&[REFUSED]))]);
     assert_eq!(calls, 1);
 }
 
-/// A full node takes what frees memory and refuses what grows: the one must not go down with the other.
+/// A full node accepts writes that free memory, which must not be rejected along with those that need more.
 #[tokio::test]
-async fn what_was_refused_together_is_asked_for_alone() {
-    let full = Error::not_applied(ErrorKind::QuotaExceeded, "full").group(ELSEWHERE);
-    let told = full.clone();
+async fn rejected_batch_is_retried_individually() {
+    let full = Error::not_applied(ErrorKind::QuotaExceeded, "full").group(REMOTE_GROUP);
+    let returned = full.clone();
     let (outcomes, calls) = two_at_once(move |call| match call {
         3 => written(&Ok(replied(&[Reply::Done]))),
-        _ => written(&Err(Declined::Error(told.clone()))),
+        _ => written(&Err(Declined::Error(returned.clone()))),
     })
     .await;
     assert_eq!(outcomes, [Err(full), Ok(replied(&[Reply::Done]))]);
@@ -58,20 +59,20 @@ async fn what_was_refused_together_is_asked_for_alone() {
 }
 
 #[tokio::test]
-async fn all_of_a_message_whose_answer_is_lost_or_nonsense_are_unknown_and_never_sent_again() {
+async fn lost_or_malformed_response_makes_all_writes_unknown() {
     let lost: [fn(usize) -> Option<Bytes>; 3] =
         [|_| None, |_| Some(Bytes::from_static(b"\x09")), |_| written(&Ok(replied(&[Reply::Done])))];
     for reply in lost {
         let (outcomes, calls) = two_at_once(reply).await;
-        assert_eq!(outcomes.map(|told| told.unwrap_err().outcome), [Some(Outcome::Unknown); 2]);
+        assert_eq!(outcomes.map(|returned| returned.unwrap_err().outcome), [Some(Outcome::Unknown); 2]);
         assert_eq!(calls, 1);
     }
 }
 
 #[tokio::test]
-async fn what_may_have_been_proposed_is_not_asked_for_again() {
-    let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(ELSEWHERE);
-    let told = unknown.clone();
-    let (outcomes, calls) = two_at_once(move |_| written(&Err(Declined::Error(told.clone())))).await;
+async fn batch_with_unknown_outcome_is_not_retried() {
+    let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
+    let returned = unknown.clone();
+    let (outcomes, calls) = two_at_once(move |_| written(&Err(Declined::Error(returned.clone())))).await;
     assert_eq!((outcomes, calls), ([Err(unknown.clone()), Err(unknown)], 1));
 }

@@ -1,5 +1,5 @@
-//! Three nodes of one cluster in this process, or another number, each with its folder: they can be stopped, changed on disk, and
-//! started again.
+//! An in-process test cluster, of three nodes by default. Nodes can be stopped, modified on disk and
+//! restarted.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,40 +14,40 @@ use tokio::time::Instant;
 
 use quorate_common::config::consistency::Consistency;
 use crate::{Node, Read, WriteOk};
-use super::fakes::{anywhere, key, within};
+use super::fakes::{any_local_addr, key, within};
 use quorate_common::config::Config;
 use quorate_common::error::Result;
 
-/// Longer than anything here takes; reaching it is a failure.
+/// A timeout that only a failing test reaches.
 pub(super) const LONG: Duration = Duration::from_secs(30);
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const POLL: Duration = Duration::from_millis(5);
-/// How often a cluster is tried when another process took one of its ports in between.
+/// How often to try starting a cluster, since another process may take one of its ports.
 const ATTEMPTS: usize = 5;
 
-pub(super) struct Three {
+pub(super) struct TestCluster {
     /// Node `i` has id `i + 1`; `None` while it is stopped.
     nodes: Vec<Option<Node>>,
     configs: Vec<Config>,
     _dir: TempDir,
 }
 
-impl Three {
+impl TestCluster {
     /// Three ready nodes with three data groups.
     pub(super) async fn start() -> Self {
         Self::with(|_| {}).await
     }
 
-    /// With some settings of a test's own.
+    /// Starts three nodes with custom settings.
     pub(super) async fn with(settings: impl Fn(&mut Config)) -> Self {
         Self::of(3, settings).await
     }
 
-    /// Another number of nodes.
+    /// Starts `count` nodes.
     pub(super) async fn of(count: usize, settings: impl Fn(&mut Config)) -> Self {
         for _ in 1..ATTEMPTS {
-            if let Ok(three) = Self::try_start(count, &settings).await {
-                return three;
+            if let Ok(cluster) = Self::try_start(count, &settings).await {
+                return cluster;
             }
         }
         Self::try_start(count, &settings).await.unwrap()
@@ -71,14 +71,14 @@ impl Three {
             settings(&mut config);
             config
         });
-        let mut three = Self { nodes: Vec::new(), configs: configs.collect(), _dir: dir };
-        for config in &three.configs {
-            three.nodes.push(Some(Node::start(config.clone(), anywhere()).await?));
+        let mut cluster = Self { nodes: Vec::new(), configs: configs.collect(), _dir: dir };
+        for config in &cluster.configs {
+            cluster.nodes.push(Some(Node::start(config.clone(), any_local_addr()).await?));
         }
         for node in 1..=count {
-            three.ready(node as NodeId).await;
+            cluster.ready(node as NodeId).await;
         }
-        Ok(three)
+        Ok(cluster)
     }
 
     pub(super) fn at(&self, node: NodeId) -> &Node {
@@ -89,7 +89,7 @@ impl Three {
         self.configs[node as usize - 1].data_dir.clone()
     }
 
-    /// What a stopped node will be started with.
+    /// Returns the configuration for a stopped node's next start.
     pub(super) fn config(&mut self, node: NodeId) -> &mut Config {
         &mut self.configs[node as usize - 1]
     }
@@ -98,21 +98,21 @@ impl Three {
         until("the node is ready", || self.at(node).ready().ready).await;
     }
 
-    /// Stops a node in good order.
+    /// Stops a node gracefully.
     pub(super) async fn stop(&mut self, node: NodeId) {
         let stopped = self.nodes[node as usize - 1].take().expect("the node runs");
         stopped.shutdown().await;
     }
 
     /// Starts a stopped node.
-    pub(super) async fn start_again(&mut self, node: NodeId) {
+    pub(super) async fn restart(&mut self, node: NodeId) {
         let config = self.configs[node as usize - 1].clone();
-        let ends = Instant::now() + LONG;
-        // The locks of the node that was stopped go with its last task.
+        let deadline = Instant::now() + LONG;
+        // The stopped node's file locks are released only when its last task ends.
         let started = loop {
-            match Node::start(config.clone(), anywhere()).await {
+            match Node::start(config.clone(), any_local_addr()).await {
                 Ok(node) => break node,
-                Err(error) => assert!(Instant::now() < ends, "{error:#}"),
+                Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
             }
             tokio::time::sleep(POLL).await;
         };
@@ -122,10 +122,10 @@ impl Three {
     /// Starts another node in this zone, with the settings of the first one. Returns its id once it is ready.
     pub(super) async fn join(&mut self, zone: &str) -> NodeId {
         let id = self.nodes.len() as NodeId + 1;
-        let mut config = Config { id, peer: anywhere(), bootstrap_expect: 0, ..self.configs[0].clone() };
+        let mut config = Config { id, peer: any_local_addr(), bootstrap_expect: 0, ..self.configs[0].clone() };
         config.data_dir.set_file_name(id.to_string());
         zone.clone_into(&mut config.zone);
-        self.nodes.push(Some(Node::start(config.clone(), anywhere()).await.unwrap()));
+        self.nodes.push(Some(Node::start(config.clone(), any_local_addr()).await.unwrap()));
         self.configs.push(config);
         self.ready(id).await;
         id
@@ -136,7 +136,7 @@ impl Three {
         let leading = || {
             let running = self.nodes.iter().flatten();
             running
-                .filter(|node| node.parts.storage.replicas.get(group).is_some_and(|g| g.leads()))
+                .filter(|node| node.inner.storage.replicas.get(group).is_some_and(|g| g.leads()))
                 .map(Node::id)
                 .next()
         };
@@ -145,25 +145,25 @@ impl Three {
     }
 }
 
-/// Ports that are free now: bound all at once, so that they differ, and let go.
+/// Returns free ports. They are bound simultaneously, so that they differ, and then released.
 async fn free_ports(count: usize) -> std::io::Result<Vec<SocketAddr>> {
     let mut bound = Vec::new();
     for _ in 0..count {
-        bound.push(TcpListener::bind(anywhere()).await?);
+        bound.push(TcpListener::bind(any_local_addr()).await?);
     }
     bound.iter().map(TcpListener::local_addr).collect()
 }
 
-/// Addresses for three nodes at which nobody listens.
+/// Returns three unused addresses.
 pub(super) async fn new_addresses() -> Vec<String> {
     free_ports(3).await.unwrap().iter().map(SocketAddr::to_string).collect()
 }
 
 /// Waits until `holds`.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let ends = Instant::now() + LONG;
+    let deadline = Instant::now() + LONG;
     while !holds() {
-        assert!(Instant::now() < ends, "waited {LONG:?} in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out after {LONG:?} waiting until: {what}");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -186,9 +186,9 @@ pub(super) async fn write(node: &Node, command: Command) -> Result<WriteOk> {
     node.write(command, within(Duration::from_secs(5))).await
 }
 
-/// What a node answers for a key.
+/// Reads a key's value through a node.
 pub(super) async fn read(node: &Node, name: &str, consistency: Consistency) -> Result<Option<bytes::Bytes>> {
-    let read = Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Whole };
+    let read = Read { key: key(name), consistency, max_staleness: None, part: ValuePart::Full };
     let found = node.read(read, within(Duration::from_secs(5))).await?;
     Ok(found.entry.map(|entry| entry.value))
 }

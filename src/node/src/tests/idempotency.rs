@@ -1,4 +1,4 @@
-//! A write that comes again is carried out once, wherever it goes.
+//! A retried idempotent write is executed once, whichever node receives it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -6,26 +6,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use futures_util::future::join;
 use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
 
-use crate::{RequestName, WriteOk};
+use crate::{IdempotencyKey, WriteOk};
 use super::fakes::{key, within};
-use super::harness::{LONG, Three};
-use super::watch::go_around;
+use super::harness::{LONG, TestCluster};
+use super::watch::rotate_slots_and_leaders;
 use quorate_common::error::{ErrorKind, Result};
 
 fn incr(name: &str, by: i64) -> Command {
     Command::Incr(Incr { key: key(name), by, init: Some(0), condition: Condition::None })
 }
 
-async fn ask(cluster: &Three, node: u64, name: &str, command: Command) -> Result<WriteOk> {
-    let request = RequestName { caller: String::new(), name: name.into() };
-    cluster.at(node).write_once(command, &request, within(LONG)).await
+async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
+    let request = IdempotencyKey { caller: String::new(), name: name.into() };
+    cluster.at(node).write_idempotent(command, &request, within(LONG)).await
 }
 
-/// Each request goes to two nodes at the same time, and again until there is an answer, while slots and leaders move.
+/// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
+/// move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_counter_counts_each_request_once() {
     let (cluster, is_done, sum) =
-        (Arc::new(Three::start().await), Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        (Arc::new(TestCluster::start().await), Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let clients: Vec<_> = (0..4u64)
         .map(|client| {
             let (cluster, is_done, sum) = (cluster.clone(), is_done.clone(), sum.clone());
@@ -36,7 +37,7 @@ async fn a_counter_counts_each_request_once() {
                     }
                     let name = format!("{client}:{number}");
                     loop {
-                        let one = |node| ask(&cluster, node % 3 + 1, &name, incr("hits", 1));
+                        let one = |node| write_with_key(&cluster, node % 3 + 1, &name, incr("hits", 1));
                         let (first, second) = join(one(client), one(client + number + 1)).await;
                         match (first, second) {
                             (Ok(first), Ok(second)) => assert_eq!(first.reply, second.reply),
@@ -50,7 +51,7 @@ async fn a_counter_counts_each_request_once() {
             })
         })
         .collect();
-    go_around(&cluster).await;
+    rotate_slots_and_leaders(&cluster).await;
     is_done.store(true, SeqCst);
     for client in clients {
         client.await.unwrap();
@@ -61,18 +62,18 @@ async fn a_counter_counts_each_request_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_name_stands_for_one_request_of_one_group() {
-    let cluster = Three::start().await;
-    ask(&cluster, 1, "a", incr("k", 1)).await.unwrap();
-    assert_eq!(ask(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind, ErrorKind::InvalidValue);
+async fn idempotency_key_covers_one_request_in_one_group() {
+    let cluster = TestCluster::start().await;
+    write_with_key(&cluster, 1, "a", incr("k", 1)).await.unwrap();
+    assert_eq!(write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind, ErrorKind::InvalidValue);
     let both =
         |one, other| Command::Txn(Txn { watched: Vec::new(), commands: vec![incr(one, 1), incr(other, 1)] });
-    let done = ask(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
+    let done = write_with_key(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
     assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 2), "{done:?}");
-    assert_eq!(ask(&cluster, 3, "b", both("{k}1", "{k}2")).await.unwrap().reply, done.reply);
+    assert_eq!(write_with_key(&cluster, 3, "b", both("{k}1", "{k}2")).await.unwrap().reply, done.reply);
     let (one, other) = (0..)
         .map(|n| (format!("k{n}"), format!("k{}", n + 1)))
-        .find(|(one, other)| cluster.at(1).are_apart(&[key(one), key(other)]))
+        .find(|(one, other)| cluster.at(1).spans_groups(&[key(one), key(other)]))
         .unwrap();
-    assert_eq!(ask(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind, ErrorKind::BadRequest);
+    assert_eq!(write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind, ErrorKind::BadRequest);
 }

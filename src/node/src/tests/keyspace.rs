@@ -1,4 +1,4 @@
-//! Walks, counts and flushes over every group of a cluster, from any of its nodes.
+//! Scans, counts and flushes across all groups, from any node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use quorate_state::command::{Command, Expiry, Set};
 
 use quorate_common::config::consistency::Consistency;
 use crate::{KeyCount, Node, Scan, ScanPage, Scope};
-use super::fakes::{Alone, key, within};
+use super::fakes::{SingleNode, key, within};
 use super::harness;
-use super::harness::{Three, delete, until};
+use super::harness::{TestCluster, delete, until};
 use quorate_common::error::{ErrorKind, Result};
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ fn scan(scope: Scope, cursor: u64, limit: usize) -> Scan {
     Scan { namespace, scope, cursor, limit, values: false, consistency }
 }
 
-/// Every page of a walk.
+/// Returns every page of a scan.
 async fn pages(node: &Node, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<ScanPage> {
     let (mut pages, mut cursor) = (Vec::new(), 0);
     loop {
@@ -38,8 +38,8 @@ async fn pages(node: &Node, scope: Scope, limit: usize, prefix: &[u8]) -> Vec<Sc
 
 /// How many keys there are.
 async fn counted(node: &Node, scope: Scope) -> Result<u64> {
-    let held = node.count(scope, within(PATIENCE)).await?;
-    Ok(held.get(&DEFAULT_NAMESPACE).map_or(0, |held| held.keys))
+    let counts = node.count(scope, within(PATIENCE)).await?;
+    Ok(counts.get(&DEFAULT_NAMESPACE).map_or(0, |counts| counts.keys))
 }
 
 async fn names(node: &Node, scope: Scope, prefix: &[u8]) -> Vec<Key> {
@@ -58,9 +58,9 @@ async fn fill(node: &Node, count: usize) -> Vec<Key> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_walk_crosses_all_groups_in_order_and_starts_anywhere() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+async fn scan_covers_all_groups_in_order_from_any_cursor() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
     assert_eq!(names(node, Scope::All, b"").await, Vec::<Key>::new());
     assert_eq!(node.random_key(DEFAULT_NAMESPACE, Scope::All, within(PATIENCE)).await, Ok(None));
     let keys = fill(node, 60).await;
@@ -81,8 +81,8 @@ async fn a_walk_crosses_all_groups_in_order_and_starts_anywhere() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slots_prefixes_values_and_counts() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+    let single = SingleNode::start().await;
+    let node = &single.node;
     for name in ["{a}1", "{a}2", "b1", "b2", "b3"] {
         harness::write(node, harness::set(name, name.to_owned())).await.unwrap();
     }
@@ -102,27 +102,27 @@ async fn slots_prefixes_values_and_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_key_may_be_drawn_even_when_all_share_a_slot() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+async fn random_key_reaches_every_key_in_one_slot() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
     let tagged: BTreeSet<Key> = (0..5).map(|n| key(&format!("{{t}}{n}"))).collect();
     for name in &tagged {
         let name = String::from_utf8(name.user_key().to_vec()).unwrap();
         harness::write(node, harness::set(&name, "v")).await.unwrap();
     }
-    let mut drawn = BTreeSet::new();
-    let ends = within(PATIENCE);
-    while drawn.len() < tagged.len() {
-        assert!(tokio::time::Instant::now() < ends, "only {drawn:?} are drawn");
-        drawn.extend(node.random_key(DEFAULT_NAMESPACE, Scope::All, ends).await.unwrap());
+    let mut sampled = BTreeSet::new();
+    let deadline = within(PATIENCE);
+    while sampled.len() < tagged.len() {
+        assert!(tokio::time::Instant::now() < deadline, "only {sampled:?} were sampled");
+        sampled.extend(node.random_key(DEFAULT_NAMESPACE, Scope::All, deadline).await.unwrap());
     }
-    assert_eq!(drawn, tagged);
+    assert_eq!(sampled, tagged);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_count_says_how_many_keys_expire_and_how_long_they_live() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+async fn count_reports_expiring_keys_and_average_ttl() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
     fill(node, 10).await;
     let ttls_ms = [100_000, 200_000, 300_000];
     for (number, ttl_ms) in ttls_ms.into_iter().enumerate() {
@@ -136,10 +136,10 @@ async fn a_count_says_how_many_keys_expire_and_how_long_they_live() {
     assert!((200_000 - passed_ms..=200_000).contains(&ttl_ms), "{ttl_ms}");
 }
 
-/// Each node shows the keys of the groups it leads; together they show all, and each the other's as well when asked.
+/// `LedHere` scans partition the keys by leader, and an `All` scan on any node returns every key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nodes_divide_the_keys_by_who_leads() {
-    let cluster = Three::start().await;
+async fn led_here_scope_partitions_keys_by_leader() {
+    let cluster = TestCluster::start().await;
     until("each node leads a group", || (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).leads(g)))).await;
     let keys = fill(cluster.at(1), 60).await;
     let mut seen = Vec::new();
@@ -160,8 +160,8 @@ async fn nodes_divide_the_keys_by_who_leads() {
 
 /// Any node shows at once what was acknowledged through another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_page_from_any_node_shows_what_was_just_acknowledged() {
-    let cluster = Three::start().await;
+async fn scan_on_any_node_sees_acknowledged_writes() {
+    let cluster = TestCluster::start().await;
     for round in 0..20 {
         let name = format!("key:{round}");
         let (writer, reader) = (cluster.at(round % 3 + 1), cluster.at((round + 1) % 3 + 1));
@@ -175,7 +175,7 @@ async fn a_page_from_any_node_shows_what_was_just_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_flush_drops_the_keys_of_its_scope() {
-    let cluster = Three::start().await;
+    let cluster = TestCluster::start().await;
     until("each node leads a group", || (1..=3).all(|node| (1..=3).any(|g| cluster.at(node).leads(g)))).await;
     let keys = fill(cluster.at(1), 40).await;
     let node = cluster.at(2);
@@ -188,12 +188,12 @@ async fn a_flush_drops_the_keys_of_its_scope() {
     assert_eq!(names(cluster.at(3), Scope::All, b"").await, left);
     node.flush(Some(DEFAULT_NAMESPACE), Scope::All, within(PATIENCE)).await.unwrap();
     assert_eq!(counted(cluster.at(1), Scope::All).await, Ok(0));
-    assert!(cluster.at(1).ready().ready, "the cluster's own state is no namespace's");
+    assert!(cluster.at(1).ready().ready, "a flush must not delete the cluster metadata");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_topology_names_a_leader_for_every_slot() {
-    let cluster = Three::start().await;
+    let cluster = TestCluster::start().await;
     for node in (1..=3).map(|node| cluster.at(node)) {
         let all_led = || node.topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
@@ -213,30 +213,30 @@ async fn the_topology_names_a_leader_for_every_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn leaders_of_groups_a_node_has_no_part_in_are_known_to_it_without_a_request() {
-    let three = Three::with(|config| config.replication = 1).await;
-    for node in (1..=3).map(|node| three.at(node)) {
+async fn leaders_of_remote_groups_are_discovered() {
+    let cluster = TestCluster::with(|config| config.replication = 1).await;
+    for node in (1..=3).map(|node| cluster.at(node)) {
         let all = node.topology().unwrap().slots;
         assert!(
-            all.iter().any(|range| node.parts.storage.replicas.get(range.group).is_none()),
+            all.iter().any(|range| node.inner.storage.replicas.get(range.group).is_none()),
             "it does not hold all"
         );
         let all_led = || node.topology().unwrap().slots.iter().all(|range| range.leader.is_some());
         until("every group has a leader", all_led).await;
         for range in node.topology().unwrap().slots {
-            assert!(three.at(range.leader.unwrap()).leads(range.group), "and the one who leads it");
+            assert!(cluster.at(range.leader.unwrap()).leads(range.group), "the reported leader does not lead");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_wrong_word_of_who_leads_is_corrected_though_nobody_asks_for_a_key() {
-    let three = Three::with(|config| config.replication = 1).await;
-    let node = three.at(1);
-    let groups = node.parts.requests.doc().unwrap().groups.clone();
+async fn stale_cached_leader_is_corrected_without_requests() {
+    let cluster = TestCluster::with(|config| config.replication = 1).await;
+    let node = cluster.at(1);
+    let groups = node.inner.requests.metadata().unwrap().groups.clone();
     let (&group, voters) = groups.iter().find(|(_, voters)| !voters.contains(&1)).unwrap();
     let wrong = (2..=3).find(|node| !voters.contains(node)).unwrap();
-    node.parts.requests.note_leader(group, Some(wrong));
+    node.inner.requests.cache_leader(group, Some(wrong));
     let named = || node.topology().unwrap().slots.iter().find(|range| range.group == group).unwrap().leader;
-    until("the one who leads is named", || named().is_some_and(|leader| voters.contains(&leader))).await;
+    until("the real leader is reported", || named().is_some_and(|leader| voters.contains(&leader))).await;
 }

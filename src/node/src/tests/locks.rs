@@ -1,4 +1,4 @@
-//! A lock has one owner at a time, and what comes late from an earlier one changes nothing.
+//! A lock has one owner at a time, and late writes from earlier owners are rejected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,20 +11,20 @@ use quorate_state::map::ValuePart;
 use tokio::time::{Instant, sleep};
 
 use quorate_common::config::consistency::Consistency;
-use crate::{Fence, LockAnswer, Node, Read, WantedLock, lock_key};
+use crate::{Fence, LockResult, Node, Read, LockAcquisition, lock_key};
 use super::fakes::{key, within};
-use super::harness::{LONG, Three};
-use super::watch::go_around;
+use super::harness::{LONG, TestCluster};
+use super::watch::rotate_slots_and_leaders;
 use quorate_common::error::ErrorKind;
 
-/// How long a lock is held.
+/// The lock's TTL.
 const TTL_MS: u64 = 20;
 const LONG_TTL_MS: u64 = 2_000;
 
 /// What the workers of a test share.
 struct Work {
     lock: Key,
-    /// Where each of them appends the fence it has.
+    /// The key to which each worker appends its fencing token.
     log: Key,
     is_done: AtomicBool,
     /// Writes that were made, and that came too late.
@@ -32,8 +32,8 @@ struct Work {
     late: AtomicUsize,
 }
 
-fn wanted(lock: &Key, owner: &str, ttl_ms: u64) -> WantedLock {
-    WantedLock { key: lock.clone(), owner: owner.to_owned(), ttl_ms, wait_until: Instant::now() + LONG }
+fn lock_request(lock: &Key, owner: &str, ttl_ms: u64) -> LockAcquisition {
+    LockAcquisition { key: lock.clone(), owner: owner.to_owned(), ttl_ms, wait_until: Instant::now() + LONG }
 }
 
 fn append(log: &Key, fence: u64) -> Command {
@@ -46,34 +46,34 @@ impl Work {
         self.made.load(Ordering::SeqCst) > 10 && self.late.load(Ordering::SeqCst) > 0
     }
 
-    async fn go_on(self: Arc<Self>, node: Node, owner: String) {
-        let mut turn = 0;
+    async fn run(self: Arc<Self>, node: Node, owner: String) {
+        let mut round = 0;
         while !self.is_done.load(Ordering::SeqCst) || !self.has_seen_enough() {
-            turn += 1;
+            round += 1;
             // On a busy machine no write completes within the short TTL. These rounds release the lock themselves.
-            let ttl_ms = if turn % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
-            let wanted = wanted(&self.lock, &owner, ttl_ms);
-            let Ok(LockAnswer::Yours(held)) = node.take_lock(&wanted, within(LONG)).await else { continue };
-            if turn % 3 == 0 {
+            let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
+            let request = lock_request(&self.lock, &owner, ttl_ms);
+            let Ok(LockResult::Acquired(acquired)) = node.acquire_lock(&request, within(LONG)).await else { continue };
+            if round % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
             }
-            let fence = Fence { lock: self.lock.clone(), number: held.fence };
-            let written = node.write_under(vec![append(&self.log, held.fence)], &fence, within(LONG)).await;
+            let fence = Fence { lock: self.lock.clone(), number: acquired.fence };
+            let written = node.write_fenced(vec![append(&self.log, acquired.fence)], &fence, within(LONG)).await;
             match written {
                 Ok(done) if matches!(done.reply, Reply::Written(_)) => &self.made,
                 _ => &self.late,
             }
             .fetch_add(1, Ordering::SeqCst);
-            if turn % 2 == 0 {
+            if round % 2 == 0 {
                 let _ = node.release_lock(&self.lock, &owner, within(LONG)).await;
             }
         }
     }
 }
 
-/// Some workers are paused for longer than they hold the lock, while slots and leaderships go around.
+/// Some workers pause for longer than the lock's TTL, while slots and leaders move.
 async fn fences_only_grow(lock: &str, log: &str) {
-    let cluster = Three::start().await;
+    let cluster = TestCluster::start().await;
     let work = Arc::new(Work {
         lock: lock_key(0, lock.as_bytes()).unwrap(),
         log: key(log),
@@ -82,14 +82,14 @@ async fn fences_only_grow(lock: &str, log: &str) {
         late: AtomicUsize::new(0),
     });
     let worker =
-        |id: u64| tokio::spawn(work.clone().go_on(cluster.at(id % 3 + 1).clone(), format!("worker-{id}")));
+        |id: u64| tokio::spawn(work.clone().run(cluster.at(id % 3 + 1).clone(), format!("worker-{id}")));
     let workers: Vec<_> = (0..5).map(worker).collect();
-    go_around(&cluster).await;
+    rotate_slots_and_leaders(&cluster).await;
     work.is_done.store(true, Ordering::SeqCst);
     for worker in workers {
         worker.await.unwrap();
     }
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Whole);
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Full);
     let read = Read { key: work.log.clone(), consistency, max_staleness: None, part };
     let found = cluster.at(1).read(read, within(LONG)).await.unwrap().entry.unwrap();
     let fences: Vec<u64> = std::str::from_utf8(&found.value)
@@ -101,28 +101,28 @@ async fn fences_only_grow(lock: &str, log: &str) {
     assert!(fences.len() >= work.made.load(Ordering::SeqCst), "a write is gone");
 }
 
-/// Nothing comes between the look at the lock and the write.
+/// The lock check and the write are atomic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_write_is_one_step_with_the_lock() {
-    let cluster = Three::start().await;
+async fn fenced_write_is_atomic_with_the_lock_check() {
+    let cluster = TestCluster::start().await;
     let (node, lock) = (cluster.at(1), lock_key(0, b"a").unwrap());
-    let taken = node.take_lock(&wanted(&lock, "first", 60_000), within(LONG)).await.unwrap();
-    let LockAnswer::Yours(held) = taken else { panic!("{taken:?}") };
+    let taken = node.acquire_lock(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
+    let LockResult::Acquired(acquired) = taken else { panic!("{taken:?}") };
     for log in ["{lock:a}", "log"].map(key) {
         assert!(node.release_lock(&lock, "first", within(LONG)).await.is_ok());
-        node.take_lock(&wanted(&lock, "second", 60_000), within(LONG)).await.unwrap();
-        let (watched, late) = (held.unchanged(&lock), vec![append(&log, held.fence)]);
-        let late = node.write_together(watched, late, within(LONG)).await.unwrap_err();
+        node.acquire_lock(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
+        let (watched, late) = (acquired.unchanged(&lock), vec![append(&log, acquired.fence)]);
+        let late = node.write_atomically(watched, late, within(LONG)).await.unwrap_err();
         assert_eq!(late.kind, ErrorKind::VersionMismatch);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_late_write_under_a_lock_changes_nothing() {
+async fn late_fenced_write_is_rejected() {
     fences_only_grow("{job}", "{job}:log").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nor_does_one_in_another_group() {
+async fn late_fenced_write_in_another_group_is_rejected() {
     fences_only_grow("a", "log").await;
 }

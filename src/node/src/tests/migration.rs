@@ -1,4 +1,4 @@
-//! Slots that change hands while clients use them, and groups that come and go.
+//! Slot migration under load, and adding and removing groups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,14 +16,14 @@ use quorate_common::config::consistency::Consistency;
 use crate::{GroupChange, Node, Read, ReadOk, Scope};
 use super::fakes::{key, within};
 use super::harness;
-use super::harness::{LONG, Three, until};
+use super::harness::{LONG, TestCluster, until};
 use quorate_common::error::Result;
 use quorate_common::limits::OPERATION_POLL;
 use quorate_net::transport::PeerState;
 use quorate_common::api_types::{Operation, OperationState};
 
 const COUNTERS: usize = 40;
-/// How much earlier a key may expire that went to another group, ms.
+/// How much earlier a migrated key may expire, in ms.
 const EARLY_MS_MAX: u64 = 100;
 
 fn counter(number: usize) -> Key {
@@ -35,7 +35,7 @@ fn add(key: Key) -> Command {
 }
 
 async fn read(node: &Node, key: Key, consistency: Consistency) -> Result<ReadOk> {
-    let read = Read { key, consistency, max_staleness: None, part: ValuePart::Whole };
+    let read = Read { key, consistency, max_staleness: None, part: ValuePart::Full };
     node.read(read, within(LONG)).await
 }
 
@@ -44,57 +44,57 @@ async fn value(node: &Node, key: Key) -> u64 {
     found.map_or(0, |entry| std::str::from_utf8(&entry.value).unwrap().parse().unwrap())
 }
 
-/// Waits for the end of an operation that has begun.
-async fn done(node: &Node, begun: Result<Operation>) -> Operation {
-    let ended = node.await_operation(&begun.unwrap().id, Instant::now() + LONG).await.unwrap();
-    assert_eq!(ended.state, OperationState::Done, "{ended:?}");
-    ended
+/// Waits for a started operation to succeed.
+async fn done(node: &Node, started: Result<Operation>) -> Operation {
+    let finished = node.await_operation(&started.unwrap().id, Instant::now() + LONG).await.unwrap();
+    assert_eq!(finished.state, OperationState::Done, "{finished:?}");
+    finished
 }
 
 fn slots_of(node: &Node, group: GroupId) -> usize {
-    node.parts.requests.doc().unwrap().table().slots_of(group).len()
+    node.inner.requests.metadata().unwrap().table().slots_of(group).len()
 }
 
-/// Clients count on all nodes, while all slots go around among the groups. No count is lost, none is there twice,
-/// versions only grow, and nobody is refused.
+/// Clients increment counters on all nodes while all slots migrate. No increment is lost, duplicated or
+/// rejected, and versions only grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn slots_change_hands_while_clients_write_their_keys() {
-    let cluster = Three::start().await;
-    let ends = Arc::new(AtomicBool::new(false));
+async fn slots_migrate_under_concurrent_writes() {
+    let cluster = TestCluster::start().await;
+    let stop = Arc::new(AtomicBool::new(false));
     let counting = (1..=3).map(|id| {
-        let (node, ends) = (cluster.at(id).clone(), ends.clone());
+        let (node, stop) = (cluster.at(id).clone(), stop.clone());
         tokio::spawn(async move {
             let (mut counts, mut newest) = (vec![0; COUNTERS], vec![0; COUNTERS]);
-            for turn in (0..COUNTERS).cycle() {
-                if ends.load(Ordering::Relaxed) {
+            for number in (0..COUNTERS).cycle() {
+                if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let done = node.write(add(counter(turn)), within(LONG)).await.unwrap();
+                let done = node.write(add(counter(number)), within(LONG)).await.unwrap();
                 let Reply::Written(written) = done.reply else { panic!("{done:?}") };
-                assert!(written.version > newest[turn], "versions of a key grow");
-                newest[turn] = written.version;
-                counts[turn] += 1;
+                assert!(written.version > newest[number], "versions of a key grow");
+                newest[number] = written.version;
+                counts[number] += 1;
             }
             counts
         })
     });
     let counting: Vec<_> = counting.collect();
     let third = SLOTS / 3;
-    for turn in 0..6u16 {
-        let (first, to) = (turn % 3 * third, GroupId::from((turn + 1) % 3 + 1));
-        let node = cluster.at(u64::from(turn % 3) + 1);
-        // The group that gives the slots loses a replica meanwhile, and gets it again.
-        let from = GroupId::from(turn % 3 + 1);
+    for round in 0..6u16 {
+        let (first, to) = (round % 3 * third, GroupId::from((round + 1) % 3 + 1));
+        let node = cluster.at(u64::from(round % 3) + 1);
+        // Meanwhile the source group loses and regains a replica.
+        let from = GroupId::from(round % 3 + 1);
         let other = cluster.leader(from).await % 3 + 1;
         let moving = node.move_slots((first, first + third - 1), to).await;
         for change in
-            [GroupChange::RemoveVoter(other), GroupChange::AddVoter(other)].into_iter().filter(|_| turn < 3)
+            [GroupChange::RemoveVoter(other), GroupChange::AddVoter(other)].into_iter().filter(|_| round < 3)
         {
             done(node, node.change_group(from, change).await).await;
         }
         done(node, moving).await;
     }
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     let mut counts = vec![0; COUNTERS];
     for client in counting {
         let counted = client.await.unwrap();
@@ -105,19 +105,19 @@ async fn slots_change_hands_while_clients_write_their_keys() {
     }
 }
 
-/// Keys on their way between groups are dropped by a flush as well.
+/// A flush also deletes keys that are being migrated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_flush_while_slots_move_leaves_nothing_behind() {
-    let cluster = Three::start().await;
-    let (node, ends) = (cluster.at(1).clone(), Arc::new(AtomicBool::new(false)));
+    let cluster = TestCluster::start().await;
+    let (node, stop) = (cluster.at(1).clone(), Arc::new(AtomicBool::new(false)));
     let moving = tokio::spawn({
-        let ends = ends.clone();
+        let stop = stop.clone();
         async move {
-            for turn in (0..3).cycle() {
-                if ends.load(Ordering::Relaxed) {
+            for round in (0..3).cycle() {
+                if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                done(&node, node.move_slots((0, SLOTS - 1), turn + 1).await).await;
+                done(&node, node.move_slots((0, SLOTS - 1), round + 1).await).await;
             }
         }
     });
@@ -132,14 +132,14 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
             assert_eq!(found.await.unwrap().entry, None, "counter {number} after round {round}");
         }
     }
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     moving.await.unwrap();
 }
 
-/// What a client remembers of a key stays true: its version, that it was absent, and when it expires.
+/// A key's version, absence and TTL stay valid across a migration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn versions_and_deadlines_go_along_with_their_keys() {
-    let cluster = Three::start().await;
+async fn versions_and_ttls_survive_migration() {
+    let cluster = TestCluster::start().await;
     let node = cluster.at(1);
     let (brief, absent) = (key("{tag}brief"), key("{tag}absent"));
     let set = |key: &Key, expiry, condition| {
@@ -173,8 +173,8 @@ async fn versions_and_deadlines_go_along_with_their_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn groups_come_and_go_with_their_share_of_the_slots() {
-    let cluster = Three::start().await;
+async fn adding_and_removing_groups_redistributes_slots() {
+    let cluster = TestCluster::start().await;
     let node = cluster.at(2);
     for number in 0..COUNTERS {
         harness::write(node, add(counter(number))).await.unwrap();
@@ -191,7 +191,7 @@ async fn groups_come_and_go_with_their_share_of_the_slots() {
     }
     for id in 1..=3 {
         let other = cluster.at(id);
-        let is_gone = |group| other.parts.storage.replicas.get(group).is_none();
+        let is_gone = |group| other.inner.storage.replicas.get(group).is_none();
         until("the replicas are gone", || is_gone(1) && is_gone(4)).await;
         let keys = other
             .count(Scope::All, within(LONG))
@@ -207,36 +207,36 @@ async fn groups_come_and_go_with_their_share_of_the_slots() {
     }
     node.flush(None, Scope::All, within(LONG)).await.unwrap();
     assert!(node.count(Scope::All, within(LONG)).await.unwrap().is_empty());
-    assert!(node.remove_group(1).await.is_err(), "its number does not come back");
+    assert!(node.remove_group(1).await.is_err(), "a removed group's id is not reused");
 }
 
-/// A group with too few replicas gets no slots, and nobody is told that all is done.
+/// A group with too few replicas gets no slots, and the operation reports failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_group_that_gets_no_slots_yet_is_not_done() {
-    let mut cluster = Three::start().await;
+async fn add_groups_fails_without_enough_replicas() {
+    let mut cluster = TestCluster::start().await;
     cluster.stop(3).await;
     let node = cluster.at(1);
     let is_down = || {
-        let health = node.parts.cluster.transport.health(3);
+        let health = node.inner.cluster.transport.health(3);
         health.is_some_and(|health| health.state != PeerState::Alive)
     };
     until("the others know that node 3 is down", is_down).await;
-    let begun = node.add_groups(1).await.unwrap();
-    let ended = node.await_operation(&begun.id, Instant::now() + LONG).await.unwrap();
-    assert_eq!(ended.state, OperationState::Failed, "{ended:?}");
-    assert!(ended.detail.contains("once another node is up") && slots_of(node, 4) == 0, "{ended:?}");
+    let started = node.add_groups(1).await.unwrap();
+    let finished = node.await_operation(&started.id, Instant::now() + LONG).await.unwrap();
+    assert_eq!(finished.state, OperationState::Failed, "{finished:?}");
+    assert!(finished.detail.contains("once another node is up") && slots_of(node, 4) == 0, "{finished:?}");
 }
 
-/// Whoever stops an operation by stopping its node can ask for it again at once.
+/// An operation interrupted by a node restart can be requested again immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_operation_ends_with_the_process_that_carried_it_out() {
-    let cluster = Three::start().await;
+async fn operation_fails_when_its_process_is_gone() {
+    let cluster = TestCluster::start().await;
     for by in 1..=3 {
         let before = new_operation(by, "move-slots", None, None);
         let node = cluster.at(by % 3 + 1);
-        node.parts.cluster.record(before.clone()).await.unwrap();
-        let ended = node.await_operation(&before.id, Instant::now() + LONG).await.unwrap();
-        assert_eq!(ended.state, OperationState::Failed, "{ended:?}");
+        node.inner.cluster.record(before.clone()).await.unwrap();
+        let finished = node.await_operation(&before.id, Instant::now() + LONG).await.unwrap();
+        assert_eq!(finished.state, OperationState::Failed, "{finished:?}");
         done(node, node.move_slots((0, 9), 1).await).await;
     }
 }

@@ -1,4 +1,4 @@
-//! One real node, and peers that answer as a test wants.
+//! Tests with real in-process nodes and scripted fake peers.
 
 mod txn;
 mod backup;

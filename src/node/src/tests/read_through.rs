@@ -1,4 +1,4 @@
-//! Keys that a namespace fetches by itself.
+//! Read-through loading from an HTTP origin.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -11,22 +11,22 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use crate::{LoadedKey, Node};
-use super::fakes::{anywhere, within};
-use super::harness::{LONG, Three, until};
+use super::fakes::{any_local_addr, within};
+use super::harness::{LONG, TestCluster, until};
 use quorate_common::error::{ErrorKind, Result};
 use quorate_common::limits::ORIGIN_FAILURES_MAX;
 use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
 
-/// An HTTP server that answers each path in its own way, and counts the requests.
+/// An HTTP server with a fixed behaviour for each path. It counts requests.
 #[derive(Default)]
 struct Origin {
-    asked: AtomicUsize,
+    fetches: AtomicUsize,
     value: AtomicU64,
 }
 
 impl Origin {
     async fn start() -> (Arc<Self>, LoaderSettings) {
-        let (origin, listener) = (Arc::new(Self::default()), TcpListener::bind(anywhere()).await.unwrap());
+        let (origin, listener) = (Arc::new(Self::default()), TcpListener::bind(any_local_addr()).await.unwrap());
         let url = format!("http://{}/{{key}}", listener.local_addr().unwrap());
         let served = origin.clone();
         tokio::spawn(async move {
@@ -36,8 +36,8 @@ impl Origin {
                     let mut request = vec![0; 4096];
                     let read = stream.read(&mut request).await.unwrap_or(0);
                     let request = String::from_utf8_lossy(&request[..read]).into_owned();
-                    let answer = origin.answer(request.split(' ').nth(1).unwrap_or_default()).await;
-                    let _ = stream.write_all(&answer).await;
+                    let response = origin.respond(request.split(' ').nth(1).unwrap_or_default()).await;
+                    let _ = stream.write_all(&response).await;
                 });
             }
         });
@@ -46,13 +46,13 @@ impl Origin {
             LoaderSettings {
                 timeout_ms: Some(30_000),
                 absent_ttl_ms: Some(60_000),
-                ..LoaderSettings::at(url)
+                ..LoaderSettings::with_url(url)
             },
         )
     }
 
-    async fn answer(&self, path: &str) -> Vec<u8> {
-        self.asked.fetch_add(1, SeqCst);
+    async fn respond(&self, path: &str) -> Vec<u8> {
+        self.fetches.fetch_add(1, SeqCst);
         let (status, body) = match path {
             "/none" => ("404 Not Found", String::new()),
             "/broken" => ("500 Internal Server Error", String::new()),
@@ -73,11 +73,11 @@ impl Origin {
 }
 
 /// A cluster with a namespace that loads its keys, and the number of that namespace.
-async fn loading(settings: LoaderSettings) -> (Three, u16) {
-    let cluster = Three::start().await;
+async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
+    let cluster = TestCluster::start().await;
     let loader = Some(settings);
-    let wanted = NamespaceSettings { loader, ..NamespaceSettings::default() };
-    cluster.at(1).change_namespace("loaded", |own| *own = wanted.clone()).await.unwrap();
+    let namespace_settings = NamespaceSettings { loader, ..NamespaceSettings::default() };
+    cluster.at(1).change_namespace("loaded", |own| *own = namespace_settings.clone()).await.unwrap();
     let knows = |node: &Node| node.namespace("loaded").is_ok_and(|id| node.has_loader(id));
     until("all nodes know the loader", || (1..=3).all(|node| knows(cluster.at(node)))).await;
     let namespace = cluster.at(1).namespace("loaded").unwrap();
@@ -95,15 +95,15 @@ async fn a_namespace_fetches_each_missing_key_once() {
     let (cluster, namespace) = loading(LoaderSettings { refresh_ms: Some(59_000), ..settings }).await;
     let readers = (0..100).map(|reader| load(cluster.at(reader % 3 + 1), namespace, "a"));
     let fetched = join_all(readers).await.into_iter().map(Result::unwrap).filter(|fetched| *fetched).count();
-    assert_eq!((fetched, origin.asked.load(SeqCst)), (1, 1));
+    assert_eq!((fetched, origin.fetches.load(SeqCst)), (1, 1));
     for node in [1, 2, 3] {
         assert!(load(cluster.at(node), namespace, "none").await.is_ok());
     }
-    assert_eq!(origin.asked.load(SeqCst), 2);
-    // After its first second the value is fetched anew, and nobody waits for that.
+    assert_eq!(origin.fetches.load(SeqCst), 2);
+    // After one second the value is refreshed in the background.
     let before = Instant::now();
     let again = async || {
-        while origin.asked.load(SeqCst) == 2 {
+        while origin.fetches.load(SeqCst) == 2 {
             assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
             sleep(Duration::from_millis(20)).await;
         }
@@ -113,7 +113,7 @@ async fn a_namespace_fetches_each_missing_key_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_origin_that_fails_is_left_alone_after_a_while() {
+async fn failing_origin_opens_the_circuit_breaker() {
     let (origin, settings) = Origin::start().await;
     let (cluster, namespace) = loading(LoaderSettings { timeout_ms: Some(3000), ..settings }).await;
     for name in ["broken", "garbage", "huge", "slow"] {
@@ -121,8 +121,8 @@ async fn an_origin_that_fails_is_left_alone_after_a_while() {
         assert_eq!(failed.kind, ErrorKind::OriginFailed, "{name}: {failed}");
     }
     while load(cluster.at(1), namespace, "broken").await.unwrap_err().retry_after_ms.is_none() {}
-    assert!(origin.asked.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
-    // Other nodes and other namespaces find out for themselves.
+    assert!(origin.fetches.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
+    // Other nodes and namespaces have their own circuit breakers.
     assert_eq!(load(cluster.at(2), namespace, "a").await, Ok(true));
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
     assert_eq!(load(cluster.at(1), 0, "b").await, Ok(false));

@@ -1,4 +1,4 @@
-//! A replica that closes and opens again in one life of its node may have promised something just before it closed.
+//! A replica that is reopened within one process may have promised a lease just before it closed.
 
 use std::time::Duration;
 
@@ -6,17 +6,18 @@ use tokio::time::Instant;
 
 use super::fakes::*;
 
-/// Its election timeout is shorter than the lease, so without an embargo it would lead early.
+/// The election timeout is shorter than the lease, so without the vote hold-off the replica would lead too
+/// early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_opened_again_waits_for_a_lease_from_then() {
+async fn reopened_replica_waits_for_a_full_lease() {
     let (shortest, lease) = (60, 600);
-    let alone = Alone::with(|config| {
+    let single = SingleNode::with(|config| {
         (config.heartbeat, config.election_min, config.election_max) = (20, shortest, lease);
     })
     .await;
-    let (host, group) = (&alone.parts().storage.replicas, crate::cluster::META_GROUP);
+    let (host, group) = (&single.inner().storage.replicas, crate::cluster::META_GROUP);
     let lease = Duration::from_millis(lease);
-    // Longer than a lease after the start, so that what counts from there has passed.
+    // Let the hold-off that began at startup expire first.
     tokio::time::sleep(lease).await;
     host.close(group).await;
     let opens = Instant::now();

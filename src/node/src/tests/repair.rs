@@ -1,4 +1,4 @@
-//! A damaged snapshot: found at the start, named, never served, and replaced by a peer's.
+//! A damaged snapshot is detected, reported, never served, and replaced by a peer's.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,25 +30,25 @@ fn value(seed: u32) -> Vec<u8> {
     (0..VALUE_BYTES).map(|_| byte()).collect()
 }
 
-/// Keys of one group, which stand in snapshots on every node and in no log; and the meta group likewise.
-async fn with_snapshots() -> (Three, GroupId) {
-    let three = Three::start().await;
-    let group = three.at(1).group_of(&key("{one}")).unwrap();
+/// Starts a cluster in which one data group and the meta group have snapshots and purged logs on every node.
+async fn with_snapshots() -> (TestCluster, GroupId) {
+    let cluster = TestCluster::start().await;
+    let group = cluster.at(1).group_of(&key("{one}")).unwrap();
     for number in 0..KEYS {
-        write(three.at(1), set(&format!("{{one}}{number}"), value(number))).await.unwrap();
+        write(cluster.at(1), set(&format!("{{one}}{number}"), value(number))).await.unwrap();
     }
     for group in [META_GROUP, group] {
-        take_snapshots(&three, group).await;
+        take_snapshots(&cluster, group).await;
     }
-    (three, group)
+    (cluster, group)
 }
 
 /// Takes a snapshot of a group on every node, and purges the log behind it.
-async fn take_snapshots(three: &Three, group: GroupId) {
+async fn take_snapshots(cluster: &TestCluster, group: GroupId) {
     let applied =
-        three.at(three.leader(group).await).parts.storage.replicas.get(group).unwrap().view(false).applied;
+        cluster.at(cluster.leader(group).await).inner.storage.replicas.get(group).unwrap().view(false).applied;
     for node in 1..=3 {
-        let replica = three.at(node).parts.storage.replicas.get(group).unwrap();
+        let replica = cluster.at(node).inner.storage.replicas.get(group).unwrap();
         until("it has applied everything", || replica.view(false).applied >= applied).await;
         replica.snapshot(within(LONG)).await.unwrap();
         replica.purge_up_to_snapshot(0).await;
@@ -65,8 +65,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips bits all over those of the store's files that are larger than `bytes`.
-fn damage(three: &Three, node: NodeId, bytes: u64) {
-    let large = files(&three.dir(node).join("snapshots"))
+fn damage(cluster: &TestCluster, node: NodeId, bytes: u64) {
+    let large = files(&cluster.dir(node).join("snapshots"))
         .into_iter()
         .filter(|path| fs::metadata(path).unwrap().len() > bytes);
     let mut damaged = 0;
@@ -80,11 +80,11 @@ fn damage(three: &Three, node: NodeId, bytes: u64) {
 }
 
 fn waits(node: &Node, group: GroupId) -> bool {
-    node.parts.storage.replicas.repair_of(group).is_some()
+    node.inner.storage.replicas.repair_of(group).is_some()
 }
 
 fn digest(node: &Node, group: GroupId) -> (Option<u64>, Option<String>) {
-    let view = node.parts.storage.replicas.get(group).unwrap().view(true);
+    let view = node.inner.storage.replicas.get(group).unwrap().view(true);
     (view.applied, view.digest)
 }
 
@@ -100,102 +100,102 @@ async fn a_damaged_chunk_is_replaced_by_a_peers_snapshot() {
 
 /// Damages node 2's files larger than `bytes`, and waits until it has what the others have.
 async fn repaired_after(bytes: u64) {
-    let (mut three, group) = with_snapshots().await;
+    let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
-        three.stop(node).await;
+        cluster.stop(node).await;
     }
-    damage(&three, 2, bytes);
-    three.start_again(2).await;
-    assert!(waits(three.at(2), group), "the damage was not found");
+    damage(&cluster, 2, bytes);
+    cluster.restart(2).await;
+    assert!(waits(cluster.at(2), group), "the damage was not found");
     for node in [1, 3] {
-        three.start_again(node).await;
+        cluster.restart(node).await;
     }
-    three.ready(1).await;
-    write(three.at(1), set("{one}after", "after")).await.unwrap();
-    until("it is repaired", || !waits(three.at(2), group)).await;
-    three.ready(2).await;
+    cluster.ready(1).await;
+    write(cluster.at(1), set("{one}after", "after")).await.unwrap();
+    until("it is repaired", || !waits(cluster.at(2), group)).await;
+    cluster.ready(2).await;
     until("it holds what the others hold", || {
-        let both = [1, 2].map(|node| digest(three.at(node), group));
+        let both = [1, 2].map(|node| digest(cluster.at(node), group));
         assert!(both[0].0 != both[1].0 || both[0].1 == both[1].1, "replicas differ: {both:?}");
         both[0] == both[1]
     })
     .await;
-    let found = read(three.at(2), "{one}3", Consistency::Local).await.unwrap();
+    let found = read(cluster.at(2), "{one}3", Consistency::Local).await.unwrap();
     assert_eq!(found.as_deref(), Some(&value(3)[..]));
-    // It is there after the next start too, and needs nobody.
-    three.stop(2).await;
-    three.start_again(2).await;
-    assert!(!waits(three.at(2), group), "{:?}", three.at(2).parts.storage.replicas.repair_of(group));
+    // The repair survives a restart.
+    cluster.stop(2).await;
+    cluster.restart(2).await;
+    assert!(!waits(cluster.at(2), group), "{:?}", cluster.at(2).inner.storage.replicas.repair_of(group));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn where_every_replica_is_damaged_nothing_is_served() {
-    let (mut three, group) = with_snapshots().await;
+async fn nothing_is_served_when_every_replica_is_damaged() {
+    let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
-        three.stop(node).await;
+        cluster.stop(node).await;
     }
     for node in 1..=3 {
-        damage(&three, node, ANY);
-        three.start_again(node).await;
+        damage(&cluster, node, ANY);
+        cluster.restart(node).await;
     }
     for node in 1..=3 {
-        assert!(waits(three.at(node), group), "node {node} opened a group without its state");
-        let check = three.at(node).ready();
+        assert!(waits(cluster.at(node), group), "node {node} opened a group without its state");
+        let check = cluster.at(node).ready();
         let repair = check.checks.iter().find(|check| check.name == "repair").unwrap();
         assert!(
             !check.ready && !repair.ok && repair.detail.contains(&format!("group {group}")),
             "{repair:?}"
         );
-        let view = three.at(node).group(group, true, false).await;
+        let view = cluster.at(node).group(group, true, false).await;
         assert!(view.is_err_and(|error| error.kind != ErrorKind::UnknownGroup));
     }
-    // All at once: each looks for a replica as long as it may.
-    let reads = [1, 2, 3].map(|node| read(three.at(node), "{one}3", Consistency::Local));
+    // Read concurrently, since each read retries until its deadline.
+    let reads = [1, 2, 3].map(|node| read(cluster.at(node), "{one}3", Consistency::Local));
     let found = futures_util::future::join_all(reads).await;
     assert!(found.iter().all(Result::is_err), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_group_found_damaged_while_the_node_runs_is_repaired() {
-    let (three, group) = with_snapshots().await;
-    let led_by = three.leader(group).await;
-    let node = three.at((1..=3).find(|&node| node != led_by).unwrap());
-    let store = node.parts.storage.replicas.deps().snapshots.clone();
-    // Its leader would have it opened again at once.
-    node.parts.storage.replicas.pretend_stopping(true);
-    node.parts.storage.replicas.close(group).await;
+    let (cluster, group) = with_snapshots().await;
+    let led_by = cluster.leader(group).await;
+    let node = cluster.at((1..=3).find(|&node| node != led_by).unwrap());
+    let store = node.inner.storage.replicas.deps().snapshots.clone();
+    // Otherwise its leader would make it reopen immediately.
+    node.inner.storage.replicas.set_stopping(true);
+    node.inner.storage.replicas.close(group).await;
     store.remove(group).unwrap();
-    node.parts.storage.replicas.pretend_stopping(false);
-    until("it is open again", || node.parts.storage.replicas.get(group).is_some()).await;
+    node.inner.storage.replicas.set_stopping(false);
+    until("it is open again", || node.inner.storage.replicas.get(group).is_some()).await;
     assert!(store.current(group).is_some(), "it has a peer's snapshot");
     let found = read(node, "{one}3", Consistency::Local).await.unwrap();
     assert_eq!(found.as_deref(), Some(&value(3)[..]));
 }
 
-/// What was taken over stays, and needs no peer any more, if only the opening failed.
+/// If only reopening the group failed, the installed snapshot is kept and no peer is needed again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_taken_over_is_not_set_aside_again() {
-    let (mut three, group) = with_snapshots().await;
+async fn installed_snapshot_is_not_set_aside_again() {
+    let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
-        three.stop(node).await;
+        cluster.stop(node).await;
     }
-    damage(&three, 2, OF_CHUNKS);
-    three.start_again(2).await;
-    assert!(waits(three.at(2), group));
-    three.at(2).parts.storage.replicas.pretend_stopping(true);
+    damage(&cluster, 2, OF_CHUNKS);
+    cluster.restart(2).await;
+    assert!(waits(cluster.at(2), group));
+    cluster.at(2).inner.storage.replicas.set_stopping(true);
     for node in [1, 3] {
-        three.start_again(node).await;
+        cluster.restart(node).await;
     }
-    let host = || &three.at(2).parts.storage.replicas;
-    until("it was taken over", || host().repair_of(group).is_some_and(|tried| tried.contains("stopping")))
+    let host = || &cluster.at(2).inner.storage.replicas;
+    until("the snapshot was installed", || host().repair_of(group).is_some_and(|tried| tried.contains("stopping")))
         .await;
     let adopted = host().deps().snapshots.current(group).map(|snapshot| snapshot.id());
     assert!(adopted.is_some());
     for node in [1, 3] {
-        three.stop(node).await;
+        cluster.stop(node).await;
     }
-    three.at(2).parts.storage.replicas.pretend_stopping(false);
-    until("it is open", || !waits(three.at(2), group)).await;
-    let current = three.at(2).parts.storage.replicas.deps().snapshots.current(group);
+    cluster.at(2).inner.storage.replicas.set_stopping(false);
+    until("it is open", || !waits(cluster.at(2), group)).await;
+    let current = cluster.at(2).inner.storage.replicas.deps().snapshots.current(group);
     assert_eq!(current.map(|snapshot| snapshot.id()), adopted);
 }

@@ -1,4 +1,4 @@
-//! From a request to an outcome: what may be tried again, what never, and what the client is told.
+//! Request routing: what is retried, what never is, and which outcome the client sees.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use quorate_state::map::{Lookup, ValuePart};
 
 use quorate_common::config::consistency::Consistency;
 use crate::rpc;
-use crate::rpc::{Declined, Forwarded, GroupAnswer, GroupRead};
+use crate::rpc::{Declined, Forwarded, GroupResponse, GroupRead};
 use super::fakes::*;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
-use quorate_group::{Batch, Findings, GroupQuery, Reading};
+use quorate_group::{Batch, QueryOutput, GroupQuery, QueryResult};
 use quorate_common::limits::PROPOSAL_BYTES_MAX;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,133 +25,133 @@ fn done() -> Replies {
     Replies { time_ms: 5, replies: vec![Reply::Done] }
 }
 
-async fn write(alone: &Alone) -> Result<Replies> {
-    alone.parts().requests.write_group(ELSEWHERE, Batch::new(&[append("key", "x")]), within(SECOND)).await
+async fn write(single: &SingleNode) -> Result<Replies> {
+    single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[append("key", "x")]), within(SECOND)).await
 }
 
-/// What a write ends as, and how often it was sent, when its leader answers it so.
+/// Returns a write's result and how often it was sent, given the leader's response.
 async fn written_to_a_leader_that(
     reply: impl Fn() -> Option<Bytes> + Send + 'static,
 ) -> (Result<Replies>, usize) {
-    let alone = Alone::start().await;
-    let leader = Fake::start(2, rpc::WRITE, move |_| reply()).await;
-    alone.introduce(2, &leader.addr());
-    (write(&alone).await, leader.calls())
+    let single = SingleNode::start().await;
+    let leader = FakePeer::start(2, rpc::WRITE, move |_| reply()).await;
+    single.introduce(2, &leader.addr());
+    (write(&single).await, leader.calls())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_whose_answer_is_lost_is_unknown_and_never_sent_again() {
+async fn write_with_lost_response_is_unknown_and_not_retried() {
     let (outcome, calls) = written_to_a_leader_that(|| None).await;
     assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_whose_leader_does_not_know_is_never_sent_again() {
-    let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(ELSEWHERE);
-    let told = unknown.clone();
+async fn write_with_unknown_outcome_is_not_retried() {
+    let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
+    let returned = unknown.clone();
     let (outcome, calls) =
-        written_to_a_leader_that(move || written(&Err(Declined::Error(told.clone())))).await;
+        written_to_a_leader_that(move || written(&Err(Declined::Error(returned.clone())))).await;
     assert_eq!((outcome, calls), (Err(unknown), 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_answered_with_nonsense_is_unknown_and_never_sent_again() {
+async fn write_with_malformed_response_is_unknown_and_not_retried() {
     let (outcome, calls) = written_to_a_leader_that(|| Some(Bytes::from_static(b"\x09"))).await;
     assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_refused_where_nobody_leads_goes_to_the_leader_named() {
-    let alone = Alone::start().await;
-    let former = Fake::start(2, rpc::WRITE, |_| written(&Err(Declined::NotLeader(Some(3))))).await;
-    let leader = Fake::start(3, rpc::WRITE, |_| written(&Ok(done()))).await;
-    alone.introduce(2, &former.addr());
-    alone.introduce(3, &leader.addr());
-    assert_eq!(write(&alone).await, Ok(done()));
+async fn write_follows_the_leader_hint() {
+    let single = SingleNode::start().await;
+    let former = FakePeer::start(2, rpc::WRITE, |_| written(&Err(Declined::NotLeader(Some(3))))).await;
+    let leader = FakePeer::start(3, rpc::WRITE, |_| written(&Ok(done()))).await;
+    single.introduce(2, &former.addr());
+    single.introduce(3, &leader.addr());
+    assert_eq!(write(&single).await, Ok(done()));
     assert_eq!((former.calls(), leader.calls()), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_reaches_nobody_is_not_applied() {
-    let alone = Alone::start().await;
-    alone.introduce(2, NOWHERE);
-    let error = write(&alone).await.unwrap_err();
+async fn write_to_unreachable_leader_is_not_applied() {
+    let single = SingleNode::start().await;
+    single.introduce(2, DEAD_ADDR);
+    let error = write(&single).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(Outcome::NotApplied)));
     assert!(error.retry_after_ms.is_some());
 }
 
 /// A transaction is never divided, so it can be larger than any message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_no_message_may_carry_is_too_large_and_sent_to_nobody() {
-    let alone = Alone::start().await;
-    let leader = Fake::start(2, rpc::WRITE, |_| written(&Ok(done()))).await;
-    alone.introduce(2, &leader.addr());
+async fn oversized_write_is_rejected_without_being_sent() {
+    let single = SingleNode::start().await;
+    let leader = FakePeer::start(2, rpc::WRITE, |_| written(&Ok(done()))).await;
+    single.introduce(2, &leader.addr());
     let half = set("key", "v".repeat(PROPOSAL_BYTES_MAX / 2));
     let txn = Command::Txn(Txn { watched: vec![], commands: vec![half.clone(), half] });
     let error =
-        alone.parts().requests.write_group(ELSEWHERE, Batch::new(&[txn]), within(SECOND)).await.unwrap_err();
+        single.inner().requests.write_group(REMOTE_GROUP, Batch::new(&[txn]), within(SECOND)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::TooLarge, Some(Outcome::NotApplied)));
     assert_eq!(leader.calls(), 0);
 }
 
-/// Two nodes that point at each other: the request ends by its deadline, and neither is asked in a tight loop.
+/// Two nodes redirect to each other. The request backs off and ends by its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hints_that_go_in_a_circle_end_at_the_deadline() {
-    let alone = Alone::start().await;
+async fn circular_leader_hints_end_at_the_deadline() {
+    let single = SingleNode::start().await;
     let [one, other] = [(2, 3), (3, 2)].map(|(node, hint)| {
-        Fake::start(node, rpc::WRITE, move |_| written(&Err(Declined::NotLeader(Some(hint)))))
+        FakePeer::start(node, rpc::WRITE, move |_| written(&Err(Declined::NotLeader(Some(hint)))))
     });
     let (one, other) = (one.await, other.await);
-    alone.introduce(2, &one.addr());
-    alone.introduce(3, &other.addr());
-    let ends = within(SECOND);
-    let error = write(&alone).await.unwrap_err();
-    // The last question may have had no answer by the deadline; then nobody knows.
+    single.introduce(2, &one.addr());
+    single.introduce(3, &other.addr());
+    let deadline = within(SECOND);
+    let error = write(&single).await.unwrap_err();
+    // If the last attempt was in flight at the deadline, the outcome is unknown.
     let expected = if error.kind == ErrorKind::Timeout { Outcome::Unknown } else { Outcome::NotApplied };
     assert_eq!(error.outcome, Some(expected), "{error:?}");
-    assert!(tokio::time::Instant::now() < ends + SECOND);
+    assert!(tokio::time::Instant::now() < deadline + SECOND);
     assert!((2..=110).contains(&(one.calls() + other.calls())), "{} + {}", one.calls(), other.calls());
 }
 
 fn one_key() -> GroupQuery {
-    GroupQuery::Keys(vec![(key("key"), ValuePart::Whole)])
+    GroupQuery::Keys(vec![(key("key"), ValuePart::Full)])
 }
 
-/// A read changes nothing, so one that got no answer is asked again.
+/// Reads have no side effects, so a lost response is retried.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_whose_answer_is_lost_is_asked_again() {
-    let alone = Alone::start().await;
-    let reading = Reading { time_ms: 9, version: 1, parted: 0, findings: Findings::Keys(vec![Lookup::Miss]) };
-    let found = GroupAnswer { answer: reading, staleness_ms: None };
-    let answer = rpc::put_forwarded(&Ok(found.clone()), rpc::put_answer);
-    let leader = Fake::start(2, rpc::READ, move |call| (call > 1).then(|| answer.clone())).await;
-    alone.introduce(2, &leader.addr());
-    // The first try forgets the leader; somebody has to name it again.
+async fn read_with_lost_response_is_retried() {
+    let single = SingleNode::start().await;
+    let reading = QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![Lookup::Miss]) };
+    let found = GroupResponse { reading, staleness_ms: None };
+    let response = rpc::put_forwarded(&Ok(found.clone()), rpc::put_response);
+    let leader = FakePeer::start(2, rpc::READ, move |call| (call > 1).then(|| response.clone())).await;
+    single.introduce(2, &leader.addr());
+    // The first attempt clears the cached leader, so keep restoring it.
     let read = |timeout_ms| GroupRead {
-        group: ELSEWHERE,
+        group: REMOTE_GROUP,
         consistency: Consistency::Linearizable,
         follower: None,
         timeout_ms,
         query: one_key(),
     };
-    let asking = alone.parts().requests.read_group(read(5000), within(5 * SECOND));
+    let pending = single.inner().requests.read_group(read(5000), within(5 * SECOND));
     let naming = async {
         loop {
-            alone.introduce(2, &leader.addr());
+            single.introduce(2, &leader.addr());
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let looked =
-        tokio::select! { looked = asking => looked, () = naming => unreachable!("it names for ever") };
-    assert_eq!((looked, leader.calls()), (Ok(found), 2));
+    let result =
+        tokio::select! { result = pending => result, () = naming => unreachable!("the loop never ends") };
+    assert_eq!((result, leader.calls()), (Ok(found), 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_reaches_nobody_has_no_outcome_of_a_write() {
-    let alone = Alone::start().await;
-    alone.introduce(2, NOWHERE);
+async fn failed_read_has_no_write_outcome() {
+    let single = SingleNode::start().await;
+    single.introduce(2, DEAD_ADDR);
     let (consistency, query) = (Consistency::Lease, one_key());
-    let read = GroupRead { group: ELSEWHERE, consistency, follower: None, timeout_ms: 300, query };
-    let error = alone.parts().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
+    let read = GroupRead { group: REMOTE_GROUP, consistency, follower: None, timeout_ms: 300, query };
+    let error = single.inner().requests.read_group(read, within(SECOND / 3)).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, None));
 }

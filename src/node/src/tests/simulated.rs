@@ -1,4 +1,4 @@
-//! Three nodes on one thread in simulated worlds: each in a runtime of its own with the clock paused, driven in turn.
+//! Three simulated nodes on one thread, each in its own runtime with a paused clock, driven round-robin.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
-use quorate_base::simulation::{Chance, World, enter};
+use quorate_base::simulation::{TestRng, World, enter};
 use quorate_wal::testing::FaultyDisk;
 use quorate_snapshots::faulty::FaultySnapshots;
-use quorate_snapshots::{Covers, SnapshotStore};
+use quorate_snapshots::{SnapshotMetadata, SnapshotStore};
 use quorate_wal::{LogSteps, SharedLog};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -26,16 +26,16 @@ use crate::{Node, WriteOk};
 use super::harness::{read, set, write};
 use quorate_common::config::Config;
 use quorate_common::error::Result;
-use quorate_net::transport::memory_net::Wires;
+use quorate_net::transport::memory_net::MemoryNet;
 
-/// How long a node is driven before the next has its turn.
-const TURN: Duration = Duration::from_millis(1);
-/// Turns of each node in which everything here has happened.
-const TURNS_MAX: usize = 60_000;
+/// How long each node runs before the next one.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+/// The maximum number of time slices per node to wait for a condition.
+const TIME_SLICES_MAX: usize = 60_000;
 
 struct Machine {
     now_ns: Rc<Cell<u64>>,
-    chance: Cell<u64>,
+    rng: Cell<u64>,
 }
 
 impl World for Machine {
@@ -53,8 +53,8 @@ impl World for Machine {
 
     fn random_u64(&self) -> u64 {
         // SplitMix64 (Steele, Lea and Flood, 2014).
-        self.chance.set(self.chance.get().wrapping_add(0x9E37_79B9_7F4A_7C15));
-        let mut x = self.chance.get();
+        self.rng.set(self.rng.get().wrapping_add(0x9E37_79B9_7F4A_7C15));
+        let mut x = self.rng.get();
         x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         x ^ (x >> 31)
@@ -74,7 +74,7 @@ pub(super) struct Simulated {
 impl Simulated {
     fn start(cluster: &Cluster, id: NodeId, disk: FaultyDisk, snapshots: FaultySnapshots) -> Self {
         let world =
-            Rc::new(Machine { now_ns: cluster.now_ns.clone(), chance: Cell::new(cluster.seed + (id << 32)) });
+            Rc::new(Machine { now_ns: cluster.now_ns.clone(), rng: Cell::new(cluster.seed + (id << 32)) });
         let _here = enter(world.clone());
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let config = cluster.config(id);
@@ -95,23 +95,23 @@ impl Simulated {
         Self { world, runtime, steps, disk, snapshots, node }
     }
 
-    fn turn(&mut self) {
+    fn step(&mut self) {
         let _here = enter(self.world.clone());
-        self.runtime.block_on(async { tokio::time::sleep(TURN).await });
+        self.runtime.block_on(async { tokio::time::sleep(TIME_SLICE).await });
         self.steps.step();
     }
 
-    /// Asked in its world and its runtime: tokio's clock is the real one outside.
+    /// Enters the node's world and runtime first, because tokio uses the real clock outside.
     fn is_ready(&self) -> bool {
         let _here = enter(self.world.clone());
         let _clock = self.runtime.enter();
         self.node.ready().ready
     }
 
-    /// Loses power; what its disks hold then.
-    pub(super) fn crash(self, chance: &mut Chance) -> (FaultyDisk, FaultySnapshots) {
+    /// Simulates a power loss and returns what is left on disk.
+    pub(super) fn crash(self, rng: &mut TestRng) -> (FaultyDisk, FaultySnapshots) {
         let _here = enter(self.world.clone());
-        let left = (self.disk.crash(chance), self.snapshots.crashed());
+        let left = (self.disk.crash(rng), self.snapshots.crashed());
         drop(self.node);
         drop(self.runtime);
         left
@@ -120,7 +120,7 @@ impl Simulated {
 
 pub(super) struct Cluster {
     seed: u64,
-    wires: Wires,
+    wires: MemoryNet,
     now_ns: Rc<Cell<u64>>,
     dir: TempDir,
     pub(super) nodes: Vec<Simulated>,
@@ -134,7 +134,7 @@ impl Cluster {
     pub(super) fn start(seed: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let now_ns = Rc::new(Cell::new(1_000_000_000));
-        let mut cluster = Self { seed, wires: Wires::default(), now_ns, dir, nodes: Vec::new() };
+        let mut cluster = Self { seed, wires: MemoryNet::default(), now_ns, dir, nodes: Vec::new() };
         for id in 1..=3 {
             let node = Simulated::start(&cluster, id, FaultyDisk::default(), FaultySnapshots::default());
             cluster.nodes.push(node);
@@ -157,28 +157,28 @@ impl Cluster {
         }
     }
 
-    /// Drives everyone until `holds`.
+    /// Drives all nodes until `holds` returns `true`.
     fn until(&mut self, holds: impl Fn(&[Simulated]) -> bool) {
-        for _ in 0..TURNS_MAX {
+        for _ in 0..TIME_SLICES_MAX {
             if holds(&self.nodes) {
                 return;
             }
-            self.turn();
+            self.step();
         }
-        panic!("it never came to that");
+        panic!("the condition was never met");
     }
 
-    fn turn(&mut self) {
-        self.now_ns.set(self.now_ns.get() + TURN.as_nanos() as u64);
-        self.nodes.iter_mut().for_each(Simulated::turn);
+    fn step(&mut self) {
+        self.now_ns.set(self.now_ns.get() + TIME_SLICE.as_nanos() as u64);
+        self.nodes.iter_mut().for_each(Simulated::step);
     }
 
-    /// Drives everyone for so long, simulated.
+    /// Drives all nodes for this much simulated time.
     pub(super) fn drive(&mut self, time: Duration) {
-        (0..time.as_nanos() / TURN.as_nanos()).for_each(|_| self.turn());
+        (0..time.as_nanos() / TIME_SLICE.as_nanos()).for_each(|_| self.step());
     }
 
-    /// Lets a node do something while everyone is driven.
+    /// Runs `work` on one node while driving all of them.
     pub(super) fn at<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &mut self,
         at: usize,
@@ -202,14 +202,14 @@ impl Cluster {
         self.at(at, |node| async move { read(&node, "key", Consistency::Linearizable).await }).unwrap()
     }
 
-    /// Where the leader of the first data group stands.
+    /// Returns the index of the first data group's leader.
     fn leader(&self) -> usize {
         let leads =
             |node: &Simulated| node.node.probe(1, false).is_some_and(|probe| probe.role == Role::Leader);
         self.nodes.iter().position(leads).unwrap()
     }
 
-    /// Whether all replicas hold the same.
+    /// Returns whether all replicas have the same state.
     fn agrees(nodes: &[Simulated]) -> bool {
         (0..=2).all(|group| {
             let state = |node: &Simulated| {
@@ -231,7 +231,7 @@ fn three_simulated_nodes_form_a_cluster_serve_and_survive_a_power_loss() {
     cluster.until(Cluster::agrees);
     let leader = cluster.leader();
     let down = cluster.nodes.remove(leader);
-    let (disk, snapshots) = down.crash(&mut Chance(7));
+    let (disk, snapshots) = down.crash(&mut TestRng(7));
     cluster.write(0, "two").unwrap();
     let again = Simulated::start(&cluster, leader as NodeId + 1, disk, snapshots);
     cluster.nodes.insert(leader, again);
@@ -240,15 +240,15 @@ fn three_simulated_nodes_form_a_cluster_serve_and_survive_a_power_loss() {
     cluster.until(Cluster::agrees);
 }
 
-/// Nobody here waits for a snapshot at that moment: a part of one that comes from elsewhere cannot be written.
+/// A write of a received snapshot chunk fails while no task is waiting for a snapshot.
 #[test]
 fn a_failed_snapshot_store_ends_the_node() {
     let mut cluster = Cluster::start(7);
     cluster.nodes[0].snapshots.fail_write(0, std::io::ErrorKind::Other);
     let written = cluster.at(0, |node| async move {
-        let mut writer = node.parts.storage.replicas.deps().snapshots.begin(1)?;
+        let mut writer = node.inner.storage.replicas.deps().snapshots.begin(1)?;
         writer.put(b"from elsewhere")?;
-        writer.finish(Covers::default())
+        writer.finish(SnapshotMetadata::default())
     });
     assert!(written.is_err());
     cluster.until(|nodes| nodes[0].node.failure().is_some_and(|why| why.contains("snapshots cannot be")));
@@ -256,49 +256,49 @@ fn a_failed_snapshot_store_ends_the_node() {
     cluster.write(1, "without it").unwrap();
 }
 
-/// Found by whoever is sent it, while what is in memory is whole.
+/// The damage is found when the snapshot is read, while the map in memory is intact.
 #[test]
-fn a_snapshot_found_damaged_while_the_node_runs_is_taken_anew() {
+fn snapshot_damaged_at_runtime_is_retaken() {
     let mut cluster = Cluster::start(8);
     let taken = cluster.at(0, |node| async move {
-        let replica = node.parts.storage.replicas.get(META_GROUP).unwrap();
-        replica.snapshot(Instant::now() + TURN * 10_000).await.unwrap();
-        node.parts.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
+        let replica = node.inner.storage.replicas.get(META_GROUP).unwrap();
+        replica.snapshot(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
+        node.inner.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
     });
     assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.damage(nth)), "all that is stored is damaged");
     assert!(taken.read_raw(0).unwrap_err().is_damage());
     cluster.until(|nodes| {
-        let store = &nodes[0].node.parts.storage.replicas.deps().snapshots;
+        let store = &nodes[0].node.inner.storage.replicas.deps().snapshots;
         let new = store.current(META_GROUP).filter(|new| new.id() > taken.id());
-        new.is_some_and(|new| new.covers().last >= taken.covers().last) && !store.is_damaged(META_GROUP)
+        new.is_some_and(|new| new.metadata().last >= taken.metadata().last) && !store.is_damaged(META_GROUP)
     });
 }
 
-/// What a cluster of that seed does, turn by turn.
+/// Returns a trace of a run with this seed.
 fn trace(seed: u64) -> Vec<String> {
     let mut cluster = Cluster::start(seed);
     let mut trace = Vec::new();
     for value in ["one", "two", "three"] {
         cluster.write(2, value).unwrap();
         cluster.until(Cluster::agrees);
-        let drawn = |node: &Simulated| (node.world.chance.get(), node.disk.operations());
-        let seen = |node: &Simulated| format!("{:?} {:?}", node.node.probe(1, true), drawn(node));
+        let counters = |node: &Simulated| (node.world.rng.get(), node.disk.operations());
+        let seen = |node: &Simulated| format!("{:?} {:?}", node.node.probe(1, true), counters(node));
         trace.push(format!(
             "{} {:?}",
             cluster.now_ns.get(),
             cluster.nodes.iter().map(seen).collect::<Vec<_>>()
         ));
     }
-    // When the others elect one of them is for their election timeouts to say.
+    // The timing of the next election depends on the random election timeouts.
     let down = cluster.nodes.remove(cluster.leader());
-    down.crash(&mut Chance(seed));
+    down.crash(&mut TestRng(seed));
     cluster.write(0, "four").unwrap();
     trace.push(format!("{} {:?}", cluster.now_ns.get(), cluster.nodes[0].node.probe(1, true)));
     trace
 }
 
 #[test]
-fn the_same_seed_does_the_same_again() {
+fn simulation_is_deterministic() {
     assert_eq!(trace(1), trace(1));
     assert_ne!(trace(1), trace(2));
 }

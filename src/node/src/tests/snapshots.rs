@@ -1,18 +1,18 @@
-//! What a node tells of its snapshots.
+//! Snapshot metrics.
 
 use super::fakes::{key, within};
 use super::harness::*;
 
-/// An idle group is due for none for long, so nothing else would end what the alert on failures looks at.
+/// An idle group takes no snapshot for a long time, so only a manual one can clear the failure alert.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_that_was_asked_for_ends_the_failures() {
-    let three = Three::start().await;
-    let group = three.at(1).group_of(&key("key")).unwrap();
-    write(three.at(1), set("key", "value")).await.unwrap();
-    let leader = three.at(three.leader(group).await);
-    until("the node looked at the group", || leader.parts.storage.snapshots.failed(group) > 0).await;
-    let told = |failures| format!("quorate_group_snapshot_failures{{group=\"{group}\"}} {failures}\n");
-    assert!(leader.metrics().contains(&told(1)));
+async fn manual_snapshot_resets_the_failure_count() {
+    let cluster = TestCluster::start().await;
+    let group = cluster.at(1).group_of(&key("key")).unwrap();
+    write(cluster.at(1), set("key", "value")).await.unwrap();
+    let leader = cluster.at(cluster.leader(group).await);
+    until("the node looked at the group", || leader.inner.storage.snapshots.failed(group) > 0).await;
+    let metric = |failures| format!("quorate_group_snapshot_failures{{group=\"{group}\"}} {failures}\n");
+    assert!(leader.metrics().contains(&metric(1)));
     leader.snapshot(group, within(LONG)).await.unwrap();
-    assert!(leader.metrics().contains(&told(0)));
+    assert!(leader.metrics().contains(&metric(0)));
 }

@@ -1,6 +1,6 @@
-//! The bound on disk use that `node::snapshots` states, kept under many overwrites in several groups.
+//! Checks the documented disk usage limit under sustained overwrites in several groups.
 //!
-//! `QUORATE_SOAK_ROUNDS` makes it go on for so many rounds, with larger limits.
+//! `QUORATE_SOAK_ROUNDS` sets the number of rounds and selects larger limits.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ const KEYS: u64 = 400;
 const WRITES: u64 = 1000;
 /// Rounds of the short form.
 const ROUNDS: u32 = 8;
-/// Bytes around a value in the log, at most.
+/// The maximum log overhead per value, in bytes.
 const ENTRY_BYTES: u64 = 256;
-/// Segments of the log from which old ones are emptied, and those that come on top.
+/// The segment count at which the log compacts, and the extra segments allowed.
 const SEGMENTS: [u64; 2] = [8, 3];
-/// What the snapshots' files may take beside their share of the live bytes: the reserve for a full disk, and what is written to
-/// one volume before anybody looks.
+/// The snapshot store's fixed overhead: the disk-full reserve, and what one volume can receive before its
+/// size is checked.
 const SNAPSHOT_FILES_BYTES: u64 = (5 << 20) + SNAPSHOT_DISK_SLACK_BYTES + SNAPSHOT_VOLUME_BYTES;
 
 /// Bytes that do not compress, different each time.
@@ -39,7 +39,7 @@ fn noise(seed: u64, len: usize) -> String {
 }
 
 struct Soak {
-    alone: Alone,
+    single: SingleNode,
     policy: Policy,
     segment: u64,
     value: usize,
@@ -49,7 +49,7 @@ struct Soak {
 }
 
 impl Soak {
-    /// Writes `count` values; the bytes of them.
+    /// Writes `count` values and returns their size in the log.
     async fn write(&mut self, count: u64) -> u64 {
         let commands: Vec<Command> = (0..count)
             .map(|_| {
@@ -58,16 +58,16 @@ impl Soak {
                 set(&name, noise(self.written, self.value))
             })
             .collect();
-        for written in self.alone.node.write_many(&commands, within(Duration::from_secs(30))).await {
+        for written in self.single.node.write_many(&commands, within(Duration::from_secs(30))).await {
             written.unwrap();
         }
         // With key, frame and what is around them.
         count * (self.value as u64 + ENTRY_BYTES)
     }
 
-    /// The groups' terms of the bound: bytes of log, and of the snapshot.
+    /// Returns each group's id, log size and snapshot size.
     fn groups(&self) -> Vec<(GroupId, u64, u64)> {
-        let parts = self.alone.parts();
+        let parts = self.single.inner();
         let snapshot = |id| parts.storage.replicas.deps().snapshots.current(id).map_or(0, |s| s.bytes());
         let group = |group: std::sync::Arc<quorate_group::Group>| {
             (group.id(), group.log_bytes_and_new()[0], snapshot(group.id()))
@@ -75,30 +75,31 @@ impl Soak {
         parts.storage.replicas.all().into_iter().map(group).collect()
     }
 
-    /// Groups whose log is longer than it may be with `waiting` bytes written since their turn.
+    /// Returns the groups whose log exceeds its limit by more than `waiting` bytes.
     fn too_long(&self, waiting: u64) -> Vec<(GroupId, u64, u64)> {
         let mut groups = self.groups();
-        groups.retain(|&(_, log, snapshot)| log > self.log_bound(snapshot) + waiting);
+        groups.retain(|&(_, log, snapshot)| log > self.log_limit(snapshot) + waiting);
         groups
     }
 
-    fn log_bound(&self, snapshot: u64) -> u64 {
-        self.policy.kept() + self.policy.threshold(snapshot)
+    fn log_limit(&self, snapshot: u64) -> u64 {
+        self.policy.retained_bytes() + self.policy.threshold(snapshot)
     }
 
-    /// Compares the files with the formula; `waiting`: bytes written while groups may have waited for their turn.
+    /// Checks the file sizes against the formula. `waiting` is the bytes written while snapshots may have
+    /// been queued.
     fn check_files(&mut self, waiting: u64) {
         let groups = self.groups();
         let live: u64 =
-            groups.iter().map(|&(_, _, snapshot)| self.log_bound(snapshot)).sum::<u64>() + waiting;
+            groups.iter().map(|&(_, _, snapshot)| self.log_limit(snapshot)).sum::<u64>() + waiting;
         let [kept, more] = SEGMENTS.map(|segments| segments * self.segment);
-        let log = self.alone.parts().storage.replicas.deps().log.stats().disk_bytes;
+        let log = self.single.inner().storage.replicas.deps().log.stats().disk_bytes;
         assert!(log <= kept.max(2 * live) + more, "the log takes {log} bytes, {live} live at most");
         let snapshots: u64 = groups.iter().map(|&(_, _, snapshot)| snapshot).sum();
-        // The one being written may be its group's first, so its map tells how large it is at most.
-        let maps = self.alone.parts().storage.replicas.all();
+        // The snapshot being written may be its group's first, so use the map size as its upper limit.
+        let maps = self.single.inner().storage.replicas.all();
         let largest = maps.iter().map(|group| group.map().read().stats().bytes).max().unwrap_or(0);
-        let database = self.alone.parts().storage.replicas.deps().snapshots.disk_bytes().unwrap();
+        let database = self.single.inner().storage.replicas.deps().snapshots.disk_bytes().unwrap();
         let most = SNAPSHOT_DISK_FACTOR_MAX * (snapshots + largest) + SNAPSHOT_FILES_BYTES;
         assert!(
             database <= most,
@@ -114,16 +115,16 @@ async fn the_disk_a_node_takes_stays_bounded() {
     let long: Option<u32> = std::env::var("QUORATE_SOAK_ROUNDS").ok().map(|text| text.parse().unwrap());
     let (log, segment, value) =
         if long.is_some() { (8 << 20, 8 << 20, 64 << 10) } else { (256 << 10, 1 << 20, 4 << 10) };
-    let alone = Alone::with(|config| (config.snapshot_log, config.log_segment) = (log, segment)).await;
+    let single = SingleNode::with(|config| (config.snapshot_log, config.log_segment) = (log, segment)).await;
     let policy = Policy::new(log, Duration::from_secs(600), 4);
-    let mut soak = Soak { alone, policy, segment, value, written: 0, log_max: 0, snapshots_max: 0 };
+    let mut soak = Soak { single, policy, segment, value, written: 0, log_max: 0, snapshots_max: 0 };
     for _ in 0..long.unwrap_or(ROUNDS) {
         let bytes = soak.write(WRITES).await;
         assert_eq!(soak.too_long(bytes), [], "{bytes} bytes written since the logs were short");
         soak.check_files(bytes);
-        let ends = within(Duration::from_secs(60));
+        let deadline = within(Duration::from_secs(60));
         while !soak.too_long(0).is_empty() {
-            assert!(tokio::time::Instant::now() < ends, "too much log: {:?}", soak.too_long(0));
+            assert!(tokio::time::Instant::now() < deadline, "too much log: {:?}", soak.too_long(0));
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         soak.check_files(bytes);

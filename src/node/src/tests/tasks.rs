@@ -1,6 +1,6 @@
 //! A node with a dead essential task is not ready.
 
-use super::harness::{Three, until};
+use super::harness::{TestCluster, until};
 use crate::Node;
 
 /// Returns the detail of the check `tasks` if that check fails.
@@ -13,7 +13,7 @@ fn dead_tasks(node: &Node) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_essential_task_makes_node_not_ready() {
-    let cluster = Three::of(1, |_| {}).await;
+    let cluster = TestCluster::of(1, |_| {}).await;
     let node = cluster.at(1);
     node.task_monitor().essential("finishes", async {}).await;
     assert_eq!(dead_tasks(node), None);
@@ -23,9 +23,9 @@ async fn panic_in_essential_task_makes_node_not_ready() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_replica_makes_node_not_ready() {
-    let cluster = Three::of(1, |_| {}).await;
+    let cluster = TestCluster::of(1, |_| {}).await;
     let node = cluster.at(1);
-    let group = node.parts.storage.replicas.all().pop().unwrap();
+    let group = node.inner.storage.replicas.all().pop().unwrap();
     assert_eq!(group.dead_task(), None);
     group.shutdown().await;
     // The state machine's task ends in the same way when applying an entry panics.

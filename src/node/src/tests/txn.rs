@@ -1,4 +1,4 @@
-//! Writes and reads of keys in several groups: all or nothing, at one moment, whoever dies.
+//! Cross-group writes and reads are atomic, even when nodes fail.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use quorate_state::map::ValuePart;
 
 use quorate_common::config::consistency::Consistency;
 use crate::{Node, Read};
-use super::fakes::{Alone, key, within};
+use super::fakes::{SingleNode, key, within};
 use super::harness;
-use super::harness::{LONG, Three};
+use super::harness::{LONG, TestCluster};
 use quorate_group::Batch;
 use quorate_common::limits::TXN_OVERDUE;
 
@@ -32,15 +32,15 @@ fn txn(watched: &[(&Key, Condition)], commands: Vec<Command>) -> Txn {
     Txn { watched: watched.iter().map(|(key, condition)| ((*key).clone(), *condition)).collect(), commands }
 }
 
-/// What keys hold together.
+/// Reads the keys' values at a single point in time.
 async fn values(node: &Node, keys: &[Key]) -> Vec<Option<String>> {
     let read = |key: &Key| Read {
         key: key.clone(),
         consistency: Consistency::Linearizable,
         max_staleness: None,
-        part: ValuePart::Whole,
+        part: ValuePart::Full,
     };
-    let found = node.read_together(keys.iter().map(read).collect(), within(LONG)).await;
+    let found = node.read_consistent(keys.iter().map(read).collect(), within(LONG)).await;
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
     found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
 }
@@ -50,9 +50,9 @@ fn some(values: &[&str]) -> Vec<Option<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_happens_in_all_groups_or_in_none() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+async fn transaction_commits_in_all_groups_or_none() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
     let keys = one_of_each_group(node);
     let write_all = |value: &str| keys.iter().map(|key| set(key, value)).collect::<Vec<_>>();
     let absent = keys.iter().map(|key| (key, Condition::Absent)).collect::<Vec<_>>();
@@ -67,10 +67,10 @@ async fn a_transaction_happens_in_all_groups_or_in_none() {
     }
     assert_eq!(values(node, &keys).await, some(&["one", "one", "one"]));
     // Replies come in the order of the commands.
-    let get = |key: &Key| Command::Get(Get::whole(key.clone()));
+    let get = |key: &Key| Command::Get(Get::full(key.clone()));
     let mixed = vec![get(&keys[2]), set(&keys[0], "zero"), get(&keys[0]), get(&keys[1])];
     let Reply::Many(replies) = harness::write(node, Command::Txn(txn(&[], mixed))).await.unwrap().reply else {
-        panic!("it was carried out")
+        panic!("the transaction did not commit")
     };
     let found = |reply: &Reply| match reply {
         Reply::Found(Some(entry)) => String::from_utf8(entry.value.to_vec()).unwrap(),
@@ -80,9 +80,9 @@ async fn a_transaction_happens_in_all_groups_or_in_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_whose_keys_depend_on_each_other_cross_groups_too() {
-    let alone = Alone::start().await;
-    let node = &alone.node;
+async fn rename_and_branch_work_across_groups() {
+    let single = SingleNode::start().await;
+    let node = &single.node;
     let keys = one_of_each_group(node);
     harness::write(node, set(&keys[0], "value")).await.unwrap();
     let rename = |from: &Key, to: &Key, if_absent| {
@@ -112,13 +112,13 @@ async fn commands_whose_keys_depend_on_each_other_cross_groups_too() {
     assert_eq!(values(node, &keys).await, some(&["value", "then", "else"]));
 }
 
-/// Money moves between accounts of all groups, by clients of all nodes. Whoever looks at all accounts at once
-/// finds the same sum, also after transfers that a busy machine did not end in time.
+/// Clients on all nodes transfer money between accounts in all groups. Every consistent read finds the same
+/// total, even after transfers that timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn transfers_between_groups_keep_the_sum() {
     const ACCOUNTS: usize = 6;
     const TRANSFERS: usize = 40;
-    let cluster = Three::start().await;
+    let cluster = TestCluster::start().await;
     let accounts: Vec<Key> = (0..ACCOUNTS).map(|n| key(&format!("account:{n}"))).collect();
     let full = accounts.iter().map(|key| set(key, "100")).collect();
     harness::write(cluster.at(1), Command::Txn(txn(&[], full))).await.unwrap();
@@ -128,8 +128,8 @@ async fn transfers_between_groups_keep_the_sum() {
         let (node, accounts) = (cluster.at(id).clone(), accounts.clone());
         tokio::spawn(async move {
             let mut transferred = 0;
-            for turn in 0..TRANSFERS {
-                let (from, to) = (turn % ACCOUNTS, (turn * 5 + id as usize) % ACCOUNTS);
+            for round in 0..TRANSFERS {
+                let (from, to) = (round % ACCOUNTS, (round * 5 + id as usize) % ACCOUNTS);
                 let transfer = txn(&[], vec![add(&accounts[from], -7), add(&accounts[to], 7)]);
                 if let Ok(done) = harness::write(&node, Command::Txn(transfer)).await {
                     assert!(matches!(done.reply, Reply::Many(_)), "{done:?}");
@@ -140,34 +140,34 @@ async fn transfers_between_groups_keep_the_sum() {
         })
     });
     let movers: Vec<_> = movers.collect();
-    let mut looks = 0;
-    while !movers.iter().all(|mover| mover.is_finished()) || looks == 0 {
-        let held = values(cluster.at(looks % 3 + 1), &accounts).await;
-        let sum: i64 = held.iter().map(|held| held.as_ref().unwrap().parse::<i64>().unwrap()).sum();
-        assert_eq!(sum, 100 * ACCOUNTS as i64, "{held:?}");
-        looks += 1;
+    let mut reads = 0;
+    while !movers.iter().all(|mover| mover.is_finished()) || reads == 0 {
+        let balances = values(cluster.at(reads % 3 + 1), &accounts).await;
+        let sum: i64 = balances.iter().map(|balances| balances.as_ref().unwrap().parse::<i64>().unwrap()).sum();
+        assert_eq!(sum, 100 * ACCOUNTS as i64, "{balances:?}");
+        reads += 1;
     }
     for mover in movers {
         assert!(mover.await.unwrap() > 0);
     }
 }
 
-/// The node that coordinated a transaction is gone, before the decision or after it.
+/// The coordinator fails either before or after the decision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_nobody_ends_is_ended_by_the_groups() {
-    let cluster = Three::start().await;
+async fn groups_resolve_abandoned_transactions() {
+    let cluster = TestCluster::start().await;
     let node = cluster.at(1);
-    let requests = &node.parts.requests;
+    let requests = &node.inner.requests;
     let keys = one_of_each_group(node);
     for (number, is_decided) in [(1, false), (2, true)] {
         let id = TxnId(number);
         let old = harness::write(node, set(&keys[0], "old")).await.unwrap();
-        let txn = |place: usize| txn(&[], vec![set(&keys[place], "new")]);
-        let prepare = Command::Prepare(Prepare { id, decider: 3, in_order: false, txn: txn(0) });
+        let txn = |index: usize| txn(&[], vec![set(&keys[index], "new")]);
+        let prepare = Command::Prepare(Prepare { id, coordinator: 3, in_order: false, txn: txn(0) });
         requests.write_group(1, Batch::new(&[prepare]), within(LONG)).await.unwrap();
         let decide = Command::Decide(Decide {
             id,
-            begun_ms: old.time_ms,
+            start_ms: old.time_ms,
             participants: vec![1],
             in_order: false,
             txn: txn(2),
@@ -175,27 +175,27 @@ async fn what_nobody_ends_is_ended_by_the_groups() {
         if is_decided {
             requests.write_group(3, Batch::new(std::slice::from_ref(&decide)), within(LONG)).await.unwrap();
         }
-        let began = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let expected = if is_decided { "new" } else { "old" };
         assert_eq!(values(node, &keys[..1]).await, some(&[expected]));
-        assert!(began.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", began.elapsed());
+        assert!(started.elapsed() < 4 * TXN_OVERDUE + Duration::from_secs(2), "{:?}", started.elapsed());
         if !is_decided {
             let late = requests.write_group(3, Batch::new(&[decide]), within(LONG)).await.unwrap();
-            assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "it was given up");
+            assert_eq!(late.replies, [Reply::Rejected(Rejection::Aborted)], "the transaction was aborted");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() {
-    let alone = Alone::start().await;
-    let keys = one_of_each_group(&alone.node);
-    let (consistency, part) = (Consistency::Linearizable, ValuePart::Head);
+    let single = SingleNode::start().await;
+    let keys = one_of_each_group(&single.node);
+    let (consistency, part) = (Consistency::Linearizable, ValuePart::Metadata);
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
     let mut reads = vec![read(&keys[0]); quorate_base::limits::TXN_COMMANDS_MAX + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
-    let results = alone.parts().requests.read_by_transaction(&reads, within(LONG)).await;
+    let results = single.inner().requests.read_by_transaction(&reads, within(LONG)).await;
     assert_eq!(results.len(), reads.len());
     for result in results {
         assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);

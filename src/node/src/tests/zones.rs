@@ -1,9 +1,9 @@
-//! Replicas spread over zones, so that the loss of a whole zone stops nobody.
+//! Replicas spread across zones, so that the cluster survives the loss of any zone.
 
 use quorate_base::NodeId;
 
 use quorate_common::config::consistency::Consistency;
-use super::harness::{Three, read, set, until, write};
+use super::harness::{TestCluster, read, set, until, write};
 
 const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 const KEYS: usize = 20;
@@ -11,7 +11,7 @@ const KEYS: usize = 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
     let zone_of = |node: NodeId| ZONES[node as usize - 1];
-    let mut cluster = Three::of(ZONES.len(), |config| {
+    let mut cluster = TestCluster::of(ZONES.len(), |config| {
         config.zone = zone_of(config.id).to_owned();
         (config.groups, config.rebalance) = (5, true);
     })
@@ -20,8 +20,8 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
         write(cluster.at(1), set(&format!("key:{number}"), "before")).await.unwrap();
     }
     let spread = || {
-        let doc = cluster.at(1).parts.requests.doc().unwrap();
-        doc.groups.values().all(|voters| {
+        let metadata = cluster.at(1).inner.requests.metadata().unwrap();
+        metadata.groups.values().all(|voters| {
             let has = |zone| voters.iter().any(|&node| zone_of(node) == zone);
             voters.len() == 3 && ["a", "b", "c"].into_iter().all(has)
         })
@@ -39,7 +39,7 @@ async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
             write(node, set(&key, zone)).await.unwrap();
         }
         for &node in &lost {
-            cluster.start_again(node).await;
+            cluster.restart(node).await;
         }
         for &node in &lost {
             cluster.ready(node).await;

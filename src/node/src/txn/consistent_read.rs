@@ -1,9 +1,8 @@
-//! Reads of several keys at one moment, although they may be in several groups.
+//! Consistent multi-key reads across groups.
 //!
-//! The groups answer at slightly different moments. A key that was already as it was found when the read began
-//! stayed so until its group answered. If that is true of all keys, they were all so when the read began.
-//! Otherwise the groups are asked a second time, whether the keys are still as they were found. If so, all were
-//! so at one moment: between the two looks.
+//! The groups are read at slightly different times. If every key's version predates the start of the read, no
+//! key changed in between, so the results are a snapshot as of that start. Otherwise the groups are queried
+//! again. If no key has changed, the results are a snapshot as of a time between the two rounds.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +17,13 @@ use tokio::time::Instant;
 use crate::routing::Requests;
 use crate::routing::router::millis_until;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{Findings, GroupQuery};
-use quorate_common::limits::LOOKS_TOGETHER_MAX;
+use quorate_group::{QueryOutput, GroupQuery};
+use quorate_common::limits::CONSISTENT_READ_ATTEMPTS_MAX;
 use crate::rpc::GroupRead;
 use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk, WriteOk};
 
-/// For each group, the newest version that an answer has told this node: at most `GROUPS_MAX` entries.
+/// The highest version seen in a response from each group. Has at most `GROUPS_MAX` entries.
 #[derive(Debug, Default)]
 pub(crate) struct KnownVersions(Mutex<BTreeMap<GroupId, u64>>);
 
@@ -38,35 +37,35 @@ impl KnownVersions {
     }
 }
 
-/// Returns whether keys were surely as they were found at one moment. `before` are versions that the groups had
+/// Returns whether the results certainly form a snapshot. `before` contains versions that the groups had
 /// reached when the read began.
 ///
-/// An absent key proves nothing: it may have expired since, which gives no version.
-fn are_of_one_moment(before: &BTreeMap<GroupId, u64>, found: &[&ReadOk]) -> bool {
+/// An absent key proves nothing: it may have expired since, which does not create a version.
+fn is_snapshot(before: &BTreeMap<GroupId, u64>, found: &[&ReadOk]) -> bool {
     let state = |found: &ReadOk| (found.group, found.version, found.time_ms);
     let was_there = |found: &&ReadOk| {
         let known = before.get(&found.group).copied().unwrap_or(0);
-        // A transaction over several groups leaves entries with versions from before it took effect.
-        found.entry.as_ref().is_some_and(|entry| entry.version.max(found.parted) <= known)
+        // A cross-group transaction writes entries whose versions predate its commit.
+        found.entry.as_ref().is_some_and(|entry| entry.version.max(found.last_cross_group_commit) <= known)
     };
     found.windows(2).all(|pair| state(pair[0]) == state(pair[1])) || found.iter().all(was_there)
 }
 
 impl Requests {
-    /// Reads keys as they are together at one moment. Local reads promise nothing of that kind.
-    pub(crate) async fn read_together(
+    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
+    pub(crate) async fn read_consistent(
         &self,
         reads: &[Read],
         deadline: Instant,
     ) -> Vec<Result<ReadOk>> {
-        for _ in 0..LOOKS_TOGETHER_MAX {
+        for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
             let before = self.versions.0.lock().clone();
             let results = self.read_many(reads, deadline).await;
             let found: Vec<&ReadOk> = results.iter().flatten().collect();
             self.versions.learn(&found);
             let is_local = reads.iter().any(|read| read.consistency == Consistency::Local);
-            let is_whole = found.len() == reads.len();
-            if is_local || !is_whole || mutant!(ReadBetweenCommits) || are_of_one_moment(&before, &found) {
+            let all_succeeded = found.len() == reads.len();
+            if is_local || !all_succeeded || mutant!(ReadBetweenCommits) || is_snapshot(&before, &found) {
                 return results;
             }
             let keys = reads.iter().map(|read| &read.key);
@@ -78,8 +77,8 @@ impl Requests {
         self.read_by_transaction(reads, deadline).await
     }
 
-    /// Asks the groups whether these conditions hold now. If all of them do, they held together at one moment:
-    /// after the last of them was learnt, and before this returns.
+    /// Returns whether all conditions are currently true. If so, they were all true at one time: after the
+    /// last of them was observed and before this call returned.
     pub(crate) async fn are_unchanged(
         &self,
         watched: &[(Key, Condition)],
@@ -89,18 +88,18 @@ impl Requests {
         for (key, condition) in watched {
             groups.entry(self.group_of(key.slot())?).or_default().push((key, *condition));
         }
-        let asked = groups.into_iter().map(async |(group, keys)| {
+        let checks = groups.into_iter().map(async |(group, keys)| {
             let (consistency, timeout_ms) = (Consistency::Linearizable, millis_until(deadline));
             let query = GroupQuery::Compare(keys);
             let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
-            let answer = self.read_group(read, deadline).await;
-            answer.map(|answer| answer.answer.findings == Findings::Compared(true))
+            let response = self.read_group(read, deadline).await;
+            response.map(|response| response.reading.output == QueryOutput::Compared(true))
         });
-        let answers: Result<Vec<bool>> = join_all(asked).await.into_iter().collect();
-        Ok(answers?.into_iter().all(|is_unchanged| is_unchanged))
+        let responses: Result<Vec<bool>> = join_all(checks).await.into_iter().collect();
+        Ok(responses?.into_iter().all(|is_unchanged| is_unchanged))
     }
 
-    /// Reads keys that change all the time by a transaction, which holds them for a moment.
+    /// Reads heavily contended keys in a transaction, which locks them briefly.
     pub(crate) async fn read_by_transaction(
         &self,
         reads: &[Read],
@@ -110,8 +109,8 @@ impl Requests {
             .iter()
             .map(|read| Command::Get(Get { key: read.key.clone(), part: read.part.clone() }))
             .collect();
-        let done = self.commit(&Txn { watched: Vec::new(), commands }, deadline).await;
-        let (group, time_ms, replies) = match done {
+        let result = self.commit(&Txn { watched: Vec::new(), commands }, deadline).await;
+        let (group, time_ms, replies) = match result {
             Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => (group, time_ms, replies),
             Ok(_) => return too_large(reads),
             Err(error) => return reads.iter().map(|_| Err(error.clone().without_outcome())).collect(),
@@ -120,7 +119,7 @@ impl Requests {
             let Reply::Found(found) = reply else { return None };
             let entry = found.map(|entry| *entry);
             let (consistency, version) = (read.consistency, entry.as_ref().map_or(0, |entry| entry.version));
-            Some(Ok(ReadOk { group, entry, version, parted: 0, time_ms, consistency, staleness_ms: None }))
+            Some(Ok(ReadOk { group, entry, version, last_cross_group_commit: 0, time_ms, consistency, staleness_ms: None }))
         };
         let found: Option<Vec<_>> = reads.iter().zip(replies).map(of).collect();
         found.unwrap_or_else(|| too_large(reads))
@@ -145,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// What group `group` answers at `version`: a key with an entry of version `entry`, or an absent one.
+    /// A read from `group` at `version`, of a key whose entry has version `entry`, or of an absent key.
     fn found(group: GroupId, version: u64, entry: Option<u64>) -> ReadOk {
         let (content, created_ms, modified_ms) = (Content::Text, 1, 1);
         let value = Bytes::new();
@@ -159,14 +158,14 @@ mod tests {
             modified_ms,
         });
         let consistency = Consistency::Linearizable;
-        ReadOk { group, entry, version, parted: 0, time_ms: 9, consistency, staleness_ms: None }
+        ReadOk { group, entry, version, last_cross_group_commit: 0, time_ms: 9, consistency, staleness_ms: None }
     }
 
     #[test]
-    fn keys_of_several_groups_are_of_one_moment_only_if_none_may_have_changed_since_the_read_began() {
+    fn results_are_a_snapshot_only_if_no_key_may_have_changed() {
         let before = BTreeMap::from([(1, 10), (2, 20)]);
         let old = found(1, 15, Some(10));
-        let of_txn = ReadOk { parted: 21, ..found(2, 21, Some(20)) };
+        let of_txn = ReadOk { last_cross_group_commit: 21, ..found(2, 21, Some(20)) };
         let cases = [
             ("both were there before", found(2, 25, Some(20)), true),
             ("one was written since", found(2, 25, Some(21)), false),
@@ -177,7 +176,7 @@ mod tests {
             ("they are from two states of one group", found(1, 16, None), false),
         ];
         for (case, other, expected) in cases {
-            assert_eq!(are_of_one_moment(&before, &[&old, &other]), expected, "{case}");
+            assert_eq!(is_snapshot(&before, &[&old, &other]), expected, "{case}");
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Writes whose keys are in several groups. Each happens whole or not at all, at one moment.
+//! The two-phase commit coordinator, which makes writes to keys in several groups atomic.
 //!
-//! This node coordinates a two-phase commit, which `raft-store/src/map/held.rs` explains. First it asks all groups
-//! but the last side by side, and no group waits for keys that another transaction holds. If there are such
-//! keys, it gives back what it holds, and asks the groups one after the other in ascending order. Then a group
-//! may wait, because everybody who waits holds keys of smaller groups only.
+//! All groups but the last prepare, locking their keys. The last group, the decider, then commits its share
+//! and records the decision in one log entry. The first attempt prepares concurrently and fails instead of
+//! waiting for a lock. After a conflict, the coordinator aborts and retries in ascending group order. Groups
+//! may then wait for locks without deadlock, because a waiting transaction has locks only in lower-numbered
+//! groups.
 //!
-//! Guarantees: a transaction that is `not_applied` never happens. If this node stops half-way, the groups end
-//! the transaction themselves (`ended.rs`).
+//! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
+//! resolve the transaction themselves.
 
 pub(crate) mod resolver;
 pub(crate) mod consistent_read;
@@ -15,33 +16,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_state::command::{Branch, Command, Condition, Decide, Encode, MovePart, Prepare, Rejection, Replies, Reply, Txn, TxnId};
+use quorate_state::command::{Branch, Command, Condition, Decide, Encode, MoveElement, Prepare, Rejection, Replies, Reply, Txn, TxnId};
 use quorate_base::key::Key;
 use quorate_base::limits::REPLY_BYTES_MAX;
-use quorate_state::map::{Trial, ValuePart};
+use quorate_state::map::{DryRun, ValuePart};
 use quorate_base::{GroupId, mutant};
 use tokio::time::{Instant, sleep_until};
 
 use crate::routing::Requests;
-use resolver::EndedTxn;
-use crate::routing::router::{is_again, millis_until, moving};
+use resolver::DecidedTxn;
+use crate::routing::router::{should_reroute, millis_until, moving};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_util::outcome::Outcome;
 use quorate_group::{Batch, GroupQuery};
 use quorate_common::limits::ROUTE_PAUSE;
-use quorate_common::namespace::Replication;
+use quorate_common::namespace::ReplicationMode;
 use crate::rpc::GroupRead;
 use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk, WriteOk};
 use quorate_util::random;
 
-/// The part of a transaction that is about one group's keys.
+/// One group's share of a transaction: the conditions and commands on its keys.
 #[derive(Debug, Clone, Default)]
 struct GroupShare {
     watched: Vec<(Key, Condition)>,
     commands: Vec<Command>,
-    /// The places of the commands in the whole transaction.
-    places: Vec<usize>,
+    /// The index of each command in the full transaction.
+    indexes: Vec<usize>,
 }
 
 impl GroupShare {
@@ -50,76 +51,77 @@ impl GroupShare {
     }
 }
 
-/// The end of one attempt to carry out a transaction.
-enum Tried {
-    /// The transaction was carried out, or failed for good.
-    Ended(Result<WriteOk>),
-    /// Another transaction held a key, or this one was given up. Nothing was changed.
-    Again,
+/// The result of one attempt to commit a transaction.
+enum Attempt {
+    /// The transaction committed or failed permanently.
+    Finished(Result<WriteOk>),
+    /// A key was locked by another transaction, or this one was aborted. Nothing was changed.
+    Retry,
     /// A group did not own a slot. Nothing was changed.
     Moving(GroupId),
 }
 
-/// The answers of groups to their shares, with the time of each group.
-type GroupAnswers = Vec<(GroupId, Replies)>;
+/// Each group's replies to its share, with its group time.
+type GroupReplies = Vec<(GroupId, Replies)>;
 
-/// A group time that a group has reached, ms.
+/// A group, and a group time in ms that it is known to have reached.
 type ReachedTime = Option<(GroupId, u64)>;
 
 impl Requests {
-    /// Carries out a write whose keys are in several groups.
-    pub(crate) async fn write_across(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
+    /// Executes a write whose keys span several groups.
+    pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
         loop {
-            let done = match command {
-                Command::Txn(txn) if txn.commands.iter().all(|held| self.is_in_one_group(held)) => {
+            let result = match command {
+                Command::Txn(txn) if txn.commands.iter().all(|nested| self.is_in_one_group(nested)) => {
                     self.commit(txn, deadline).await
                 }
-                Command::MovePart(moved) => self.move_part(moved, deadline).await,
-                other => self.commit_tried(other, deadline).await,
+                Command::MoveElement(moved) => self.move_element(moved, deadline).await,
+                other => self.commit_optimistically(other, deadline).await,
             };
-            // Slots may have moved, so that another of these ways is the right one.
-            if !done.as_ref().is_err_and(|error| is_again(error, deadline)) {
-                return done;
+            // After a slot migration a different branch may apply, so choose again on retry.
+            if !result.as_ref().is_err_and(|error| should_reroute(error, deadline)) {
+                return result;
             }
             self.await_table().await;
         }
     }
 
-    /// Moves a part of a collection to another group. That group decides, once the first one has prepared and said what the part is.
-    async fn move_part(&self, moved: &MovePart, deadline: Instant) -> Result<WriteOk> {
+    /// Moves an element to a collection in another group. The source prepares the removal and returns the
+    /// element; the destination then decides.
+    async fn move_element(&self, moved: &MoveElement, deadline: Instant) -> Result<WriteOk> {
         let mut reached = None;
         loop {
             let (from, to) = (self.group_of(moved.from.slot())?, self.group_of(moved.to.slot())?);
             if from == to {
                 // A slot has moved.
-                return self.write_one(Command::MovePart(moved.clone()), deadline).await;
+                return self.write_one(Command::MoveElement(moved.clone()), deadline).await;
             }
             let take =
-                GroupShare { commands: vec![moved.taking()], places: vec![0], ..GroupShare::default() };
-            let give = |answers: &GroupAnswers| {
-                let (group, taken) = &answers[0];
+                GroupShare { commands: vec![moved.pop_command()], indexes: vec![0], ..GroupShare::default() };
+            let give = |responses: &GroupReplies| {
+                let (group, taken) = &responses[0];
                 let reply = taken.replies.first().cloned().unwrap_or(Reply::Done);
-                let Some((condition, give)) = moved.giving(&reply) else {
+                let Some((condition, give)) = moved.push_command(&reply) else {
                     return Err(WriteOk { group: *group, time_ms: taken.time_ms, reply });
                 };
-                Ok(GroupShare { watched: vec![condition], commands: vec![give], places: vec![1] })
+                Ok(GroupShare { watched: vec![condition], commands: vec![give], indexes: vec![1] })
             };
             let shares = BTreeMap::from([(from, take)]);
             match self.attempt(shares, (to, give), from < to, &mut reached, deadline).await {
-                Tried::Ended(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
+                Attempt::Finished(Ok(WriteOk { group, time_ms, reply: Reply::Many(mut replies) })) => {
                     return Ok(WriteOk { group, time_ms, reply: replies.swap_remove(0) });
                 }
-                Tried::Ended(result) => return result,
-                Tried::Again if Instant::now() >= deadline => return Err(held_too_long()),
-                // The other group may have to wait for somebody who waits for this one.
-                Tried::Again => tokio::time::sleep(ROUTE_PAUSE).await,
-                Tried::Moving(group) => self.await_move(group, deadline).await?,
+                Attempt::Finished(result) => return result,
+                Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
+                // Back off: the groups may be out of order here, so waiting for the lock could deadlock.
+                Attempt::Retry => tokio::time::sleep(ROUTE_PAUSE).await,
+                Attempt::Moving(group) => self.await_move(group, deadline).await?,
             }
         }
     }
 
     async fn write_one(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        let written = Box::pin(self.write_many(&[command], Replication::Sync, deadline)).await.pop();
+        let written = Box::pin(self.write_many(&[command], ReplicationMode::Sync, deadline)).await.pop();
         written.unwrap_or_else(|| Err(Error::not_applied(ErrorKind::Internal, "no reply")))
     }
 
@@ -127,7 +129,7 @@ impl Requests {
         matches!(self.group_of_keys(command.keys().map(Key::slot)), Ok(Some(_)))
     }
 
-    /// Carries out a transaction. If all its keys are in one group, that takes one log entry.
+    /// Executes a transaction, in a single log entry if all its keys are in one group.
     pub(crate) async fn commit(&self, txn: &Txn, deadline: Instant) -> Result<WriteOk> {
         let (mut in_order, mut reached) = (false, None);
         loop {
@@ -136,105 +138,108 @@ impl Requests {
             let Some((decider, last)) = last else {
                 return self.write_one(Command::Txn(txn.clone()), deadline).await;
             };
-            let last = (decider, |_: &GroupAnswers| Ok(last));
+            let last = (decider, |_: &GroupReplies| Ok(last));
             match self.attempt(shares, last, in_order, &mut reached, deadline).await {
-                Tried::Ended(result) => return result,
-                Tried::Again if Instant::now() >= deadline => return Err(held_too_long()),
-                Tried::Again => in_order = true,
-                Tried::Moving(group) => self.await_move(group, deadline).await?,
+                Attempt::Finished(result) => return result,
+                Attempt::Retry if Instant::now() >= deadline => return Err(contention_timeout()),
+                Attempt::Retry => in_order = true,
+                Attempt::Moving(group) => self.await_move(group, deadline).await?,
             }
         }
     }
 
-    /// Divides a transaction among the groups that own its keys.
+    /// Splits a transaction by the groups that own its keys.
     fn shares(&self, txn: &Txn) -> Result<BTreeMap<GroupId, GroupShare>> {
         let from = |namespace| self.compress_from(namespace);
         let mut shares: BTreeMap<GroupId, GroupShare> = BTreeMap::new();
         for (key, condition) in &txn.watched {
             shares.entry(self.group_of(key.slot())?).or_default().watched.push((key.clone(), *condition));
         }
-        for (place, command) in txn.commands.iter().enumerate() {
+        for (index, command) in txn.commands.iter().enumerate() {
             let group = self.group_of_keys(command.keys().map(Key::slot))?.ok_or_else(|| {
                 Error::not_applied(ErrorKind::Moving, "slots of the keys have just moved; try again")
             })?;
             let share = shares.entry(group).or_default();
             share.commands.push(command.compressed(&from).unwrap_or_else(|| command.clone()));
-            share.places.push(place);
+            share.indexes.push(index);
         }
         Ok(shares)
     }
 
-    /// Lets groups prepare their shares, and then the last one decide. `last` makes its share of the others' answers, or ends the
-    /// transaction with an answer.
+    /// Runs one attempt of two-phase commit: prepares the participants, then commits at the decider. `last`
+    /// builds the decider's share from the participants' replies, or aborts with a reply of its own.
     async fn attempt(
         &self,
         shares: BTreeMap<GroupId, GroupShare>,
-        (decider, last): (GroupId, impl FnOnce(&GroupAnswers) -> Result<GroupShare, WriteOk>),
+        (decider, last): (GroupId, impl FnOnce(&GroupReplies) -> Result<GroupShare, WriteOk>),
         in_order: bool,
         reached: &mut ReachedTime,
         deadline: Instant,
-    ) -> Tried {
+    ) -> Attempt {
         let pause = *self.txns_pause.lock();
         if let Some(until) = pause {
             sleep_until(until).await;
         }
-        let begun_ms = match self.time_of(decider, *reached, deadline).await {
-            Ok(begun_ms) => begun_ms,
-            Err(error) => return Tried::Ended(Err(error)),
+        let started_ms = match self.time_of(decider, *reached, deadline).await {
+            Ok(started_ms) => started_ms,
+            Err(error) => return Attempt::Finished(Err(error)),
         };
         let id = TxnId(random::bits128());
-        let ended = |commits| {
+        let resolve = |commits| {
             let groups = shares.keys().copied().collect();
-            self.end(EndedTxn { id, commits, groups, decider: commits.then_some(decider) });
+            self.resolve_later(DecidedTxn { id, commits, groups, decider: commits.then_some(decider) });
         };
-        let mut answers = match self.prepare(id, decider, &shares, in_order, deadline).await {
-            Ok(answers) => answers,
-            Err(tried) => {
-                ended(false);
-                return tried;
+        let mut responses = match self.prepare(id, decider, &shares, in_order, deadline).await {
+            Ok(responses) => responses,
+            Err(attempt) => {
+                resolve(false);
+                return attempt;
             }
         };
         // Each group has charged only its own share of the reply.
-        let replies = answers.iter().flat_map(|(_, share)| &share.replies);
+        let replies = responses.iter().flat_map(|(_, share)| &share.replies);
         if replies.map(Reply::data_bytes).sum::<usize>() > REPLY_BYTES_MAX {
-            ended(false);
+            resolve(false);
             let reply = Reply::Rejected(Rejection::OverBudget);
-            return Tried::Ended(Ok(WriteOk { group: decider, time_ms: begun_ms, reply }));
+            return Attempt::Finished(Ok(WriteOk { group: decider, time_ms: started_ms, reply }));
         }
-        let last = match last(&answers) {
+        let last = match last(&responses) {
             Ok(last) => last,
-            Err(answer) => {
-                ended(false);
-                return Tried::Ended(Ok(answer));
+            Err(response) => {
+                resolve(false);
+                return Attempt::Finished(Ok(response));
             }
         };
         let participants = shares.keys().copied().collect();
-        let decide = Command::Decide(Decide { id, begun_ms, participants, in_order, txn: last.txn() });
-        match self.ask_group(decider, decide, deadline).await {
+        let decide = Command::Decide(Decide { id, start_ms: started_ms, participants, in_order, txn: last.txn() });
+        // The commit point. Until this entry is applied, the participants only have write intents, so
+        // aborting is safe.
+        match self.apply_step(decider, decide, deadline).await {
             Ok(replies) => {
-                ended(true);
-                answers.push((decider, replies));
-                Tried::Ended(Ok(joined(answers, shares.into_values().chain([last]))))
+                resolve(true);
+                responses.push((decider, replies));
+                Attempt::Finished(Ok(merge_replies(responses, shares.into_values().chain([last]))))
             }
-            // It may have been carried out. The groups find out and end it.
-            Err((Tried::Ended(Err(error)), _)) if error.outcome == Some(Outcome::Unknown) => {
-                mutant!(DecideTwice => return Tried::Again);
-                Tried::Ended(Err(error))
+            // The decider may have committed, so aborting is unsafe. The participants will query it and
+            // resolve the transaction.
+            Err((Attempt::Finished(Err(error)), _)) if error.outcome == Some(Outcome::Unknown) => {
+                mutant!(DecideTwice => return Attempt::Retry);
+                Attempt::Finished(Err(error))
             }
-            Err((tried, time_ms)) => {
-                ended(false);
+            Err((attempt, time_ms)) => {
+                resolve(false);
                 *reached = time_ms.map(|time_ms| (decider, time_ms)).or(*reached);
-                tried
+                attempt
             }
         }
     }
 
-    /// Lets new attempts wait, so that all groups can be seen at one moment.
+    /// Pauses new attempts, so that a backup can checkpoint all groups consistently.
     pub(crate) fn pause_txns(&self, pause: Duration) {
         *self.txns_pause.lock() = Some(Instant::now() + pause);
     }
 
-    /// Lets all groups but the last prepare: side by side, or one after the other.
+    /// Prepares all groups except the decider, concurrently or in ascending order.
     async fn prepare(
         &self,
         id: TxnId,
@@ -242,50 +247,49 @@ impl Requests {
         shares: &BTreeMap<GroupId, GroupShare>,
         in_order: bool,
         deadline: Instant,
-    ) -> Result<GroupAnswers, Tried> {
-        // Who is asked alone, holds nothing yet that others may wait for.
+    ) -> Result<GroupReplies, Attempt> {
+        // With one participant the transaction has no locks yet, so waiting cannot deadlock.
         let in_order = in_order || shares.len() == 1;
-        let ask = |(&group, share): (&GroupId, &GroupShare)| {
-            let prepare = Command::Prepare(Prepare { id, decider, in_order, txn: share.txn() });
+        let prepare_one = |(&group, share): (&GroupId, &GroupShare)| {
+            let prepare = Command::Prepare(Prepare { id, coordinator: decider, in_order, txn: share.txn() });
             async move {
-                let answer = self.ask_group(group, prepare, deadline).await;
-                answer.map(|replies| (group, replies)).map_err(|(tried, _)| undone(tried))
+                let response = self.apply_step(group, prepare, deadline).await;
+                response.map(|replies| (group, replies)).map_err(|(attempt, _)| aborted(attempt))
             }
         };
         if !in_order {
-            return join_all(shares.iter().map(ask)).await.into_iter().collect();
+            return join_all(shares.iter().map(prepare_one)).await.into_iter().collect();
         }
-        let mut answers = Vec::with_capacity(shares.len() + 1);
+        let mut responses = Vec::with_capacity(shares.len() + 1);
         for share in shares {
-            answers.push(ask(share).await?);
+            responses.push(prepare_one(share).await?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
-    /// Lets a group apply one command of a transaction. If the command was rejected, also returns the group's
-    /// time.
-    async fn ask_group(
+    /// Applies one step of a transaction in a group. A rejection also returns the group time.
+    async fn apply_step(
         &self,
         group: GroupId,
         command: Command,
         deadline: Instant,
-    ) -> Result<Replies, (Tried, Option<u64>)> {
+    ) -> Result<Replies, (Attempt, Option<u64>)> {
         let written = self.write_group(group, Batch::new(&[command]), deadline).await;
-        let Replies { time_ms, mut replies } = written.map_err(|error| (Tried::Ended(Err(error)), None))?;
-        let tried = match replies.pop() {
+        let Replies { time_ms, mut replies } = written.map_err(|error| (Attempt::Finished(Err(error)), None))?;
+        let attempt = match replies.pop() {
             Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
-            Some(Reply::Rejected(Rejection::Held | Rejection::Aborted)) => Tried::Again,
-            Some(Reply::Rejected(Rejection::NotOwner)) => Tried::Moving(group),
-            Some(reply @ Reply::Rejected(_)) => Tried::Ended(Ok(WriteOk { group, time_ms, reply })),
+            Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Attempt::Retry,
+            Some(Reply::Rejected(Rejection::NotOwner)) => Attempt::Moving(group),
+            Some(reply @ Reply::Rejected(_)) => Attempt::Finished(Ok(WriteOk { group, time_ms, reply })),
             _ => {
-                let detail = "a part of a transaction was answered by something else";
-                Tried::Ended(Err(Error::unknown(ErrorKind::Internal, detail).group(group)))
+                let detail = "unexpected reply to a transaction step";
+                Attempt::Finished(Err(Error::unknown(ErrorKind::Internal, detail).group(group)))
             }
         };
-        Err((tried, Some(time_ms)))
+        Err((attempt, Some(time_ms)))
     }
 
-    /// Waits a moment for the slots of a group that are on their way.
+    /// Waits briefly for a group's slot migration to finish.
     async fn await_move(&self, group: GroupId, deadline: Instant) -> Result<()> {
         if let Some(error) = moving(group, deadline) {
             return Err(error);
@@ -294,7 +298,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Returns a time that a group has certainly reached, or `reached` if that is later.
+    /// Returns a lower bound on a group's time, no earlier than `reached`.
     async fn time_of(&self, group: GroupId, reached: ReachedTime, deadline: Instant) -> Result<u64> {
         let own = self.storage.replicas.get(group).map_or(0, |replica| replica.now_ms());
         let known = reached.filter(|(of, _)| *of == group).map_or(0, |(_, time_ms)| time_ms);
@@ -304,48 +308,48 @@ impl Requests {
         let (consistency, timeout_ms) = (Consistency::Linearizable, millis_until(deadline));
         let query = GroupQuery::<Key>::Keys(Vec::new());
         let read = GroupRead { group, consistency, follower: None, timeout_ms, query };
-        let answer = self.read_group(read, deadline).await;
-        answer.map(|answer| answer.answer.time_ms).map_err(not_applied)
+        let response = self.read_group(read, deadline).await;
+        response.map(|response| response.reading.time_ms).map_err(not_applied)
     }
 }
 
 /// Commands whose keys depend on each other, such as `RENAME`.
 impl Requests {
-    /// Carries out a command by what its keys hold, on the condition that they still hold it. If another write
-    /// comes in between, tries again.
-    async fn commit_tried(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
+    /// Executes a command optimistically: reads its keys, runs it on a scratch map, and commits the resulting
+    /// writes if the keys are unchanged. Retries on conflict.
+    async fn commit_optimistically(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
         loop {
             let compared = match command {
                 Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key).collect(),
                 other => other.keys().collect::<Vec<_>>(),
             };
-            let (mut trial, watched) = self.trial_of(compared, deadline).await?;
-            let ((succeeded, commands), tried) = match command {
-                Command::Branch(branch) => (chosen(&mut trial, branch), None),
+            let (mut scratch, watched) = self.load_scratch(compared, deadline).await?;
+            let ((succeeded, commands), scratch_reply) = match command {
+                Command::Branch(branch) => (choose_branch(&mut scratch, branch), None),
                 other => {
-                    let reply = trial.run(other);
-                    ((true, trial.commands()), Some(reply))
+                    let reply = scratch.run(other);
+                    ((true, scratch.commands()), Some(reply))
                 }
             };
-            let is_branch = tried.is_none();
-            let done = self.commit(&Txn { watched, commands }, deadline).await?;
-            let reply = match done.reply {
+            let is_branch = scratch_reply.is_none();
+            let result = self.commit(&Txn { watched, commands }, deadline).await?;
+            let reply = match result.reply {
                 Reply::Rejected(Rejection::VersionMismatch { .. }) if Instant::now() < deadline => continue,
-                Reply::Rejected(Rejection::VersionMismatch { .. }) => return Err(held_too_long()),
+                Reply::Rejected(Rejection::VersionMismatch { .. }) => return Err(contention_timeout()),
                 Reply::Many(replies) if is_branch => Reply::Branched { succeeded, replies },
                 Reply::Many(_) => {
-                    let by_ms = done.time_ms.wrapping_sub(trial.time_ms()) as i64;
-                    tried.unwrap_or(Reply::Done).shifted(by_ms)
+                    let by_ms = result.time_ms.wrapping_sub(scratch.time_ms()) as i64;
+                    scratch_reply.unwrap_or(Reply::Done).shifted(by_ms)
                 }
                 other => other,
             };
-            return Ok(WriteOk { reply, ..done });
+            return Ok(WriteOk { reply, ..result });
         }
     }
 
-    /// Reads keys to try a command on them. Also returns the conditions that hold as long as nobody changes them.
-    async fn trial_of(&self, keys: Vec<&Key>, deadline: Instant) -> Result<(Trial, Vec<(Key, Condition)>)> {
-        let (consistency, max_staleness, part) = (Consistency::Linearizable, None, ValuePart::Whole);
+    /// Reads keys into a scratch map. Also returns the conditions that the keys are unchanged.
+    async fn load_scratch(&self, keys: Vec<&Key>, deadline: Instant) -> Result<(DryRun, Vec<(Key, Condition)>)> {
+        let (consistency, max_staleness, part) = (Consistency::Linearizable, None, ValuePart::Full);
         let mut keys: Vec<Key> = keys.into_iter().cloned().collect();
         keys.sort_unstable();
         keys.dedup();
@@ -355,54 +359,54 @@ impl Requests {
             .collect();
         let found = self.read_many(&reads, deadline).await.into_iter().collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
-        let lifetimes = self.doc().map(|doc| doc.lifetimes()).unwrap_or_default();
-        let mut trial = Trial::new(found.first().map_or(0, |found| found.time_ms), &lifetimes);
+        let ttl_policies = self.metadata().map(|metadata| metadata.ttl_policies()).unwrap_or_default();
+        let mut scratch = DryRun::new(found.first().map_or(0, |found| found.time_ms), &ttl_policies);
         let mut watched = Vec::with_capacity(keys.len());
         for (key, found) in keys.into_iter().zip(found) {
             watched.push((key.clone(), found.unchanged()));
-            trial.add(&key, found.entry, found.time_ms);
+            scratch.add(&key, found.entry, found.time_ms);
         }
-        Ok((trial, watched))
+        Ok((scratch, watched))
     }
 }
 
-/// Returns whether the conditions of a branch hold, and the commands that it carries out.
-fn chosen(trial: &mut Trial, branch: &Branch) -> (bool, Vec<Command>) {
+/// Evaluates a branch's conditions. Returns whether they are met, and the commands to execute.
+fn choose_branch(scratch: &mut DryRun, branch: &Branch) -> (bool, Vec<Command>) {
     let compare = Branch { compared: branch.compared.clone(), then: Vec::new(), otherwise: Vec::new() };
-    let succeeded = matches!(trial.run(&Command::Branch(compare)), Reply::Branched { succeeded: true, .. });
+    let succeeded = matches!(scratch.run(&Command::Branch(compare)), Reply::Branched { succeeded: true, .. });
     (succeeded, if succeeded { branch.then.clone() } else { branch.otherwise.clone() })
 }
 
-/// Returns the end of an attempt in which nothing can have been decided: whatever a group did is undone.
-fn undone(tried: Tried) -> Tried {
-    match tried {
-        Tried::Ended(Err(error)) => Tried::Ended(Err(not_applied(error))),
+/// Marks a failed prepare as not applied: no decision was requested, so the transaction will abort.
+fn aborted(attempt: Attempt) -> Attempt {
+    match attempt {
+        Attempt::Finished(Err(error)) => Attempt::Finished(Err(not_applied(error))),
         other => other,
     }
 }
 
 fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
-        error.detail = "nothing was changed, because one of the groups did not answer in time".to_owned();
+        error.detail = "nothing was changed, because one of the groups did not respond in time".to_owned();
     }
     Error { outcome: Some(Outcome::NotApplied), ..error }
 }
 
-/// Puts the replies of all groups in the order of the commands. Their times become those of the last group.
-fn joined(answers: GroupAnswers, shares: impl Iterator<Item = GroupShare>) -> WriteOk {
-    let (group, time_ms) = answers.last().map_or((0, 0), |(group, last)| (*group, last.time_ms));
+/// Merges the groups' replies into command order, converting their times to the decider's group time.
+fn merge_replies(responses: GroupReplies, shares: impl Iterator<Item = GroupShare>) -> WriteOk {
+    let (group, time_ms) = responses.last().map_or((0, 0), |(group, last)| (*group, last.time_ms));
     let mut all = Vec::new();
-    for ((_, answer), share) in answers.into_iter().zip(shares) {
-        let by_ms = time_ms.wrapping_sub(answer.time_ms) as i64;
-        let replies = answer.replies.into_iter().map(|reply| reply.shifted(by_ms));
-        all.extend(share.places.into_iter().zip(replies));
+    for ((_, response), share) in responses.into_iter().zip(shares) {
+        let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
+        let replies = response.replies.into_iter().map(|reply| reply.shifted(by_ms));
+        all.extend(share.indexes.into_iter().zip(replies));
     }
-    all.sort_by_key(|(place, _)| *place);
+    all.sort_by_key(|(index, _)| *index);
     WriteOk { group, time_ms, reply: Reply::Many(all.into_iter().map(|(_, reply)| reply).collect()) }
 }
 
-/// Returns the error for a write that met others until its deadline.
-pub(crate) fn held_too_long() -> Error {
-    let detail = "other transactions changed or held the keys until the deadline; try again";
+/// Returns the error for a write that kept conflicting until its deadline.
+pub(crate) fn contention_timeout() -> Error {
+    let detail = "other transactions changed or locked the keys until the deadline; try again";
     Error::not_applied(ErrorKind::Timeout, detail)
 }

@@ -1,7 +1,7 @@
-//! Ends transactions over several groups: tells the groups of the decision, and frees the keys that they hold.
+//! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
 //!
-//! The node that coordinates a transaction does this after its client has the answer. If it cannot, the leaders
-//! of the groups do it: they look for transactions that have been waiting for [`TXN_OVERDUE`].
+//! The coordinator does this after replying to its client. If it fails, the group leaders take over for
+//! transactions that have been pending for [`TXN_OVERDUE`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,76 +10,76 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_state::command::{Command, Finish, Forget, Reply, Resolve, TxnId};
-use quorate_state::map::Overdue;
+use quorate_state::map::OverdueTxn;
 use quorate_base::{GroupId, mutant};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval};
 
 use crate::routing::Requests;
 use quorate_group::{Batch, Group};
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_OVERDUE, TXN_OVERDUE_INTERVAL, TXNS_ENDED_QUEUED_MAX};
+use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, TXN_OVERDUE, TXN_OVERDUE_INTERVAL, TXN_DECISIONS_QUEUED_MAX};
 
 /// A transaction whose decision is known.
 #[derive(Debug, Clone)]
-pub(crate) struct EndedTxn {
+pub(crate) struct DecidedTxn {
     pub(crate) id: TxnId,
     pub(crate) commits: bool,
-    /// The groups that may still hold keys.
+    /// The participants that may still have locked keys.
     pub(crate) groups: Vec<GroupId>,
-    /// The group that remembers the decision until all these groups have finished.
+    /// The group that stores the decision until all participants have applied it.
     pub(crate) decider: Option<GroupId>,
 }
 
-/// The queue of ended transactions.
+/// The queue of decided transactions that await resolution.
 #[derive(Debug)]
-pub(crate) struct EndedTxns {
-    queue: mpsc::Sender<EndedTxn>,
-    ended: parking_lot::Mutex<Option<mpsc::Receiver<EndedTxn>>>,
+pub(crate) struct ResolverQueue {
+    queue: mpsc::Sender<DecidedTxn>,
+    receiver: parking_lot::Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
 }
 
-impl Default for EndedTxns {
+impl Default for ResolverQueue {
     fn default() -> Self {
-        let (queue, ended) = mpsc::channel(TXNS_ENDED_QUEUED_MAX);
-        Self { queue, ended: parking_lot::Mutex::new(Some(ended)) }
+        let (queue, receiver) = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
+        Self { queue, receiver: parking_lot::Mutex::new(Some(receiver)) }
     }
 }
 
 impl Requests {
-    /// Lets the groups of a transaction know of the decision soon.
-    pub(crate) fn end(&self, txn: EndedTxn) {
-        // If the queue is full, the leaders of the groups find the transaction overdue.
-        let _ = self.ended.queue.try_send(txn);
+    /// Queues a decision for delivery to the participants.
+    pub(crate) fn resolve_later(&self, txn: DecidedTxn) {
+        // If the queue is full, the group leaders resolve the transaction once it is overdue.
+        let _ = self.resolved.queue.try_send(txn);
     }
 
-    /// Ends transactions, until the node stops.
-    pub(crate) async fn end_txns(self: Arc<Self>) {
-        let Some(mut queue) = self.ended.ended.lock().take() else { return };
-        let (mut some, mut under_way) = (Vec::new(), FuturesUnordered::new());
-        let mut looks = interval(TXN_OVERDUE_INTERVAL);
+    /// Background task that resolves decided and overdue transactions.
+    pub(crate) async fn resolve_txns(self: Arc<Self>) {
+        let Some(mut queue) = self.resolved.receiver.lock().take() else { return };
+        let (mut decided, mut in_flight) = (Vec::new(), FuturesUnordered::new());
+        let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);
         loop {
             tokio::select! {
-                received = queue.recv_many(&mut some, TXNS_ENDED_QUEUED_MAX) => {
+                received = queue.recv_many(&mut decided, TXN_DECISIONS_QUEUED_MAX) => {
                     if received == 0 {
                         return;
                     }
-                    under_way.push(self.tell(std::mem::take(&mut some)));
+                    in_flight.push(self.deliver_decisions(std::mem::take(&mut decided)));
                 }
-                _ = looks.tick() => {
+                _ = overdue_checks.tick() => {
                     for group in self.storage.data_groups().filter(|group| group.leads()) {
-                        tokio::spawn(self.clone().end_overdue(group));
+                        tokio::spawn(self.clone().resolve_overdue(group));
                     }
                 }
-                Some(()) = under_way.next() => {}
+                Some(()) = in_flight.next() => {}
             }
         }
     }
 
-    /// Tells groups of decisions, all that one group has to know in one message. Then lets the deciding groups
-    /// forget what every group knows.
-    async fn tell(&self, ended: Vec<EndedTxn>) {
+    /// Sends decisions to the participants, in one batch per group. Then deletes each decision that all its
+    /// participants have applied.
+    async fn deliver_decisions(&self, decided: Vec<DecidedTxn>) {
         let mut groups: BTreeMap<GroupId, Vec<Command>> = BTreeMap::new();
-        for EndedTxn { id, commits, groups: asked, .. } in &ended {
-            for group in asked {
+        for DecidedTxn { id, commits, groups: participants, .. } in &decided {
+            for group in participants {
                 groups
                     .entry(*group)
                     .or_default()
@@ -87,21 +87,23 @@ impl Requests {
             }
         }
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-        // A group that was removed holds no keys any more.
-        let doc = self.doc();
-        groups.retain(|group, _| !doc.as_ref().is_some_and(|doc| doc.removed_groups.contains(group)));
-        let tell = async |(group, commands): (GroupId, Vec<Command>)| {
+        // A removed group has no locks left.
+        let metadata = self.metadata();
+        groups.retain(|group, _| !metadata.as_ref().is_some_and(|metadata| metadata.removed_groups.contains(group)));
+        let deliver = async |(group, commands): (GroupId, Vec<Command>)| {
             self.write_group(group, Batch::new(&commands), deadline).await.is_err().then_some(group)
         };
         let failed: BTreeSet<GroupId> =
-            join_all(groups.into_iter().map(tell)).await.into_iter().flatten().collect();
+            join_all(groups.into_iter().map(deliver)).await.into_iter().flatten().collect();
+        // A decision must outlive every write intent: a participant that found no decision would abort a
+        // committed transaction.
         let mut known: BTreeMap<GroupId, Vec<TxnId>> = BTreeMap::new();
-        for EndedTxn { id, groups, decider, .. } in ended {
+        for DecidedTxn { id, groups, decider, .. } in decided {
             if let Some(decider) = decider.filter(|_| !groups.iter().any(|group| failed.contains(group))) {
                 known.entry(decider).or_default().push(id);
             }
         }
-        // If this fails, the deciding group finds the transactions overdue.
+        // If this fails, the decider retries once the decisions are overdue.
         join_all(known.into_iter().map(async |(group, ids)| {
             let forget = Batch::new(&[Command::Forget(Forget { ids })]);
             self.write_group(group, forget, deadline).await.is_ok()
@@ -109,49 +111,50 @@ impl Requests {
         .await;
     }
 
-    /// Ends the transactions of a group that have been waiting for too long, because the node that coordinated
-    /// them is gone or slow.
-    async fn end_overdue(self: Arc<Self>, replica: Arc<Group>) {
+    /// Resolves a group's overdue transactions, whose coordinator has failed or is slow.
+    async fn resolve_overdue(self: Arc<Self>, replica: Arc<Group>) {
         let before_ms = replica.now_ms().saturating_sub(TXN_OVERDUE.as_millis() as u64);
         let overdue = replica.map().read().overdue(before_ms);
-        if overdue.is_empty() || !replica.begin_ending() {
+        if overdue.is_empty() || !replica.begin_resolving() {
             return;
         }
         let group = replica.id();
-        let ended = join_all(overdue.into_iter().map(async |overdue| match overdue {
-            Overdue::Prepared(id, decider) => {
-                let commits = self.resolve(id, decider).await?;
-                Some(EndedTxn { id, commits, groups: vec![group], decider: None })
+        let decided = join_all(overdue.into_iter().map(async |overdue| match overdue {
+            OverdueTxn::Prepared(id, decider) => {
+                let commits = self.fetch_decision(id, decider).await?;
+                Some(DecidedTxn { id, commits, groups: vec![group], decider: None })
             }
-            Overdue::Committed(id, groups) => {
-                Some(EndedTxn { id, commits: true, groups, decider: Some(group) })
+            OverdueTxn::Committed(id, groups) => {
+                Some(DecidedTxn { id, commits: true, groups, decider: Some(group) })
             }
-            Overdue::Copied(id) => Some(EndedTxn { id, commits: false, groups: vec![group], decider: None }),
+            OverdueTxn::AbandonedCopy(id) => Some(DecidedTxn { id, commits: false, groups: vec![group], decider: None }),
         }));
-        let ended: Vec<EndedTxn> = ended.await.into_iter().flatten().collect();
-        tracing::debug!(group, count = ended.len(), "overdue transactions end");
-        self.tell(ended).await;
-        replica.end_ending();
+        let decided: Vec<DecidedTxn> = decided.await.into_iter().flatten().collect();
+        tracing::debug!(group, count = decided.len(), "resolving overdue transactions");
+        self.deliver_decisions(decided).await;
+        replica.end_resolving();
     }
 
-    /// Asks the group that decides whether a transaction was carried out. If that is open, it is given up.
-    async fn resolve(&self, id: TxnId, decider: GroupId) -> Option<bool> {
-        mutant!(GiveBackUnasked => if self.gives_slots(id) { return Some(false) });
-        // A group is removed only when all that it has carried out is known everywhere.
-        if self.doc().is_some_and(|doc| doc.removed_groups.contains(&decider)) {
+    /// Returns whether a transaction committed, according to its decider. The decider aborts it if it is
+    /// still undecided.
+    async fn fetch_decision(&self, id: TxnId, decider: GroupId) -> Option<bool> {
+        mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
+        // A group is removed only after all its commits have reached their participants, so this transaction
+        // did not commit.
+        if self.metadata().is_some_and(|metadata| metadata.removed_groups.contains(&decider)) {
             return Some(false);
         }
         let resolve = Batch::new(&[Command::Resolve(Resolve { id })]);
-        let answer = self.write_group(decider, resolve, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-        match answer.ok()?.replies.pop()? {
+        let response = self.write_group(decider, resolve, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        match response.ok()?.replies.pop()? {
             Reply::Decided(commits) => Some(commits),
             _ => None,
         }
     }
 
-    /// Returns whether a replica here has given slots away in this transaction.
+    /// Returns whether a local replica is the source of a slot migration with this transaction id.
     #[cfg(feature = "mutants")]
     fn gives_slots(&self, id: TxnId) -> bool {
-        self.storage.data_groups().any(|group| group.map().read().given_by(id).is_some())
+        self.storage.data_groups().any(|group| group.map().read().released_slots(id).is_some())
     }
 }

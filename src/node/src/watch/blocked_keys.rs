@@ -1,4 +1,4 @@
-//! Lets clients wait until a key holds something to take, wherever its group is led.
+//! Blocking commands: waits at each group's leader until a key has an element to pop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,14 @@ use quorate_base::key::Key;
 use tokio::time::{Instant, sleep, timeout};
 
 use quorate_group::WaitingTime;
-use quorate_common::limits::{AWAITED_ELSEWHERE_MAX, ROUTE_PAUSE};
+use quorate_common::limits::{REMOTE_BLOCK_MAX, ROUTE_PAUSE};
 use crate::Cluster;
-use crate::rpc::Ask;
+use crate::rpc::AdminRequest;
 
 impl Cluster {
-    /// Waits until one of the keys probably has a part for a client. This may return for other reasons too, such as a new leader.
-    pub(crate) async fn await_parts(self: &Arc<Self>, keys: &[Key], time: WaitingTime) {
+    /// Waits until one of the keys probably has an element to pop. May wake spuriously, for example on a
+    /// leader change.
+    pub(crate) async fn await_elements(self: &Arc<Self>, keys: &[Key], time: WaitingTime) {
         let mut groups: Vec<(GroupId, Vec<Key>)> = Vec::new();
         for key in keys {
             let Ok(group) = self.requests.group_of(key.slot()) else { return sleep(ROUTE_PAUSE).await };
@@ -26,22 +27,22 @@ impl Cluster {
             }
         }
         let waits: Vec<BoxFuture<'_, ()>> =
-            groups.into_iter().map(|(group, keys)| self.await_in(group, keys, time).boxed()).collect();
+            groups.into_iter().map(|(group, keys)| self.await_in_group(group, keys, time).boxed()).collect();
         if !waits.is_empty() {
             select_all(waits).await;
         }
     }
 
-    async fn await_in(self: &Arc<Self>, group: GroupId, keys: Vec<Key>, time: WaitingTime) {
+    async fn await_in_group(self: &Arc<Self>, group: GroupId, keys: Vec<Key>, time: WaitingTime) {
         if let Some(replica) = self.storage.replicas.get(group).filter(|replica| replica.leads()) {
-            return replica.await_parts(&keys, time).await;
+            return replica.await_elements(&keys, time).await;
         }
-        let [waited_ms, tried_ms] = [time.since, time.tried].map(|at| at.elapsed().as_millis() as u64);
+        let [waited_ms, tried_ms] = [time.since, time.last_attempt].map(|at| at.elapsed().as_millis() as u64);
         let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
-        let ask = Ask::Parts { group, keys, waited_ms, tried_ms };
-        let within = AWAITED_ELSEWHERE_MAX + Duration::from_secs(1);
+        let request = AdminRequest::AwaitElements { group, keys, waited_ms, tried_ms };
+        let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
         let is_delivered = match self.requests.presumed_leader(group) {
-            Some(leader) => self.ask::<()>(leader, &ask, within).await.is_ok(),
+            Some(leader) => self.call_node::<()>(leader, &request, within).await.is_ok(),
             None => false,
         };
         if !is_delivered {
@@ -49,13 +50,13 @@ impl Cluster {
         }
     }
 
-    /// Waits for a client of another node, for a while.
-    pub(crate) async fn await_for_other(&self, group: GroupId, keys: Vec<Vec<u8>>, ago_ms: [u64; 2]) {
+    /// Waits on behalf of another node's client, for a limited time.
+    pub(crate) async fn await_for_peer(&self, group: GroupId, keys: Vec<Vec<u8>>, ago_ms: [u64; 2]) {
         let keys: Vec<Key> = keys.into_iter().filter_map(|key| Key::from_stored(key.into()).ok()).collect();
         let now = Instant::now();
         let [since, tried] = ago_ms.map(|ms| now.checked_sub(Duration::from_millis(ms)).unwrap_or(now));
         if let Some(replica) = self.storage.replicas.get(group) {
-            let _ = timeout(AWAITED_ELSEWHERE_MAX, replica.await_parts(&keys, WaitingTime { since, tried }))
+            let _ = timeout(REMOTE_BLOCK_MAX, replica.await_elements(&keys, WaitingTime { since, last_attempt: tried }))
                 .await;
         }
     }

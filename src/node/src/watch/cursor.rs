@@ -1,4 +1,4 @@
-//! How much a watcher has been told, as a text that it can bring to any node.
+//! Watch cursors: a watcher's position, encoded as text that is valid on every node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,77 +12,77 @@ use quorate_base::codec::{DecodeError, Decoder, put_u32, put_varint};
 use sha2::{Digest, Sha256};
 
 use quorate_common::error::{Error, ErrorKind};
-use quorate_group::ChangePlace;
+use quorate_group::ChangePosition;
 
-/// The first byte of a cursor. It names the format of the other bytes.
+/// The format version, which is the first byte of a cursor.
 const FORMAT: u8 = 1;
-/// The size of the format and the cluster.
+/// The size of the format version and cluster checksum.
 const CLUSTER_BYTES: usize = 5;
-/// More than most places need.
-const PLACE_BYTES: usize = 12;
+/// Enough bytes for a typical encoded position.
+const POSITION_BYTES: usize = 12;
 
-/// The place up to which a watcher was told of the changes of each group.
+/// The position up to which each group's changes have been delivered to a watcher.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WatchCursor {
-    /// A checksum of the cluster's id. A cluster that has lost entries for good gets another id, and its logs go on
-    /// differently.
+    /// A checksum of the cluster id. A cluster that permanently loses entries gets a new id, because its logs
+    /// diverge.
     cluster: u32,
-    places: BTreeMap<GroupId, ChangePlace>,
+    positions: BTreeMap<GroupId, ChangePosition>,
 }
 
-/// The cursor of a watcher that was told nothing.
-pub(super) static BEGINNING: WatchCursor = WatchCursor { cluster: 0, places: BTreeMap::new() };
+/// The cursor before any change has been delivered.
+pub(super) static BEGINNING: WatchCursor = WatchCursor { cluster: 0, positions: BTreeMap::new() };
 
 impl WatchCursor {
     pub(super) fn new(cluster_id: &str) -> Self {
         let [a, b, c, d, ..] = Sha256::digest(cluster_id)[..] else { return Self::default() };
-        Self { cluster: u32::from_be_bytes([a, b, c, d]), places: BTreeMap::new() }
+        Self { cluster: u32::from_be_bytes([a, b, c, d]), positions: BTreeMap::new() }
     }
 
-    pub(super) fn is_of_cluster_of(&self, other: &Self) -> bool {
+    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
         self.cluster == other.cluster
     }
 
-    /// Returns the place in a group, which is the beginning if the group is new.
-    pub(super) fn place(&self, group: GroupId) -> ChangePlace {
-        self.places.get(&group).copied().unwrap_or_default()
+    /// Returns the position in a group, or the beginning for an unknown group.
+    pub(super) fn position(&self, group: GroupId) -> ChangePosition {
+        self.positions.get(&group).copied().unwrap_or_default()
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.places.keys().copied()
+        self.positions.keys().copied()
     }
 
-    /// Moves on to a place, unless the cursor is behind it already.
-    pub(super) fn pass(&mut self, group: GroupId, place: ChangePlace) {
-        let own = self.places.entry(group).or_default();
-        *own = place.max(*own);
+    /// Advances to a position, unless the cursor is already past it.
+    pub(super) fn advance_to(&mut self, group: GroupId, position: ChangePosition) {
+        let own = self.positions.entry(group).or_default();
+        *own = position.max(*own);
     }
 
-    /// Moves on to where another cursor is.
-    pub fn pass_all(&mut self, other: &Self) {
-        other.places.iter().for_each(|(group, place)| self.pass(*group, *place));
+    /// Advances to another cursor's position in every group.
+    pub fn advance_all(&mut self, other: &Self) {
+        other.positions.iter().for_each(|(group, position)| self.advance_to(*group, *position));
     }
 
-    /// Forgets the places in all other groups.
-    pub(super) fn keep(&mut self, is_there: impl Fn(GroupId) -> bool) {
-        self.places.retain(|group, _| is_there(*group));
+    /// Drops the positions of groups that no longer exist.
+    pub(super) fn retain(&mut self, is_there: impl Fn(GroupId) -> bool) {
+        self.positions.retain(|group, _| is_there(*group));
     }
 
-    /// Returns whether this cursor has yet to reach the other one somewhere.
+    /// Returns whether this cursor is behind the other in any group.
     pub(super) fn is_before(&self, other: &Self) -> bool {
-        other.places.iter().any(|(group, place)| self.place(*group) < *place)
+        other.positions.iter().any(|(group, position)| self.position(*group) < *position)
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
         if input.u8()? != FORMAT {
             return Err(DecodeError::Invalid("format"));
         }
-        let mut cursor = Self { cluster: input.u32()?, places: BTreeMap::new() };
+        let mut cursor = Self { cluster: input.u32()?, positions: BTreeMap::new() };
         while input.remaining() > 0 {
             let group = u32::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("group"))?;
             let (index, item) = (input.varint()?, input.varint()?);
-            let item = u32::try_from(item).map_err(|_| DecodeError::Invalid("place"))?.wrapping_sub(1);
-            cursor.places.insert(group, ChangePlace { index, item });
+            let item = u32::try_from(item).map_err(|_| DecodeError::Invalid("position"))?.wrapping_sub(1);
+            cursor.positions.insert(group, ChangePosition { index, item });
         }
         Ok(cursor)
     }
@@ -90,13 +90,13 @@ impl WatchCursor {
 
 impl fmt::Display for WatchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = Vec::with_capacity(CLUSTER_BYTES + self.places.len() * PLACE_BYTES);
+        let mut bytes = Vec::with_capacity(CLUSTER_BYTES + self.positions.len() * POSITION_BYTES);
         bytes.push(FORMAT);
         put_u32(&mut bytes, self.cluster);
-        for (group, ChangePlace { index, item }) in &self.places {
+        for (group, ChangePosition { index, item }) in &self.positions {
             put_varint(&mut bytes, (*group).into());
             put_varint(&mut bytes, *index);
-            // The end of an entry is the most common place, so it gets the shortest number.
+            // The end of an entry is the most common position, so it gets the shortest encoding.
             put_varint(&mut bytes, item.wrapping_add(1).into());
         }
         Base64Display::new(&bytes, &BASE64_URL).fmt(f)
@@ -110,7 +110,7 @@ impl FromStr for WatchCursor {
         let cursor =
             BASE64_URL.decode(text).ok().and_then(|bytes| Self::read(&mut Decoder::new(bytes.into())).ok());
         cursor.ok_or_else(|| {
-            Error::of_read(ErrorKind::BadRequest, "Last-Event-ID is none that a watch has sent")
+            Error::of_read(ErrorKind::BadRequest, "invalid Last-Event-ID: expected the id of an event from an earlier watch")
         })
     }
 }
@@ -120,10 +120,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_comes_back_and_nonsense_does_not() {
+    fn cursor_round_trips_and_invalid_text_is_rejected() {
         let mut cursor = WatchCursor::new("c");
         for (group, index, item) in [(1, 0, 0), (2, u64::MAX, 7), (3, 300, u32::MAX)] {
-            cursor.pass(group, ChangePlace { index, item });
+            cursor.advance_to(group, ChangePosition { index, item });
         }
         assert_eq!(cursor.to_string().parse(), Ok(cursor.clone()));
         for bad in ["", "AA", "AQ", "AQAAAAAB", "*", &cursor.to_string()[1..]] {
@@ -132,18 +132,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_only_moves_on() {
+    fn cursor_never_moves_back() {
         let mut cursor = WatchCursor::new("c");
-        let [first, second] = [3, 5].map(ChangePlace::end_of);
-        cursor.pass(1, second);
-        cursor.pass(1, first);
-        assert_eq!(cursor.place(1), second);
+        let [first, second] = [3, 5].map(ChangePosition::end_of);
+        cursor.advance_to(1, second);
+        cursor.advance_to(1, first);
+        assert_eq!(cursor.position(1), second);
         let mut other = WatchCursor::new("c");
-        other.pass(2, first);
+        other.advance_to(2, first);
         assert!(cursor.is_before(&other) && other.is_before(&cursor));
-        other.pass_all(&cursor);
+        other.advance_all(&cursor);
         assert!(cursor.is_before(&other) && !other.is_before(&cursor));
-        other.keep(|group| group == 1);
+        other.retain(|group| group == 1);
         assert!(!cursor.is_before(&other));
     }
 }

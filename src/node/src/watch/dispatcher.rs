@@ -1,7 +1,7 @@
-//! One task of a node follows what changes now, for all watchers at this node, and puts it into the inboxes of those whom it
-//! concerns. So ten thousand watchers cost little more than one.
+//! The watch dispatcher: one task per node follows all changes and puts them into the inboxes of the matching
+//! watchers, so that many watchers cost little more than one.
 //!
-//! It reads the node's own replicas, and asks the leaders once a second whether these are up to date.
+//! It reads the local replicas, and confirms with the leaders once a second that they are up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,59 +14,59 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::WatchCursor;
-use super::merger::{ChangeFollower, KeyNews};
+use super::merger::{ChangeMerger, SourcedChange};
 use quorate_common::error::Result;
 use quorate_group::WatchedKeys;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_NEWS_MAX};
+use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCH_CONFIRMED_EVERY, WATCH_CONFIRMED_WITHIN, WATCHER_QUEUE_MAX};
 use quorate_common::config::consistency::Consistency;
 use crate::routing::Requests;
 
-/// Pause between two looks at what has changed. What changes meanwhile is told together.
+/// The minimum pause between polls. Changes made meanwhile are batched.
 const WATCH_PAUSE: Duration = Duration::from_millis(2);
-/// The longest such pause. Watchers hear of changes that much later.
+/// The maximum pause between polls, which adds to delivery latency.
 const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
-/// Most changes that watchers are told together.
-pub(super) const NEWS_TOGETHER_MAX: usize = 64;
-/// How many times as long as a look the pause after it is at least.
+/// The maximum number of changes in a batch.
+pub(super) const BATCH_CHANGES_MAX: usize = 64;
+/// The pause after a poll, as a multiple of the poll's duration.
 const WATCH_PAUSE_FACTOR: u32 = 20;
-/// How often groups are asked for changes of which this node has no replica.
+/// The poll interval for groups without a local replica.
 const WATCH_POLL: Duration = Duration::from_millis(50);
 
-/// Changes that came together, for all who watch the same keys.
+/// A batch of changes, shared by all watchers of the same keys.
 #[derive(Debug, Default)]
-pub(super) struct NewsBatch {
-    pub(super) news: Vec<KeyNews>,
-    /// What clients of watchers without values get. The first watcher makes it for those who are in step with it.
+pub(super) struct ChangeBatch {
+    pub(super) changes: Vec<SourcedChange>,
+    /// The encoded events without values, cached by the first watcher for those in step with it.
     pub(super) text: OnceLock<Bytes>,
 }
 
-/// Up to where all inboxes were filled, and since when that is known to be everything.
-pub(super) type TailReach = (WatchCursor, Instant);
+/// The position up to which all inboxes are filled, and when it was last confirmed to be complete.
+pub(super) type DispatchProgress = (WatchCursor, Instant);
 
-/// What waits for a watcher.
+/// A watcher's queue of undelivered changes.
 #[derive(Debug)]
 pub(super) struct Inbox {
     keys: WatchedKeys,
-    /// How often the watcher wants to hear that nothing is missing.
+    /// The watcher's progress notification interval.
     confirmed_every: Duration,
-    waiting: Mutex<WaitingNews>,
-    come: Notify,
+    waiting: Mutex<PendingChanges>,
+    notify: Notify,
 }
 
 #[derive(Debug, Default)]
-struct WaitingNews {
-    batches: Vec<Arc<NewsBatch>>,
+struct PendingChanges {
+    batches: Vec<Arc<ChangeBatch>>,
     /// The number of changes in them.
     changes: usize,
-    /// Whether there was too much, and some is missing.
+    /// Whether the inbox overflowed and changes were dropped.
     is_incomplete: bool,
 }
 
 impl Inbox {
-    fn put(&self, batch: &Arc<NewsBatch>) {
+    fn put(&self, batch: &Arc<ChangeBatch>) {
         let mut waiting = self.waiting.lock();
-        waiting.changes += batch.news.len();
-        if waiting.changes > WATCHER_NEWS_MAX {
+        waiting.changes += batch.changes.len();
+        if waiting.changes > WATCHER_QUEUE_MAX {
             waiting.is_incomplete = true;
         }
         match waiting.is_incomplete {
@@ -74,43 +74,44 @@ impl Inbox {
             false => waiting.batches.push(batch.clone()),
         }
         drop(waiting);
-        self.come.notify_one();
+        self.notify.notify_one();
     }
 
-    fn give_up(&self) {
+    fn close(&self) {
         let mut waiting = self.waiting.lock();
         (waiting.is_incomplete, waiting.batches) = (true, Vec::new());
         drop(waiting);
-        self.come.notify_one();
+        self.notify.notify_one();
     }
 
-    /// Takes what waits. Returns `None` if some is missing: the watcher has to read it itself, and needs another inbox.
-    pub(super) fn take(&self) -> Option<Vec<Arc<NewsBatch>>> {
+    /// Takes the queued batches. Returns `None` if changes were dropped; the watcher must then catch up with
+    /// a new inbox.
+    pub(super) fn take(&self) -> Option<Vec<Arc<ChangeBatch>>> {
         let mut waiting = self.waiting.lock();
         let taken = std::mem::take(&mut *waiting);
         waiting.is_incomplete = taken.is_incomplete;
         (!taken.is_incomplete).then_some(taken.batches)
     }
 
-    /// Resolves once something waits.
+    /// Waits until the inbox has been written to.
     pub(super) async fn filled(&self) {
-        self.come.notified().await;
+        self.notify.notified().await;
     }
 }
 
-/// The inboxes of all watchers at a node, and how far they were filled.
+/// The inboxes of all watchers on this node, and how far they have been filled.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeTail {
-    state: Mutex<TailState>,
+pub(crate) struct WatchDispatcher {
+    state: Mutex<DispatcherState>,
     /// Wakes the task that fills the inboxes.
-    wanted: Notify,
-    /// Wakes watchers that came before it began.
-    begun: Notify,
+    wake: Notify,
+    /// Wakes the watchers that are waiting for the dispatcher to start.
+    started: Notify,
 }
 
 #[derive(Debug)]
-struct TailState {
-    /// Up to where the inboxes were filled. `None` if nobody fills them.
+struct DispatcherState {
+    /// The position up to which the inboxes are filled. `None` while the dispatcher is not running.
     cursor: Option<WatchCursor>,
     /// When it was last confirmed that nothing was missing.
     confirmed: Option<Instant>,
@@ -122,25 +123,25 @@ struct TailState {
     confirmed_every: Duration,
 }
 
-impl Default for TailState {
+impl Default for DispatcherState {
     fn default() -> Self {
         let (cursor, confirmed, one, prefixes, lengths) = Default::default();
         Self { cursor, confirmed, one, prefixes, lengths, confirmed_every: WATCH_CONFIRMED_EVERY }
     }
 }
 
-/// Changes for the inboxes of those who watch the same keys, by these keys. Prefixes come behind single keys.
-type Sorted<'a> = BTreeMap<(bool, &'a [u8]), (&'a [Weak<Inbox>], Vec<KeyNews>)>;
+/// Changes and their target inboxes, grouped by watched key or prefix. Single keys sort before prefixes.
+type Sorted<'a> = BTreeMap<(bool, &'a [u8]), (&'a [Weak<Inbox>], Vec<SourcedChange>)>;
 
-impl TailState {
-    /// Adds a change for those whom it concerns.
-    fn sort<'a>(&'a self, news: &KeyNews, sorted: &mut Sorted<'a>) {
+impl DispatcherState {
+    /// Adds a change to the batch of every matching key or prefix.
+    fn sort<'a>(&'a self, sourced: &SourcedChange, sorted: &mut Sorted<'a>) {
         let mut add = |is_prefix, (keys, inboxes): (&'a Vec<u8>, &'a Vec<Weak<Inbox>>)| {
-            sorted.entry((is_prefix, keys)).or_insert((inboxes, Vec::new())).1.push(news.clone());
+            sorted.entry((is_prefix, keys)).or_insert((inboxes, Vec::new())).1.push(sourced.clone());
         };
-        let Some(key) = news.change.key().map(|key| key.as_bytes()) else {
+        let Some(key) = sourced.change.key().map(|key| key.as_bytes()) else {
             let wants = |inboxes: &[Weak<Inbox>]| {
-                inboxes.iter().find_map(Weak::upgrade).is_some_and(|inbox| inbox.keys.include(&news.change))
+                inboxes.iter().find_map(Weak::upgrade).is_some_and(|inbox| inbox.keys.include(&sourced.change))
             };
             self.one.iter().filter(|(_, some)| wants(some)).for_each(|some| add(false, some));
             self.prefixes.iter().filter(|(_, some)| wants(some)).for_each(|some| add(true, some));
@@ -156,7 +157,7 @@ impl TailState {
         self.one.values().chain(self.prefixes.values()).flatten().filter_map(Weak::upgrade)
     }
 
-    /// Forgets watchers that have gone. Returns whether any are left.
+    /// Removes dropped watchers. Returns whether any are left.
     fn tidy(&mut self) -> bool {
         for inboxes in [&mut self.one, &mut self.prefixes] {
             inboxes.retain(|_, some| {
@@ -165,25 +166,25 @@ impl TailState {
             });
         }
         self.lengths = self.prefixes.keys().map(Vec::len).collect();
-        let wanted = self.all().map(|inbox| inbox.confirmed_every).min();
-        self.confirmed_every = wanted.unwrap_or(WATCH_CONFIRMED_EVERY);
+        let shortest = self.all().map(|inbox| inbox.confirmed_every).min();
+        self.confirmed_every = shortest.unwrap_or(WATCH_CONFIRMED_EVERY);
         !(self.one.is_empty() && self.prefixes.is_empty())
     }
 }
 
-impl ChangeTail {
-    /// Returns an inbox that gets everything after the cursor that comes with it.
+impl WatchDispatcher {
+    /// Registers an inbox. It receives every change after the returned cursor.
     pub(super) async fn join(
         &self,
         keys: WatchedKeys,
         confirmed_every: Duration,
     ) -> (Arc<Inbox>, WatchCursor) {
         let confirmed_every = confirmed_every.clamp(WATCH_CONFIRMED_WITHIN, WATCH_CONFIRMED_EVERY);
-        let (waiting, come) = (Mutex::default(), Notify::new());
-        let inbox = Inbox { keys: keys.clone(), confirmed_every, waiting, come };
+        let (waiting, notify) = (Mutex::default(), Notify::new());
+        let inbox = Inbox { keys: keys.clone(), confirmed_every, waiting, notify };
         let inbox = Arc::new(inbox);
         loop {
-            let begun = self.begun.notified();
+            let started = self.started.notified();
             {
                 let mut state = self.state.lock();
                 if let Some(cursor) = state.cursor.clone() {
@@ -191,13 +192,13 @@ impl ChangeTail {
                     return (inbox, cursor);
                 }
             }
-            self.wanted.notify_one();
-            begun.await;
+            self.wake.notify_one();
+            started.await;
         }
     }
 
-    /// Takes what waits in an inbox, and tells how far that goes.
-    pub(super) fn take(&self, inbox: &Inbox) -> (Option<Vec<Arc<NewsBatch>>>, Option<TailReach>) {
+    /// Takes an inbox's batches, along with the dispatcher's progress.
+    pub(super) fn take(&self, inbox: &Inbox) -> (Option<Vec<Arc<ChangeBatch>>>, Option<DispatchProgress>) {
         let state = self.state.lock();
         (inbox.take(), state.cursor.clone().zip(state.confirmed))
     }
@@ -206,21 +207,21 @@ impl ChangeTail {
         let mut state = self.state.lock();
         (state.cursor, state.confirmed) = (Some(cursor), Some(confirmed));
         drop(state);
-        self.begun.notify_waiters();
+        self.started.notify_waiters();
     }
 
-    fn fill(&self, news: Vec<KeyNews>, cursor: &WatchCursor, confirmed: Option<Instant>) {
+    fn fill(&self, changes: Vec<SourcedChange>, cursor: &WatchCursor, confirmed: Option<Instant>) {
         let mut state = self.state.lock();
-        for some in news.chunks(NEWS_TOGETHER_MAX) {
+        for some in changes.chunks(BATCH_CHANGES_MAX) {
             let mut sorted = Sorted::new();
-            for news in some {
-                if mutant!(LoseNews) && news.change.key().is_some_and(|key| key.slot().is_multiple_of(2)) {
+            for sourced in some {
+                if mutant!(DropWatchEvents) && sourced.change.key().is_some_and(|key| key.slot().is_multiple_of(2)) {
                     continue;
                 }
-                state.sort(news, &mut sorted);
+                state.sort(sourced, &mut sorted);
             }
-            for (inboxes, news) in sorted.into_values() {
-                let batch = Arc::new(NewsBatch { news, text: OnceLock::new() });
+            for (inboxes, changes) in sorted.into_values() {
+                let batch = Arc::new(ChangeBatch { changes, text: OnceLock::new() });
                 inboxes.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.put(&batch));
             }
         }
@@ -228,14 +229,14 @@ impl ChangeTail {
         state.confirmed = confirmed.or(state.confirmed);
     }
 
-    /// Notes that nobody fills the inboxes any more.
+    /// Stops dispatching and closes all inboxes.
     fn end(&self) {
         let state = std::mem::take(&mut *self.state.lock());
-        state.all().for_each(|inbox| inbox.give_up());
+        state.all().for_each(|inbox| inbox.close());
     }
 }
 
-impl TailState {
+impl DispatcherState {
     fn add(&mut self, keys: WatchedKeys, inbox: &Arc<Inbox>) {
         self.confirmed_every = self.confirmed_every.min(inbox.confirmed_every);
         let (all, bytes) = match keys {
@@ -250,31 +251,31 @@ impl TailState {
 }
 
 impl Requests {
-    /// Fills the inboxes of watchers while there are any, for ever.
-    pub(crate) async fn tell_watchers(self: Arc<Self>) {
+    /// Background task that fills the inboxes while there are watchers.
+    pub(crate) async fn dispatch_changes(self: Arc<Self>) {
         loop {
-            self.tail.wanted.notified().await;
-            let ended = self.follow_changes().await;
-            self.tail.end();
-            if let Err(error) = ended {
-                tracing::debug!(%error, "watchers are not told of changes now");
+            self.dispatcher.wake.notified().await;
+            let result = self.follow_changes().await;
+            self.dispatcher.end();
+            if let Err(error) = result {
+                tracing::debug!(%error, "watch dispatch was interrupted");
                 sleep(ROUTE_PAUSE).await;
-                self.tail.wanted.notify_one();
+                self.dispatcher.wake.notify_one();
             }
         }
     }
 
     async fn follow_changes(&self) -> Result<()> {
-        let mut asked = Instant::now();
-        let mut follower = ChangeFollower::from_now(self, asked + REQUEST_TIMEOUT_DEFAULT).await?;
-        self.tail.begin(follower.cursor.clone(), asked);
+        let mut confirmed_at = Instant::now();
+        let mut merger = ChangeMerger::from_now(self, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
+        self.dispatcher.begin(merger.cursor.clone(), confirmed_at);
         loop {
-            let began = Instant::now();
-            let confirmed_every = self.tail.state.lock().confirmed_every;
-            let confirms = asked + confirmed_every <= began;
+            let started = Instant::now();
+            let confirmed_every = self.dispatcher.state.lock().confirmed_every;
+            let confirms = confirmed_at + confirmed_every <= started;
             if confirms {
-                asked = began;
-                if !self.tail.state.lock().tidy() {
+                confirmed_at = started;
+                if !self.dispatcher.state.lock().tidy() {
                     return Ok(());
                 }
             }
@@ -283,22 +284,22 @@ impl Requests {
                 true => (Consistency::Linearizable, WATCH_CONFIRMED_WITHIN),
                 false => (Consistency::Local, REQUEST_TIMEOUT_DEFAULT),
             };
-            let news = match follower.read(self, keys, consistency, began + within).await {
-                Ok(Some(news)) => news,
+            let changes = match merger.read(self, keys, consistency, started + within).await {
+                Ok(Some(changes)) => changes,
                 Ok(None) => return Ok(()),
-                // A group without a leader does not keep the others from being followed.
+                // A leaderless group must not block the changes of the others.
                 Err(_) if confirms => continue,
                 Err(error) => return Err(error),
             };
-            let is_quiet = news.is_empty();
-            self.tail.fill(news, &follower.cursor, confirms.then_some(began));
-            // Slow looks are a sign of much load, so writers get the time.
-            let pause = (began.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
+            let is_quiet = changes.is_empty();
+            self.dispatcher.fill(changes, &merger.cursor, confirms.then_some(started));
+            // A slow poll indicates high load, so leave more time to writers.
+            let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {
                 let has_all =
-                    follower.cursor.groups().all(|group| self.storage.replicas.get(group).is_some());
+                    merger.cursor.groups().all(|group| self.storage.replicas.get(group).is_some());
                 let wait = if has_all { confirmed_every } else { WATCH_POLL };
-                let _ = timeout(wait, self.storage.replicas.deps().changes.come()).await;
+                let _ = timeout(wait, self.storage.replicas.deps().changes.changed()).await;
             }
             sleep(pause).await;
         }

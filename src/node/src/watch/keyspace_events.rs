@@ -1,6 +1,8 @@
-//! Tells the subscribers of the Redis protocol what happens to keys. A namespace's settings say which events it tells of.
+//! Publishes keyspace events to Redis Pub/Sub subscribers. Each namespace's settings select the event
+//! classes.
 //!
-//! Events are messages like others: whoever is subscribed gets them, at most once. Each group's leader tells of its keys.
+//! Like other Pub/Sub messages, events are delivered at most once, to current subscribers only. Each group's
+//! leader publishes the events for its keys.
 
 use std::sync::Arc;
 
@@ -9,26 +11,26 @@ use parking_lot::Mutex;
 use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
 use quorate_state::map::KeyEvent;
 
-use crate::cluster::ClusterDoc;
-use quorate_common::namespace::KeyEventLetters;
+use crate::cluster::ClusterMetadata;
+use quorate_common::namespace::KeyspaceEventFlags;
 use crate::{ChannelMessage, Cluster, RedisCommands};
 
 impl Cluster {
-    /// Tells of events, for ever.
-    pub(crate) async fn tell_key_events(
+    /// Background task that publishes keyspace events.
+    pub(crate) async fn publish_keyspace_events(
         self: Arc<Self>,
         redis: Arc<Mutex<Option<Arc<dyn RedisCommands>>>>,
     ) {
         let feed = &self.storage.replicas.deps().key_events;
         loop {
             let events = feed.take().await;
-            let Some(doc) = self.doc() else { continue };
+            let Some(metadata) = self.metadata() else { continue };
             let is_led = |group| self.storage.replicas.get(group).is_some_and(|replica| replica.leads());
             let led = events.into_iter().filter(|(group, _)| is_led(*group)).flat_map(|(_, events)| events);
             let mut messages = Vec::new();
             for event in led {
                 messages.extend(
-                    doc.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
+                    metadata.messages_about(&event).into_iter().map(|message| (event.key.clone(), message)),
                 );
             }
             let subscribers = redis.lock().clone().filter(|_| !messages.is_empty());
@@ -39,20 +41,20 @@ impl Cluster {
     }
 }
 
-impl ClusterDoc {
-    /// Returns whether any namespace tells of events.
-    pub(crate) fn tells_of_events(&self) -> bool {
+impl ClusterMetadata {
+    /// Returns whether any namespace has keyspace events enabled.
+    pub(crate) fn has_keyspace_events(&self) -> bool {
         self.settings
             .values()
-            .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.are_any()))
+            .any(|settings| settings.key_events.as_ref().is_some_and(|events| events.is_enabled()))
     }
 
-    /// Returns which events a namespace tells of.
-    pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyEventLetters {
+    /// Returns the keyspace event classes enabled for a namespace.
+    pub(crate) fn key_events_of(&self, namespace: NamespaceId) -> KeyspaceEventFlags {
         self.setting_of(namespace, |settings| settings.key_events.clone()).unwrap_or_default()
     }
 
-    /// Returns the messages about an event, as Redis sends them.
+    /// Returns the Pub/Sub messages for an event, in Redis's format.
     fn messages_about(&self, event: &KeyEvent) -> Vec<ChannelMessage> {
         let namespace = event.key.namespace();
         let events = self.key_events_of(namespace);
@@ -78,27 +80,27 @@ mod tests {
     use quorate_base::key::Key;
     use quorate_state::map::EventClass;
 
-    use crate::metadata::tests::founding;
+    use crate::metadata::tests::bootstrap;
     use quorate_common::namespace::NamespaceSettings;
 
     use super::*;
 
     #[test]
-    fn a_namespace_tells_what_its_settings_or_those_of_the_default_one_say() {
-        let mut doc = founding(1, 1).document();
+    fn event_classes_fall_back_to_the_default_namespace() {
+        let mut metadata = bootstrap(1, 1).initial_metadata();
         let event = |namespace| KeyEvent {
             key: Key::new(namespace, b"k").unwrap(),
             class: EventClass::Generic,
             name: "del",
         };
-        assert!(doc.messages_about(&event(0)).is_empty() && !doc.tells_of_events());
+        assert!(metadata.messages_about(&event(0)).is_empty() && !metadata.has_keyspace_events());
         let settings = |events: &str| NamespaceSettings {
             key_events: Some(events.parse().unwrap()),
             ..NamespaceSettings::default()
         };
-        doc.settings.insert(0, settings("KEg"));
-        doc.settings.insert(3, settings("KE$"));
-        doc.settings.insert(4, NamespaceSettings::default());
+        metadata.settings.insert(0, settings("KEg"));
+        metadata.settings.insert(3, settings("KE$"));
+        metadata.settings.insert(4, NamespaceSettings::default());
         let both = |number: u8| {
             let text = |text: String| Bytes::from(text);
             vec![
@@ -106,6 +108,6 @@ mod tests {
                 (text(format!("__keyevent@{number}__:del")), Bytes::from("k")),
             ]
         };
-        assert_eq!([0, 3, 4].map(|number| doc.messages_about(&event(number))), [both(0), vec![], both(4)]);
+        assert_eq!([0, 3, 4].map(|number| metadata.messages_about(&event(number))), [both(0), vec![], both(4)]);
     }
 }

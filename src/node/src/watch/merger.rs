@@ -1,77 +1,76 @@
-//! Reads the changes of all groups, and puts those of each key in order.
+//! Merges the change feeds of all groups, keeping each key's changes in order.
 //!
-//! Each group's log has an order of its own. That is enough, as a key is in one group at a time. When slots change hands, the
-//! new owner's log says so, and names the version that the old owner had in the end. What follows there waits until the
-//! changes of the old owner have been read up to that version.
+//! Each group's log is ordered, and a key belongs to one group at a time. When slots migrate, the
+//! destination's log records the source's final version. Later changes of the destination are delayed until
+//! the source's changes have been read up to that version.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
 use quorate_base::GroupId;
-use quorate_state::map::{WatchedChange, WhatChanged};
+use quorate_state::map::{ChangeRecord, ChangeKind};
 use tokio::time::Instant;
 
 use super::WatchCursor;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_group::{ChangePlace, ChangesAfter, ChangesPage, Findings, GroupQuery, PlacedChange, WatchedKeys};
+use quorate_group::{ChangePosition, ChangesAfter, ChangesPage, QueryOutput, GroupQuery, PositionedChange, WatchedKeys};
 use quorate_common::config::consistency::Consistency;
 use crate::rpc::GroupRead;
 use crate::routing::Requests;
 use crate::routing::router::millis_until;
 
-/// A change of a key, or of many.
+/// A change, with its group and position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeyNews {
+pub(super) struct SourcedChange {
     pub(super) group: GroupId,
-    pub(super) place: ChangePlace,
-    /// What has changed.
-    pub(super) change: WatchedChange,
+    pub(super) position: ChangePosition,
+    pub(super) change: ChangeRecord,
 }
 
-/// The changes of all groups, read up to a cursor.
+/// Reads and merges the changes of all groups.
 #[derive(Debug, Clone)]
-pub(super) struct ChangeFollower {
+pub(super) struct ChangeMerger {
     pub(super) cursor: WatchCursor,
     /// The version up to which the changes of each group were read.
     reached: BTreeMap<GroupId, u64>,
 }
 
-/// The part of a group's changes that was read and not passed on yet.
+/// A group's changes that have been read but not yet merged.
 struct UnorderedPage {
-    changes: VecDeque<PlacedChange>,
-    end: ChangePlace,
+    changes: VecDeque<PositionedChange>,
+    end: ChangePosition,
     version: u64,
     is_done: bool,
 }
 
-impl ChangeFollower {
+impl ChangeMerger {
     pub(super) fn new(cursor: WatchCursor) -> Self {
         Self { cursor, reached: BTreeMap::new() }
     }
 
-    /// Begins at the present end of all groups.
+    /// Starts at the current end of every group's log.
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
-        let mut follower = Self::new(WatchCursor::new(&requests.member_doc()?.cluster_id));
+        let mut follower = Self::new(WatchCursor::new(&requests.require_metadata()?.cluster_id));
         let keys = &WatchedKeys::Prefix(Vec::new());
         let ends = follower.pages(requests, keys, Consistency::Linearizable, deadline, |_| None).await?;
         for (group, page) in ends.into_iter().flatten() {
-            follower.cursor.pass(group, page.end);
+            follower.cursor.advance_to(group, page.end);
             follower.reached.insert(group, page.version);
         }
         Ok(follower)
     }
 
-    /// Returns the next changes. Returns `None` if some of them are remembered nowhere.
+    /// Returns the next changes, or `None` if some have been compacted.
     pub(super) async fn read(
         &mut self,
         requests: &Requests,
         keys: &WatchedKeys,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<Option<Vec<KeyNews>>> {
-        let after = |group| Some(self.cursor.place(group));
+    ) -> Result<Option<Vec<SourcedChange>>> {
+        let after = |group| Some(self.cursor.position(group));
         let pages = self.pages(requests, keys, consistency, deadline, after).await?;
-        Ok(pages.and_then(|pages| self.put_in_order(pages)))
+        Ok(pages.and_then(|pages| self.merge(pages)))
     }
 
     async fn pages(
@@ -80,10 +79,10 @@ impl ChangeFollower {
         keys: &WatchedKeys,
         consistency: Consistency,
         deadline: Instant,
-        after: impl Fn(GroupId) -> Option<ChangePlace>,
+        after: impl Fn(GroupId) -> Option<ChangePosition>,
     ) -> Result<Option<BTreeMap<GroupId, UnorderedPage>>> {
-        let doc = requests.member_doc()?;
-        let reads = doc.groups.keys().map(|&group| {
+        let metadata = requests.require_metadata()?;
+        let reads = metadata.groups.keys().map(|&group| {
             let request = ChangesAfter { after: after(group), keys: keys.clone(), waits_for_txns: false };
             async move {
                 Ok::<_, Error>((group, read_page(requests, group, request, consistency, deadline).await?))
@@ -97,24 +96,25 @@ impl ChangeFollower {
         Ok(Some(pages))
     }
 
-    /// Takes as much from the pages as can be passed on. Returns `None` if that needs changes of a group which is gone.
-    fn put_in_order(&mut self, mut pages: BTreeMap<GroupId, UnorderedPage>) -> Option<Vec<KeyNews>> {
-        let mut news = Vec::new();
+    /// Merges as many changes as the ordering allows. Returns `None` if that needs the changes of a removed
+    /// group.
+    fn merge(&mut self, mut pages: BTreeMap<GroupId, UnorderedPage>) -> Option<Vec<SourcedChange>> {
+        let mut changes = Vec::new();
         loop {
             let (mut moves_on, mut waits_for) = (false, Vec::new());
             for (&group, page) in &mut pages {
                 while let Some(next) = page.changes.front() {
-                    if let WhatChanged::TookSlots(from) = next.change.what
+                    if let ChangeKind::AcquiredSlots(from) = next.change.kind
                         && self.reached.get(&from) < Some(&next.change.version)
                     {
                         waits_for.push(from);
                         break;
                     }
-                    let Some(PlacedChange { place, change }) = page.changes.pop_front() else { break };
-                    self.pass(group, place, change.version);
+                    let Some(PositionedChange { position, change }) = page.changes.pop_front() else { break };
+                    self.pass(group, position, change.version);
                     moves_on = true;
-                    if !matches!(change.what, WhatChanged::TookSlots(_)) {
-                        news.push(KeyNews { group, place, change });
+                    if !matches!(change.kind, ChangeKind::AcquiredSlots(_)) {
+                        changes.push(SourcedChange { group, position, change });
                     }
                 }
                 if page.changes.is_empty() && !page.is_done {
@@ -124,13 +124,13 @@ impl ChangeFollower {
             }
             if !moves_on {
                 let is_gone = waits_for.iter().any(|from| !pages.contains_key(from));
-                return (!is_gone).then_some(news);
+                return (!is_gone).then_some(changes);
             }
         }
     }
 
-    fn pass(&mut self, group: GroupId, place: ChangePlace, version: u64) {
-        self.cursor.pass(group, place);
+    fn pass(&mut self, group: GroupId, position: ChangePosition, version: u64) {
+        self.cursor.advance_to(group, position);
         let reached = self.reached.entry(group).or_default();
         *reached = version.max(*reached);
     }
@@ -147,8 +147,8 @@ pub(super) async fn read_page(
     let query = GroupQuery::Changes(request);
     let read: GroupRead =
         GroupRead { group, consistency, follower: None, timeout_ms: millis_until(deadline), query };
-    match requests.read_group(read, deadline).await?.answer.findings {
-        Findings::Changes(page) => Ok(page),
+    match requests.read_group(read, deadline).await?.reading.output {
+        QueryOutput::Changes(page) => Ok(page),
         _ => {
             Err(Error::of_read(ErrorKind::Internal, "unexpected response to a query for changes")
                 .group(group))
@@ -162,55 +162,55 @@ mod tests {
 
     use super::*;
 
-    fn page(changes: Vec<(WhatChanged, u64)>, version: u64) -> UnorderedPage {
-        let placed = (0..).zip(changes).map(|(index, (what, version))| PlacedChange {
-            place: ChangePlace { index, item: 0 },
-            change: WatchedChange { what, version, time_ms: 0 },
+    fn page(changes: Vec<(ChangeKind, u64)>, version: u64) -> UnorderedPage {
+        let placed = (0..).zip(changes).map(|(index, (what, version))| PositionedChange {
+            position: ChangePosition { index, item: 0 },
+            change: ChangeRecord { kind: what, version, time_ms: 0 },
         });
-        UnorderedPage { changes: placed.collect(), end: ChangePlace::end_of(100), version, is_done: false }
+        UnorderedPage { changes: placed.collect(), end: ChangePosition::end_of(100), version, is_done: false }
     }
 
-    fn put() -> WhatChanged {
-        WhatChanged::Put(Key::new(0, b"k").unwrap())
+    fn put() -> ChangeKind {
+        ChangeKind::Put(Key::new(0, b"k").unwrap())
     }
 
-    fn versions(news: Option<Vec<KeyNews>>) -> Option<Vec<u64>> {
-        news.map(|news| news.iter().map(|news| news.change.version).collect())
+    fn versions(changes: Option<Vec<SourcedChange>>) -> Option<Vec<u64>> {
+        changes.map(|changes| changes.iter().map(|changes| changes.change.version).collect())
     }
 
     #[test]
-    fn the_old_owners_changes_come_first() {
-        let mut follower = ChangeFollower::new(WatchCursor::default());
-        let new_owner = || page(vec![(put(), 1), (WhatChanged::TookSlots(2), 7), (put(), 8)], 8);
+    fn source_changes_come_before_destination_changes() {
+        let mut merger = ChangeMerger::new(WatchCursor::default());
+        let new_owner = || page(vec![(put(), 1), (ChangeKind::AcquiredSlots(2), 7), (put(), 8)], 8);
         let old_owner = page(vec![(put(), 5), (put(), 7)], 9);
         let pages = BTreeMap::from([(1, new_owner()), (2, old_owner)]);
-        assert_eq!(versions(follower.clone().put_in_order(pages)), Some(vec![1, 5, 7, 8]));
-        // A replica that is behind has not told everything yet.
+        assert_eq!(versions(merger.clone().merge(pages)), Some(vec![1, 5, 7, 8]));
+        // A lagging replica has not reported all changes yet.
         let pages = BTreeMap::from([(1, new_owner()), (2, page(vec![(put(), 5)], 5))]);
-        assert_eq!(versions(follower.put_in_order(pages)), Some(vec![1, 5]));
-        assert_eq!(follower.cursor.place(1), ChangePlace { index: 0, item: 0 });
+        assert_eq!(versions(merger.merge(pages)), Some(vec![1, 5]));
+        assert_eq!(merger.cursor.position(1), ChangePosition { index: 0, item: 0 });
     }
 
     #[test]
-    fn two_groups_that_take_slots_from_each_other_do_not_wait_for_ever() {
-        let mut follower = ChangeFollower::new(WatchCursor::default());
-        let one = page(vec![(put(), 3), (WhatChanged::TookSlots(2), 5), (put(), 6)], 6);
-        let two = page(vec![(put(), 5), (WhatChanged::TookSlots(1), 3), (put(), 8)], 8);
-        let news = follower.put_in_order([(1, one), (2, two)].into());
-        assert_eq!(versions(news), Some(vec![3, 5, 8, 6]));
+    fn mutual_slot_migrations_do_not_deadlock() {
+        let mut merger = ChangeMerger::new(WatchCursor::default());
+        let one = page(vec![(put(), 3), (ChangeKind::AcquiredSlots(2), 5), (put(), 6)], 6);
+        let two = page(vec![(put(), 5), (ChangeKind::AcquiredSlots(1), 3), (put(), 8)], 8);
+        let changes = merger.merge([(1, one), (2, two)].into());
+        assert_eq!(versions(changes), Some(vec![3, 5, 8, 6]));
     }
 
     #[test]
-    fn changes_of_a_group_that_is_gone_are_missed_unless_they_were_read() {
-        let took = || page(vec![(WhatChanged::TookSlots(2), 7), (put(), 8)], 8);
-        let both = || BTreeMap::from([(1, took()), (3, page(vec![(WhatChanged::TookSlots(1), 8)], 9))]);
-        let mut follower = ChangeFollower::new(WatchCursor::default());
+    fn unread_changes_of_a_removed_group_are_reported_missing() {
+        let took = || page(vec![(ChangeKind::AcquiredSlots(2), 7), (put(), 8)], 8);
+        let both = || BTreeMap::from([(1, took()), (3, page(vec![(ChangeKind::AcquiredSlots(1), 8)], 9))]);
+        let mut merger = ChangeMerger::new(WatchCursor::default());
         assert_eq!(
-            follower.clone().put_in_order(both()),
+            merger.clone().merge(both()),
             None,
-            "group 3 waits for group 1, which waits in vain"
+            "group 3 waits for group 1, which waits for the removed group 2"
         );
-        follower.pass(2, ChangePlace::default(), 7);
-        assert_eq!(versions(follower.put_in_order(both())), Some(vec![8]));
+        merger.pass(2, ChangePosition::default(), 7);
+        assert_eq!(versions(merger.merge(both())), Some(vec![8]));
     }
 }

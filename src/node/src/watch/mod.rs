@@ -1,11 +1,9 @@
-//! Tells watchers what changes in the cluster's keys: each change once, and those of a key in order, at whichever node a watcher
-//! goes on.
+//! Watches: delivers each change exactly once, in order per key, even when a watcher resumes on another node.
 //!
-//! ```text
-//! each replica   group/changes.rs    remembers its latest changes
-//! each node      watchers/tail.rs    follows them for all its watchers
-//! each watcher   this file           first reads what it has missed, then takes what the tail puts into its inbox
-//! ```
+//! - Each replica buffers its recent changes.
+//! - Each node runs one dispatcher, which follows those buffers for all its watchers.
+//! - Each watcher first reads the changes that it missed, and then consumes the inbox that the dispatcher
+//!   fills.
 
 mod blocked_keys;
 mod keyspace_events;
@@ -20,62 +18,62 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::GroupId;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_state::map::{Entry, ValuePart, WatchedChange, WhatChanged};
+use quorate_state::map::{Entry, ValuePart, ChangeRecord, ChangeKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::routing::Requests;
 use quorate_common::error::ErrorKind;
-use quorate_group::{ChangesAfter, PlacedChange, WatchedKeys};
+use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
 use quorate_common::limits::{CHANGES_PAGE_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE, WATCHER_ENTRIES_AT_ONCE};
 use quorate_common::config::consistency::Consistency;
 use crate::{Read, ReadOk};
-use merger::{ChangeFollower, KeyNews, read_page};
-use dispatcher::{Inbox, NEWS_TOGETHER_MAX, NewsBatch};
+use merger::{ChangeMerger, SourcedChange, read_page};
+use dispatcher::{Inbox, BATCH_CHANGES_MAX, ChangeBatch};
 
 pub use cursor::WatchCursor;
-pub(crate) use dispatcher::ChangeTail;
+pub(crate) use dispatcher::WatchDispatcher;
 
-/// What somebody wants to watch.
+/// The keys to watch, and delivery options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchSpec {
-    /// All keys of a namespace that begin so. `None`: all keys of all namespaces.
+    /// The namespace to watch, or `None` for all namespaces.
     pub namespace: Option<NamespaceId>,
-    /// See `namespace`.
+    /// The key prefix to watch within `namespace`.
     pub prefix: Vec<u8>,
-    /// A single key in place of all these.
+    /// A single key to watch instead of `namespace` and `prefix`.
     pub key: Option<Key>,
-    /// Whether to send the entries of keys that are put.
+    /// Whether to include the entries of written keys.
     pub values: bool,
-    /// How often to say that nothing is missing.
+    /// The interval between progress notifications.
     pub progress_every: Duration,
 }
 
-/// A change, as a watcher is told of it.
+/// A change as delivered to a watcher.
 #[derive(Debug)]
 pub struct DeliveredChange {
-    batch: Arc<NewsBatch>,
-    /// Its place in the batch.
-    place: usize,
-    /// The entry that was put. `None` if the watcher wants no values. Also `None` if the key has changed again, which the
-    /// watcher is told later.
+    batch: Arc<ChangeBatch>,
+    /// The change's index in the batch.
+    index: usize,
+    /// The written entry. `None` if values were not requested, or if the key has changed again, which a later
+    /// event reports.
     pub entry: Option<Box<Entry>>,
     /// The group time at which the entry was read, ms.
     pub time_ms: u64,
 }
 
 impl DeliveredChange {
-    /// Returns what has changed.
-    pub fn change(&self) -> &WatchedChange {
-        &self.news().change
+    /// Returns the change.
+    pub fn change(&self) -> &ChangeRecord {
+        &self.sourced().change
     }
 
-    /// Returns the group that changed it, and the index in its log. What one request changes has the same.
+    /// Returns the group and log index of the change. Changes made by one request share them.
     pub fn logged(&self) -> (GroupId, u64) {
-        (self.news().group, self.news().place.index)
+        (self.sourced().group, self.sourced().position.index)
     }
 
-    fn news(&self) -> &KeyNews {
-        &self.batch.news[self.place]
+    fn sourced(&self) -> &SourcedChange {
+        &self.batch.changes[self.index]
     }
 }
 
@@ -91,54 +89,54 @@ pub struct GroupChanges {
 impl WatchCursor {
     /// Moves the cursor past a change. Returns `false` if it was already past it.
     pub fn advance(&mut self, delivered: &DeliveredChange) -> bool {
-        let KeyNews { group, place, .. } = *delivered.news();
-        let is_new = self.place(group) < place;
-        self.pass(group, place);
+        let SourcedChange { group, position, .. } = *delivered.sourced();
+        let is_new = self.position(group) < position;
+        self.advance_to(group, position);
         is_new
     }
 }
 
-/// What a watcher is told.
+/// An event delivered to a watcher.
 #[derive(Debug)]
 pub enum WatchEvent {
-    /// Something has changed.
+    /// A key or a set of keys has changed.
     Changed(DeliveredChange),
-    /// Everything was told that had changed by then.
+    /// All changes up to this time have been delivered.
     Progress(Instant),
-    /// Some changes are remembered nowhere. Whoever keeps something of these keys has to read them again; later changes
+    /// The requested history has been compacted, so the client must read its keys again. Later changes
     /// follow.
     Reset,
 }
 
-/// Somebody who watches keys.
+/// A subscription to the changes of some keys.
 pub struct Watcher {
     requests: Arc<Requests>,
     keys: WatchedKeys,
     watch: WatchSpec,
-    /// What the watcher was told. `None` before it has begun.
+    /// The position of the last delivered event. `None` before the watch has started.
     cursor: Option<WatchCursor>,
     phase: WatchPhase,
-    /// Changes whose entries have yet to be read, with the number of those in the first batch that are done.
-    waiting: (VecDeque<Arc<NewsBatch>>, usize),
+    /// Batches whose entries must still be read, and how many changes of the first are done.
+    waiting: (VecDeque<Arc<ChangeBatch>>, usize),
     ready: VecDeque<DeliveredChange>,
-    /// The cursor once all that is here was told.
+    /// The cursor to adopt once the buffered changes have been delivered.
     next_cursor: Option<WatchCursor>,
     next_progress: Instant,
-    /// A progress that is due once all that is here was told: since when everything is known.
+    /// A progress notification to send once the buffered changes have been delivered.
     progress: Option<Instant>,
-    /// Whether something was missed that nobody remembers.
+    /// Whether changes were lost to compaction, so that a reset is due.
     has_missed: bool,
-    /// Whether it is told what the tail puts into its inbox, and nothing that it has read itself. Then its cursor is good for all
-    /// who watch the same keys.
+    /// Whether all events come from the inbox. The cursor is then the same for all watchers of these keys, so
+    /// they can share encoded events.
     is_in_step: bool,
 }
 
 enum WatchPhase {
     /// The watcher has no inbox.
     New,
-    /// It reads what changed before its inbox began, which was at this cursor.
-    Behind(Arc<Inbox>, WatchCursor, ChangeFollower),
-    /// It takes what comes.
+    /// The watcher is catching up to this cursor, at which its inbox starts.
+    CatchingUp(Arc<Inbox>, WatchCursor, ChangeMerger),
+    /// The watcher consumes its inbox.
     Live(Arc<Inbox>),
 }
 
@@ -151,18 +149,18 @@ impl Requests {
         cursor: &WatchCursor,
         deadline: Instant,
     ) -> Option<GroupChanges> {
-        let (after, keys) = (Some(cursor.place(group)), WatchedKeys::Prefix(Vec::new()));
+        let (after, keys) = (Some(cursor.position(group)), WatchedKeys::Prefix(Vec::new()));
         let request = ChangesAfter { after, keys, waits_for_txns: true };
         let page = read_page(self, group, request, Consistency::Linearizable, deadline).await.ok()??;
-        let news =
-            page.changes.into_iter().map(|PlacedChange { place, change }| KeyNews { group, place, change });
-        let batch = Arc::new(NewsBatch { news: news.collect(), text: OnceLock::new() });
-        let delivered = |place| DeliveredChange { batch: batch.clone(), place, entry: None, time_ms: 0 };
-        let count = batch.news.len();
+        let sourced =
+            page.changes.into_iter().map(|PositionedChange { position, change }| SourcedChange { group, position, change });
+        let batch = Arc::new(ChangeBatch { changes: sourced.collect(), text: OnceLock::new() });
+        let delivered = |index| DeliveredChange { batch: batch.clone(), index, entry: None, time_ms: 0 };
+        let count = batch.changes.len();
         Some(GroupChanges { changes: (0..count).map(delivered).collect(), is_last: count < CHANGES_PAGE_MAX })
     }
 
-    /// Begins to watch keys: from `cursor` on, or from now on.
+    /// Starts watching keys from `cursor`, or from now.
     pub(crate) fn watch(self: &Arc<Self>, watch: WatchSpec, cursor: Option<WatchCursor>) -> Watcher {
         let keys = match &watch.key {
             Some(key) => WatchedKeys::One(key.as_bytes().to_vec()),
@@ -193,19 +191,19 @@ impl Requests {
 }
 
 impl Watcher {
-    /// Returns how much the watcher was told, including the last event.
+    /// Returns the position after the last delivered event.
     pub fn cursor(&self) -> &WatchCursor {
         self.cursor.as_ref().unwrap_or(&cursor::BEGINNING)
     }
 
-    /// Waits until changes from now on are sure to be told.
+    /// Waits until the watch is registered, so that no later change is missed.
     pub async fn begin(&mut self) {
         if matches!(self.phase, WatchPhase::New) {
             self.join().await;
         }
     }
 
-    /// Returns the next event. Waits for it, also while no group has a leader. Nothing is lost if the caller stops waiting.
+    /// Waits for the next event, even across leader elections. Cancel-safe.
     pub async fn next(&mut self) -> WatchEvent {
         loop {
             if std::mem::take(&mut self.has_missed) {
@@ -221,19 +219,19 @@ impl Watcher {
             if let Some(next) = self.next_cursor.take() {
                 let cursor = self.cursor.get_or_insert_default();
                 self.is_in_step = matches!(self.phase, WatchPhase::Live(_)) && !next.is_before(cursor);
-                cursor.pass_all(&next);
+                cursor.advance_all(&next);
             }
             if let Some(known) = self.progress.take() {
                 return WatchEvent::Progress(known);
             }
-            self.go_on().await;
+            self.advance().await;
         }
     }
 
     /// Returns the next event if no waiting is needed for it.
     pub fn next_ready(&mut self) -> Option<WatchEvent> {
         while let Some(delivered) = self.ready.pop_front() {
-            // What the inbox got first may have been read from the groups too.
+            // Skip duplicates: the first changes in the inbox may also have been read while catching up.
             if self.cursor.get_or_insert_default().advance(&delivered) {
                 return Some(WatchEvent::Changed(delivered));
             }
@@ -241,8 +239,9 @@ impl Watcher {
         None
     }
 
-    /// Returns the text of the next events, and waits for them like [`Self::next`]. `write` makes the text of one event with the
-    /// cursor behind it. Ten clients that watch the same keys cost little more than one: it is called once for all.
+    /// Waits like [`Self::next`] and returns the next events, encoded. `write` encodes one event and the
+    /// cursor after it. Watchers of the same keys share the result, so it is usually called once for all of
+    /// them.
     ///
     /// # Errors
     /// Those of `write`.
@@ -253,7 +252,7 @@ impl Watcher {
         let first = self.next().await;
         let shared = match &first {
             WatchEvent::Changed(delivered)
-                if self.is_in_step && !self.watch.values && delivered.place == 0 =>
+                if self.is_in_step && !self.watch.values && delivered.index == 0 =>
             {
                 Some(delivered.batch.clone())
             }
@@ -269,68 +268,68 @@ impl Watcher {
             next = self.next_ready();
         }
         let text = Bytes::from(out);
-        // Another watcher may have been quicker; both texts are right.
+        // Another watcher may have set it first; both encodings are valid.
         shared.map(|batch| batch.text.set(text.clone()));
         Ok(text)
     }
 
-    /// Reads the entries of the next changes, if the watcher wants them, and makes these changes ready.
+    /// Moves the next changes to the ready queue, reading their entries if values were requested.
     async fn read_entries(&mut self) {
         let (batches, done) = &self.waiting;
         let Some(batch) = batches.front() else { return };
-        let at_once = if self.watch.values { WATCHER_ENTRIES_AT_ONCE } else { NEWS_TOGETHER_MAX };
-        let delivered = |place| DeliveredChange { batch: batch.clone(), place, entry: None, time_ms: 0 };
-        let mut some: Vec<_> = (*done..batch.news.len()).take(at_once).map(delivered).collect();
+        let at_once = if self.watch.values { WATCHER_ENTRIES_AT_ONCE } else { BATCH_CHANGES_MAX };
+        let delivered = |index| DeliveredChange { batch: batch.clone(), index, entry: None, time_ms: 0 };
+        let mut chunk: Vec<_> = (*done..batch.changes.len()).take(at_once).map(delivered).collect();
         if self.watch.values {
-            // This node's replica may be behind that of the group which has the key by now.
+            // The local replica may lag behind the key's current owner, so fall back to a linearizable read.
             for consistency in [Consistency::Local, Consistency::Linearizable] {
-                if self.add_entries(&mut some, consistency).await.is_err() {
+                if self.add_entries(&mut chunk, consistency).await.is_err() {
                     sleep(ROUTE_PAUSE).await;
                     return;
                 }
             }
         }
         let (batches, done) = &mut self.waiting;
-        *done += some.len();
-        if batches.front().is_none_or(|batch| *done >= batch.news.len()) {
+        *done += chunk.len();
+        if batches.front().is_none_or(|batch| *done >= batch.changes.len()) {
             batches.pop_front();
             *done = 0;
         }
-        self.ready.extend(some);
+        self.ready.extend(chunk);
     }
 
-    /// Adds the entries that are missing. Leaves out the last changes if there is no room for their entries. Fails if a group
-    /// has no leader.
-    async fn add_entries(&self, some: &mut Vec<DeliveredChange>, consistency: Consistency) -> Result<(), ()> {
+    /// Reads the missing entries. Truncates the chunk if they exceed the size limit. Fails if a group has no
+    /// leader.
+    async fn add_entries(&self, chunk: &mut Vec<DeliveredChange>, consistency: Consistency) -> Result<(), ()> {
         let is_missing = |delivered: &DeliveredChange| delivered.entry.is_none() && delivered.time_ms == 0;
-        let key = |delivered: &DeliveredChange| match &delivered.change().what {
-            WhatChanged::Put(key) if is_missing(delivered) => Some(key.clone()),
+        let key = |delivered: &DeliveredChange| match &delivered.change().kind {
+            ChangeKind::Put(key) if is_missing(delivered) => Some(key.clone()),
             _ => None,
         };
-        let (places, reads): (Vec<usize>, Vec<Read>) = (0..)
-            .zip(some.iter())
-            .filter_map(|(place, delivered)| Some((place, key(delivered)?)))
-            .map(|(place, key)| {
-                (place, Read { key, consistency, max_staleness: None, part: ValuePart::Whole })
+        let (indexes, reads): (Vec<usize>, Vec<Read>) = (0..)
+            .zip(chunk.iter())
+            .filter_map(|(index, delivered)| Some((index, key(delivered)?)))
+            .map(|(index, key)| {
+                (index, Read { key, consistency, max_staleness: None, part: ValuePart::Full })
             })
             .unzip();
         if reads.is_empty() {
             return Ok(());
         }
         let found = self.requests.read_many(&reads, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
-        for (place, found) in places.into_iter().zip(found) {
+        for (index, found) in indexes.into_iter().zip(found) {
             match found {
                 Ok(ReadOk { entry, time_ms, .. }) => {
-                    let delivered = &mut some[place];
-                    let (version, wanted) =
+                    let delivered = &mut chunk[index];
+                    let (version, expected) =
                         (entry.as_ref().map(|entry| entry.version), delivered.change().version);
-                    if version >= Some(wanted) || consistency == Consistency::Linearizable {
-                        delivered.entry = entry.filter(|entry| entry.version == wanted).map(Box::new);
+                    if version >= Some(expected) || consistency == Consistency::Linearizable {
+                        delivered.entry = entry.filter(|entry| entry.version == expected).map(Box::new);
                         delivered.time_ms = time_ms;
                     }
                 }
-                Err(error) if error.kind == ErrorKind::TooLarge && place > 0 => {
-                    some.truncate(place);
+                Err(error) if error.kind == ErrorKind::TooLarge && index > 0 => {
+                    chunk.truncate(index);
                     return Ok(());
                 }
                 Err(_) => return Err(()),
@@ -339,27 +338,28 @@ impl Watcher {
         Ok(())
     }
 
-    /// Gets more to tell, or moves on to the next phase.
-    async fn go_on(&mut self) {
+    /// Fetches more changes, or advances to the next phase.
+    async fn advance(&mut self) {
         match &mut self.phase {
             WatchPhase::New => self.join().await,
-            WatchPhase::Behind(inbox, begun, follower) => {
-                if let Some(doc) = self.requests.doc() {
-                    // Nobody can read a group that is gone. If its changes are needed, another group's log says so.
-                    begun.keep(|group| doc.groups.contains_key(&group));
+            WatchPhase::CatchingUp(inbox, start, merger) => {
+                if let Some(metadata) = self.requests.metadata() {
+                    // A removed group cannot be read. If its changes are needed, the log of the group that
+                    // took its slots reveals that.
+                    start.retain(|group| metadata.groups.contains_key(&group));
                 }
-                if !follower.cursor.is_before(begun) {
+                if !merger.cursor.is_before(start) {
                     self.phase = WatchPhase::Live(inbox.clone());
                     return;
                 }
                 let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
-                match follower.read(&self.requests, &self.keys, Consistency::Linearizable, deadline).await {
-                    Ok(Some(news)) => {
-                        self.waiting.0.push_back(Arc::new(NewsBatch { news, text: OnceLock::new() }));
-                        self.next_cursor = Some(follower.cursor.clone());
+                match merger.read(&self.requests, &self.keys, Consistency::Linearizable, deadline).await {
+                    Ok(Some(changes)) => {
+                        self.waiting.0.push_back(Arc::new(ChangeBatch { changes, text: OnceLock::new() }));
+                        self.next_cursor = Some(merger.cursor.clone());
                     }
                     Ok(None) => {
-                        (self.cursor, self.has_missed) = (Some(begun.clone()), true);
+                        (self.cursor, self.has_missed) = (Some(start.clone()), true);
                         self.phase = WatchPhase::Live(inbox.clone());
                     }
                     Err(_) => sleep(ROUTE_PAUSE).await,
@@ -370,15 +370,15 @@ impl Watcher {
                     () = inbox.filled() => false,
                     () = sleep_until(self.next_progress) => true,
                 };
-                let (news, reached) = match is_progress || !self.is_in_step {
-                    true => self.requests.tail.take(inbox),
+                let (changes, reached) = match is_progress || !self.is_in_step {
+                    true => self.requests.dispatcher.take(inbox),
                     false => (inbox.take(), None),
                 };
-                let Some(news) = news else {
+                let Some(changes) = changes else {
                     (self.phase, self.is_in_step) = (WatchPhase::New, false);
                     return;
                 };
-                self.waiting.0.extend(news);
+                self.waiting.0.extend(changes);
                 let (cursor, confirmed) = reached.unzip();
                 self.next_cursor = cursor;
                 if is_progress {
@@ -390,13 +390,13 @@ impl Watcher {
     }
 
     async fn join(&mut self) {
-        let (inbox, begun) = self.requests.tail.join(self.keys.clone(), self.watch.progress_every).await;
-        let cursor = self.cursor.get_or_insert_with(|| begun.clone());
-        if !cursor.is_of_cluster_of(&begun) {
-            (*cursor, self.has_missed) = (begun, true);
+        let (inbox, start) = self.requests.dispatcher.join(self.keys.clone(), self.watch.progress_every).await;
+        let cursor = self.cursor.get_or_insert_with(|| start.clone());
+        if !cursor.is_same_cluster(&start) {
+            (*cursor, self.has_missed) = (start, true);
             self.phase = WatchPhase::Live(inbox);
             return;
         }
-        self.phase = WatchPhase::Behind(inbox, begun, ChangeFollower::new(cursor.clone()));
+        self.phase = WatchPhase::CatchingUp(inbox, start, ChangeMerger::new(cursor.clone()));
     }
 }

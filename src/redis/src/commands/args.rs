@@ -1,24 +1,24 @@
-//! Functions that the planners share: they parse arguments, make plans, and return the error texts of Redis.
+//! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_base::key::Key;
 use quorate_state::map::{Entry, ValuePart};
 
-use crate::plan::{Applied, Context, Found, Plan, ReadShape, WriteShape};
+use crate::plan::{Applied, Context, ReadResult, Plan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_common::Few;
 use crate::protocol::Value;
 
-/// A plan, or the error that answers the command.
-pub(super) type Planned = Result<Plan, Value>;
+/// A plan, or the command's error reply.
+pub(super) type PlanResult = Result<Plan, Value>;
 
 /// `ERR syntax error`.
-pub(super) fn syntax() -> Value {
+pub(super) fn syntax_error() -> Value {
     Value::err("syntax error")
 }
 
 /// `ERR wrong number of arguments for '…' command`.
-pub(super) fn wrong_number(command: &str) -> Value {
+pub(super) fn arity_error(command: &str) -> Value {
     Value::err(format_args!("wrong number of arguments for '{command}' command"))
 }
 
@@ -27,8 +27,8 @@ pub fn too_long() -> Value {
     Value::err("string exceeds maximum allowed size (proto-max-bulk-len)")
 }
 
-/// Returns the arguments if there are exactly `N`. The arity was already checked, so another number is a
-/// mistake in a table.
+/// Returns the arguments if there are exactly `N`. Arity was already checked, so a mismatch is a bug in the
+/// command table.
 pub(super) fn exactly<const N: usize>(args: &[Bytes]) -> Result<&[Bytes; N], Value> {
     args.try_into().map_err(|_| Value::err("wrong number of arguments"))
 }
@@ -38,9 +38,9 @@ pub(super) fn at_least<const N: usize>(args: &[Bytes]) -> Result<(&[Bytes; N], &
     args.split_first_chunk().ok_or_else(|| Value::err("wrong number of arguments"))
 }
 
-/// Returns whether an argument is `word`, in upper or lower case.
-pub fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
+/// Returns whether an argument equals `keyword`, ignoring case.
+pub fn is_keyword(arg: &[u8], keyword: &str) -> bool {
+    arg.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
 /// Returns a key of the context's namespace.
@@ -78,13 +78,13 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     canonical.then(|| std::str::from_utf8(text).ok()?.parse().ok()).flatten()
 }
 
-/// Plans a read of one key, which must not hold a collection. `answer` gets the entry.
-pub(super) fn read_one(key: Key, answer: impl FnOnce(Option<Entry>) -> Value + Send + 'static) -> Plan {
-    let plain = |_: &Context, entry: Option<Entry>, _| match entry {
+/// Plans a read of one key that must not be a collection. `to_reply` converts the entry.
+pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value + Send + 'static) -> Plan {
+    let string_reply = |_: &Context, entry: Option<Entry>, _| match entry {
         Some(entry) if is_collection(&entry) => rejected(&Rejection::WrongType),
-        entry => answer(entry),
+        entry => to_reply(entry),
     };
-    read_head(key, plain).with(ValuePart::Whole)
+    read_metadata(key, string_reply).with_part(ValuePart::Full)
 }
 
 /// Returns whether an entry holds a collection.
@@ -92,48 +92,48 @@ pub(super) fn is_collection(entry: &Entry) -> bool {
     matches!(entry.content, Content::Collection(_))
 }
 
-/// Plans a read of everything about one key but its value. `answer` gets the entry and the group time.
-pub(super) fn read_head(
+/// Plans a read of one key's metadata, without its value. `to_reply` receives the entry and the group time.
+pub(super) fn read_metadata(
     key: Key,
-    answer: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
+    to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
 ) -> Plan {
-    let shape = ReadShape::new(|context, mut found| match found.pop() {
-        Some(Found { entry, time_ms }) => answer(context, entry, time_ms),
-        None => unanswered(),
+    let builder = ReadReplyBuilder::new(|context, mut found| match found.pop() {
+        Some(ReadResult { entry, time_ms }) => to_reply(context, entry, time_ms),
+        None => unexpected_reply(),
     });
-    Plan::Read { keys: Few::from([key]), part: ValuePart::Head, shape }
+    Plan::Read { keys: Few::from([key]), part: ValuePart::Metadata, builder }
 }
 
-/// Plans a read of one key. `answer` gets the value. If there is none, the answer is `absent`.
+/// Plans a read of one key. `to_reply` converts its value. If the key does not exist, the reply is `absent`.
 pub(super) fn read_value(
     key: Key,
     absent: Value,
-    answer: impl FnOnce(Bytes) -> Value + Send + 'static,
+    to_reply: impl FnOnce(Bytes) -> Value + Send + 'static,
 ) -> Plan {
-    read_one(key, |entry| entry.map_or(absent, |entry| answer(entry.value)))
+    read_one(key, |entry| entry.map_or(absent, |entry| to_reply(entry.value)))
 }
 
-/// Plans one command. `answer` gets its reply.
-pub(super) fn write_one(command: Command, answer: impl FnOnce(Reply) -> Value + Send + 'static) -> Plan {
-    let shape = WriteShape::new(|_, mut applied| match applied.pop() {
-        Some(Applied { reply, .. }) => answer(reply),
-        None => unanswered(),
+/// Plans one store command. `to_reply` converts its result.
+pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value + Send + 'static) -> Plan {
+    let builder = WriteReplyBuilder::new(|_, mut applied| match applied.pop() {
+        Some(Applied { reply, .. }) => to_reply(reply),
+        None => unexpected_reply(),
     });
-    Plan::Write { commands: Few::from([command]), shape }
+    Plan::Write { commands: Few::from([command]), builder }
 }
 
 /// Plans a read that counts how many of the keys exist.
 pub(super) fn count_found(keys: Few<Key>) -> Plan {
-    let shape =
-        ReadShape::new(|_, found| Value::count(found.iter().filter(|found| found.entry.is_some()).count()));
-    Plan::Read { keys, part: ValuePart::Head, shape }
+    let builder =
+        ReadReplyBuilder::new(|_, found| Value::count(found.iter().filter(|found| found.entry.is_some()).count()));
+    Plan::Read { keys, part: ValuePart::Metadata, builder }
 }
 
-/// Returns the answer to a reply that the command does not handle itself.
-pub(super) fn otherwise(reply: Reply) -> Value {
+/// Converts a store reply that the command does not handle explicitly.
+pub(super) fn fallback_reply(reply: Reply) -> Value {
     match reply {
         Reply::Rejected(rejection) => rejected(&rejection),
-        _ => unanswered(),
+        _ => unexpected_reply(),
     }
 }
 
@@ -145,22 +145,22 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         Rejection::Overflow => Value::err("increment or decrement would overflow"),
         Rejection::TooLarge => too_long(),
         Rejection::NotAFloat => Value::err("value is not a valid float"),
-        Rejection::NotOwner | Rejection::Held | Rejection::Aborted => {
+        Rejection::NotOwner | Rejection::Locked | Rejection::Aborted => {
             Value::Error(format!("TRYAGAIN {rejection}"))
         }
         Rejection::WrongType => Value::Error(format!("WRONGTYPE {rejection}")),
-        Rejection::Unfit(with_code) => Value::Error(with_code.clone().into_owned()),
+        Rejection::InvalidState(with_code) => Value::Error(with_code.clone().into_owned()),
         Rejection::VersionMismatch { .. }
         | Rejection::WrongContent
-        | Rejection::Unmet
+        | Rejection::ConditionNotMet
         | Rejection::TooMany
-        | Rejection::Reused
+        | Rejection::IdempotencyKeyReused
         | Rejection::OverBudget
-        | Rejection::Refused(_) => Value::err(rejection),
+        | Rejection::InvalidArgument(_) => Value::err(rejection),
     }
 }
 
-/// Returns the error for a reply of the wrong kind, which cannot come.
-pub(super) fn unanswered() -> Value {
-    Value::err("internal error: a command was answered by something else")
+/// Returns the internal error for a store reply of an unexpected type.
+pub(super) fn unexpected_reply() -> Value {
+    Value::err("internal error: unexpected reply type from the store")
 }

@@ -1,25 +1,26 @@
-//! `BITFIELD` and `BITFIELD_RO`: integers of 1 to 64 bits within a value. The first bit is the highest one of the first byte.
+//! `BITFIELD` and `BITFIELD_RO`: integers of 1 to 64 bits inside a string. Bit 0 is the most significant bit
+//! of the first byte.
 
 use bytes::Bytes;
 
 use crate::plan::{Context, StepsPlan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, integer, is, key, parse_integer, read_value, syntax, too_long};
+use super::args::{PlanResult, at_least, integer, is_keyword, key, parse_integer, read_value, syntax_error, too_long};
 use super::bits::READ_BYTES_MAX;
-use super::edit::write_over;
+use super::edit::write_diff;
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "bitfield", -2, GROW, KeyPositions::ONE)
-        .docs("3.2.0", "O(1) for each integer", "Read and change integers within a value.")
+        .docs("3.2.0", "O(1) for each integer", "Read and modify integer bit fields in a string.")
         .planned_by(|context, args| bitfield(context, args, true)),
     Spec::new("bitmap", "bitfield_ro", -2, READ_FAST, KeyPositions::ONE)
-        .docs("6.0.0", "O(1) for each integer", "Read integers within a value.")
+        .docs("6.0.0", "O(1) for each integer", "Read integer bit fields in a string.")
         .planned_by(|context, args| bitfield(context, args, false)),
 ];
 
-/// A place for an integer.
+/// The position and type of an integer inside a string.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct BitField {
     offset: usize,
@@ -28,7 +29,7 @@ struct BitField {
 }
 
 impl BitField {
-    fn read(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<Self, Value> {
+    fn parse(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<Self, Value> {
         let wrong_kind = || {
             Value::err(
                 "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
@@ -49,36 +50,36 @@ impl BitField {
         Ok(Self { offset, bits: bits as usize, is_signed })
     }
 
-    /// Returns the integer in a value, which counts as zeros behind its end.
+    /// Reads the field. Bits past the end of `value` are zero.
     fn get(self, value: &[u8]) -> i128 {
         let bit = |at: usize| value.get(at / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0);
         let bits = (self.offset..self.offset + self.bits).fold(0, |sum, at| sum << 1 | i128::from(bit(at)));
         self.wrapped(bits)
     }
 
-    /// Writes an integer into a value, which is long enough.
+    /// Writes the field. `value` must be long enough.
     fn put(self, value: &mut [u8], number: i128) {
-        for place in 0..self.bits {
-            let (at, mask) = ((self.offset + place) / 8, 0x80 >> ((self.offset + place) % 8));
-            let is_set = number >> (self.bits - 1 - place) & 1 == 1;
+        for bit_index in 0..self.bits {
+            let (at, mask) = ((self.offset + bit_index) / 8, 0x80 >> ((self.offset + bit_index) % 8));
+            let is_set = number >> (self.bits - 1 - bit_index) & 1 == 1;
             value[at] = if is_set { value[at] | mask } else { value[at] & !mask };
         }
     }
 
-    /// Returns the lowest and the highest integer.
+    /// Returns the minimum and maximum value of the field.
     fn bounds(self) -> (i128, i128) {
         let count = 1_i128 << self.bits;
         if self.is_signed { (-count / 2, count / 2 - 1) } else { (0, count - 1) }
     }
 
-    /// Returns what is left of a number if it loses its highest bits.
+    /// Wraps `number` into the field's range by dropping its high bits.
     fn wrapped(self, number: i128) -> i128 {
         let (lowest, _) = self.bounds();
         (number - lowest).rem_euclid(1 << self.bits) + lowest
     }
 }
 
-/// What becomes of a number that does not fit.
+/// The `OVERFLOW` behaviour for a number that does not fit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Overflow {
     Wrap,
@@ -87,11 +88,11 @@ enum Overflow {
 }
 
 impl Overflow {
-    fn read(word: &[u8]) -> Result<Self, Value> {
-        match word {
-            word if is(word, "wrap") => Ok(Self::Wrap),
-            word if is(word, "sat") => Ok(Self::Saturate),
-            word if is(word, "fail") => Ok(Self::Fail),
+    fn parse(arg: &[u8]) -> Result<Self, Value> {
+        match arg {
+            arg if is_keyword(arg, "wrap") => Ok(Self::Wrap),
+            arg if is_keyword(arg, "sat") => Ok(Self::Saturate),
+            arg if is_keyword(arg, "fail") => Ok(Self::Fail),
             _ => Err(Value::err("Invalid OVERFLOW type specified")),
         }
     }
@@ -107,37 +108,37 @@ impl Overflow {
     }
 }
 
-/// One thing to do with a field.
+/// One `BITFIELD` subcommand.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum FieldStep {
+enum FieldOp {
     Get(BitField),
     Set(BitField, i64, Overflow),
     Add(BitField, i64, Overflow),
 }
 
-impl FieldStep {
-    fn read_all(context: &Context, mut rest: &[Bytes]) -> Result<Vec<Self>, Value> {
+impl FieldOp {
+    fn parse_all(context: &Context, mut rest: &[Bytes]) -> Result<Vec<Self>, Value> {
         let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
-        while let [word, after @ ..] = rest {
+        while let [arg, after @ ..] = rest {
             rest = match after {
-                [how, after @ ..] if is(word, "overflow") => {
-                    overflow = Overflow::read(how)?;
+                [mode, after @ ..] if is_keyword(arg, "overflow") => {
+                    overflow = Overflow::parse(mode)?;
                     after
                 }
-                [kind, offset, after @ ..] if is(word, "get") => {
-                    steps.push(Self::Get(BitField::read(kind, offset, READ_BYTES_MAX)?));
+                [kind, offset, after @ ..] if is_keyword(arg, "get") => {
+                    steps.push(Self::Get(BitField::parse(kind, offset, READ_BYTES_MAX)?));
                     after
                 }
-                [kind, offset, number, after @ ..] if is(word, "set") || is(word, "incrby") => {
+                [kind, offset, number, after @ ..] if is_keyword(arg, "set") || is_keyword(arg, "incrby") => {
                     let (field, number) =
-                        (BitField::read(kind, offset, context.value_bytes_max)?, integer(number)?);
-                    steps.push(match is(word, "set") {
+                        (BitField::parse(kind, offset, context.value_bytes_max)?, integer(number)?);
+                    steps.push(match is_keyword(arg, "set") {
                         true => Self::Set(field, number, overflow),
                         false => Self::Add(field, number, overflow),
                     });
                     after
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             };
         }
         Ok(steps)
@@ -156,9 +157,9 @@ impl FieldStep {
     }
 
     fn run(self, value: &mut [u8]) -> Value {
-        let (field, given, overflow) = match self {
+        let (field, requested, overflow) = match self {
             Self::Get(field) => return Value::Int(field.get(value) as i64),
-            // An unsigned field takes a negative number for a very large one, as Redis does.
+            // As in Redis, an unsigned field interprets a negative number as a very large one.
             Self::Set(field, number, overflow) if !field.is_signed => {
                 (field, i128::from(number.cast_unsigned()), overflow)
             }
@@ -166,21 +167,21 @@ impl FieldStep {
             Self::Add(field, by, overflow) => (field, field.get(value) + i128::from(by), overflow),
         };
         let before = field.get(value);
-        let Some(after) = overflow.fit(field, given) else { return Value::Null };
+        let Some(after) = overflow.fit(field, requested) else { return Value::Null };
         field.put(value, after);
         Value::Int(if let Self::Set(..) = self { before } else { after } as i64)
     }
 }
 
-fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> Planned {
+fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> PlanResult {
     let ([name], rest) = at_least(args)?;
-    let steps = FieldStep::read_all(context, rest)?;
-    let len = steps.iter().map(FieldStep::len).max().unwrap_or(0);
+    let steps = FieldOp::parse_all(context, rest)?;
+    let len = steps.iter().map(FieldOp::len).max().unwrap_or(0);
     if len == 0 {
-        let look = move |value: &[u8]| {
+        let read_fields = move |value: &[u8]| {
             Value::Array(steps.iter().map(|step| Value::Int(step.field().get(value) as i64)).collect())
         };
-        return Ok(read_value(key(context, name)?, look(&[]), move |value| look(&value)));
+        return Ok(read_value(key(context, name)?, read_fields(&[]), move |value| read_fields(&value)));
     }
     if !may_write {
         return Err(Value::err("BITFIELD_RO only supports the GET subcommand"));
@@ -193,9 +194,9 @@ fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> Planned {
         let before = call("get", vec![name.clone()])?.into_bytes();
         let mut after = before.to_vec();
         after.resize(before.len().max(len), 0);
-        let answers = steps.into_iter().map(|step| step.run(&mut after)).collect();
-        write_over(call, &name, &before, after)?;
-        Ok(Value::Array(answers))
+        let replies = steps.into_iter().map(|step| step.run(&mut after)).collect();
+        write_diff(call, &name, &before, after)?;
+        Ok(Value::Array(replies))
     }))
 }
 
@@ -204,11 +205,11 @@ mod tests {
     use super::*;
 
     fn field(kind: &str, offset: &str) -> BitField {
-        BitField::read(kind.as_bytes(), offset.as_bytes(), READ_BYTES_MAX).unwrap()
+        BitField::parse(kind.as_bytes(), offset.as_bytes(), READ_BYTES_MAX).unwrap()
     }
 
     #[test]
-    fn numbers_come_back_from_wherever_they_are_put() {
+    fn fields_round_trip_at_any_offset() {
         for (kind, numbers) in
             [("i64", [i64::MIN, -1, i64::MAX]), ("u63", [0, 1, i64::MAX]), ("i5", [-16, 3, 15])]
         {
@@ -220,7 +221,7 @@ mod tests {
                         field.put(&mut value, number.into());
                         assert_eq!(field.get(&value), number.into(), "{kind} {offset}");
                         field.put(&mut value, if filled == 0 { 0 } else { -1 });
-                        assert_eq!(value, [filled; 20], "other bits stay");
+                        assert_eq!(value, [filled; 20], "other bits must not change");
                     }
                 }
             }
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_do_not_fit_wrap_or_stop_or_change_nothing() {
+    fn overflow_wraps_saturates_or_fails() {
         let (signed, unsigned) = (field("i8", "0"), field("u8", "0"));
         let fit = |overflow: Overflow| {
             [(signed, 128), (signed, -129), (unsigned, 256), (unsigned, -1)]

@@ -1,34 +1,35 @@
-//! `GETBIT`, `BITCOUNT`, `BITPOS` and `BITOP`: read values as bits. The first bit is the highest one of the first
-//! byte.
+//! `GETBIT`, `BITCOUNT`, `BITPOS` and `BITOP`: bitmap commands. Bit 0 is the most significant bit of the
+//! first byte.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_base::key::Key;
-use quorate_state::map::Ends;
+use quorate_state::map::IndexRange;
 
 use crate::plan::{Context, Plan, StepsPlan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, exactly, integer, is, key, parse_integer, read_value, syntax};
+use super::args::{PlanResult, at_least, exactly, integer, is_keyword, key, parse_integer, read_value, syntax_error};
 use super::spec::{DataCommand, GROW, KeyPositions, READ, READ_FAST, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("bitmap", "getbit", 3, READ_FAST, KeyPositions::ONE)
-        .docs("2.2.0", "O(1)", "One bit of a value.")
+        .docs("2.2.0", "O(1)", "Get the bit at an offset.")
         .planned_by(getbit),
     Spec::new("bitmap", "bitcount", -2, READ, KeyPositions::ONE)
-        .docs("2.6.0", "O(N) for N bytes", "How many bits of a value are set.")
+        .docs("2.6.0", "O(N) for N bytes", "Count the set bits in a string.")
         .planned_by(bitcount),
     Spec::new("bitmap", "bitpos", -3, READ, KeyPositions::ONE)
-        .docs("2.8.7", "O(N) for N bytes", "Where the first bit stands that is set, or is not.")
+        .docs("2.8.7", "O(N) for N bytes", "Find the first set or clear bit in a string.")
         .planned_by(bitpos),
-    Spec::new("bitmap", "bitop", -4, GROW, KeyPositions::BEHIND_FIRST)
-        .docs("2.6.0", "O(N) for N bytes", "Keep what values have in common, or have together, bit by bit.")
+    Spec::new("bitmap", "bitop", -4, GROW, KeyPositions::ALL_BUT_FIRST)
+        .docs("2.6.0", "O(N) for N bytes", "Perform a bitwise operation on strings and store the result.")
         .planned_by(bitop),
 ];
 
-/// Redis rejects a bit offset beyond this many bytes. Reading up to there gives zeros, however small `value-max` is.
+/// Redis rejects a bit offset beyond this many bytes. Reads up to there return zeros, regardless of
+/// `value-max`.
 pub(super) const READ_BYTES_MAX: usize = 512 << 20;
 
 /// Parses the position of a bit. It must not be negative, and must be within the first `bytes_max` bytes.
@@ -39,7 +40,7 @@ pub(super) fn bit_offset(arg: &[u8], bytes_max: usize) -> Result<u64, Value> {
         .ok_or_else(|| Value::err("bit offset is not an integer or out of range"))
 }
 
-fn getbit(context: &Context, args: &[Bytes]) -> Planned {
+fn getbit(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, offset] = exactly(args)?;
     let offset = bit_offset(offset, READ_BYTES_MAX)?;
     Ok(read_value(key(context, name)?, Value::Int(0), move |value| {
@@ -56,11 +57,11 @@ enum Unit {
 }
 
 impl Unit {
-    fn read(arg: &[u8]) -> Result<Self, Value> {
+    fn parse(arg: &[u8]) -> Result<Self, Value> {
         match arg {
-            arg if is(arg, "bit") => Ok(Self::Bit),
-            arg if is(arg, "byte") => Ok(Self::Byte),
-            _ => Err(syntax()),
+            arg if is_keyword(arg, "bit") => Ok(Self::Bit),
+            arg if is_keyword(arg, "byte") => Ok(Self::Byte),
+            _ => Err(syntax_error()),
         }
     }
 
@@ -80,26 +81,26 @@ impl Unit {
     }
 }
 
-fn bitcount(context: &Context, args: &[Bytes]) -> Planned {
+fn bitcount(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], range) = at_least(args)?;
     let (name, range) = (key(context, name)?, range.to_vec());
-    // For an absent key, Redis answers 0 before it looks at the range.
+    // For a missing key, Redis returns 0 without validating the range.
     Ok(read_value(name, Value::Int(0), move |value| count_in(&value, &range).unwrap_or_else(|error| error)))
 }
 
 fn count_in(value: &[u8], range: &[Bytes]) -> Result<Value, Value> {
     let (ends, unit) = match range {
-        [] => (Ends { start: 0, end: -1 }, Unit::Byte),
-        [start, end] => (Ends { start: integer(start)?, end: integer(end)? }, Unit::Byte),
-        [start, end, unit] => (Ends { start: integer(start)?, end: integer(end)? }, Unit::read(unit)?),
-        _ => return Err(syntax()),
+        [] => (IndexRange { start: 0, end: -1 }, Unit::Byte),
+        [start, end] => (IndexRange { start: integer(start)?, end: integer(end)? }, Unit::Byte),
+        [start, end, unit] => (IndexRange { start: integer(start)?, end: integer(end)? }, Unit::parse(unit)?),
+        _ => return Err(syntax_error()),
     };
     let range = ends.within(unit.units_in(value.len()));
-    Ok(Value::count(range.map_or(0, |range| ones(value, unit.bits(range)))))
+    Ok(Value::count(range.map_or(0, |range| count_ones(value, unit.bits(range)))))
 }
 
 /// Returns how many bits of a range are set. The range must not be empty.
-fn ones(value: &[u8], bits: Range<usize>) -> usize {
+fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
     let all: usize = value[first..=last].iter().map(|byte| byte.count_ones() as usize).sum();
     let before = value[first] & !(0xff >> (bits.start % 8));
@@ -107,7 +108,7 @@ fn ones(value: &[u8], bits: Range<usize>) -> usize {
     all - (before.count_ones() + after.count_ones()) as usize
 }
 
-fn bitpos(context: &Context, args: &[Bytes]) -> Planned {
+fn bitpos(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, bit], range) = at_least(args)?;
     let bit = match integer(bit)? {
         0 => false,
@@ -115,7 +116,7 @@ fn bitpos(context: &Context, args: &[Bytes]) -> Planned {
         _ => return Err(Value::err("The bit argument must be 1 or 0.")),
     };
     let (name, range) = (key(context, name)?, range.to_vec());
-    // An absent key counts as zeros without end.
+    // A missing key is treated as an infinite string of zeros.
     let absent = Value::Int(if bit { -1 } else { 0 });
     Ok(bitpos_plan(name, absent, bit, range))
 }
@@ -131,16 +132,16 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
         [start, end] => (integer(start)?, Some(integer(end)?), Unit::Byte),
         [start, end, unit] => {
             // Redis reports an invalid unit before an invalid end.
-            let (start, unit) = (integer(start)?, Unit::read(unit)?);
+            let (start, unit) = (integer(start)?, Unit::parse(unit)?);
             (start, Some(integer(end)?), unit)
         }
-        _ => return Err(syntax()),
+        _ => return Err(syntax_error()),
     };
-    let ends = Ends { start, end: end.unwrap_or(-1) };
+    let ends = IndexRange { start, end: end.unwrap_or(-1) };
     let Some(range) = ends.clamped(unit.units_in(value.len())) else {
         return Ok(Value::Int(-1));
     };
-    Ok(match first(value, unit.bits(range), bit) {
+    Ok(match find_bit(value, unit.bits(range), bit) {
         Some(at) => Value::count(at),
         // If the range has no end, zeros follow the value.
         None if !bit && end.is_none() => Value::count(value.len() * 8),
@@ -149,7 +150,7 @@ fn position_in(value: &[u8], bit: bool, range: &[Bytes]) -> Result<Value, Value>
 }
 
 /// Returns the position of the first bit in the range that equals `bit`.
-fn first(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
+fn find_bit(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
     let mut at = bits.start;
     while at < bits.end {
         let byte = if bit { value[at / 8] } else { !value[at / 8] };
@@ -163,18 +164,18 @@ fn first(value: &[u8], bits: Range<usize>, bit: bool) -> Option<usize> {
     None
 }
 
-fn bitop(_: &Context, args: &[Bytes]) -> Planned {
+fn bitop(_: &Context, args: &[Bytes]) -> PlanResult {
     let ([operation, target], sources) = at_least(args)?;
-    // `NOT` has one source, so nothing is joined.
+    // `NOT` has a single source, so `join` is never called.
     let (join, flipped): (fn(u8, u8) -> u8, u8) = match operation {
-        word if is(word, "and") => (|one, other| one & other, 0),
-        word if is(word, "or") => (|one, other| one | other, 0),
-        word if is(word, "xor") => (|one, other| one ^ other, 0),
-        word if is(word, "not") && sources.len() > 1 => {
+        arg if is_keyword(arg, "and") => (|one, other| one & other, 0),
+        arg if is_keyword(arg, "or") => (|one, other| one | other, 0),
+        arg if is_keyword(arg, "xor") => (|one, other| one ^ other, 0),
+        arg if is_keyword(arg, "not") && sources.len() > 1 => {
             return Err(Value::err("BITOP NOT must be called with a single source key."));
         }
-        word if is(word, "not") => (|one, _| one, 0xff),
-        _ => return Err(syntax()),
+        arg if is_keyword(arg, "not") => (|one, _| one, 0xff),
+        _ => return Err(syntax_error()),
     };
     let (target, sources) = (target.clone(), sources.to_vec());
     Ok(StepsPlan::plan(move |call| {
@@ -183,7 +184,7 @@ fn bitop(_: &Context, args: &[Bytes]) -> Planned {
             values.push(call("get", vec![source])?.into_bytes());
         }
         let len = values.iter().map(Bytes::len).max().unwrap_or(0);
-        // Shorter values are as if zeros followed.
+        // Shorter values are padded with zeros.
         let byte = |value: &Bytes, at| value.get(at).copied().unwrap_or(0);
         let of_all =
             |at| values[1..].iter().fold(byte(&values[0], at), |joined, value| join(joined, byte(value, at)));
@@ -201,20 +202,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_bits_agree_with_looking_at_each() {
+    fn bit_ranges_match_naive_implementation() {
         let value = [0x00, 0xf0, 0xff, 0x01];
         let set = |at: usize| value[at / 8] & (0x80 >> (at % 8)) != 0;
         for start in 0..32 {
             for end in start + 1..=32 {
                 let bits = start..end;
                 assert_eq!(
-                    ones(&value, bits.clone()),
+                    count_ones(&value, bits.clone()),
                     bits.clone().filter(|at| set(*at)).count(),
                     "{bits:?}"
                 );
                 for bit in [false, true] {
                     let found = bits.clone().find(|at| set(*at) == bit);
-                    assert_eq!(first(&value, bits.clone(), bit), found, "{bits:?} {bit}");
+                    assert_eq!(find_bit(&value, bits.clone(), bit), found, "{bits:?} {bit}");
                 }
             }
         }

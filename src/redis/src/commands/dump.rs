@@ -1,39 +1,40 @@
-//! `DUMP` and `RESTORE`: values in Redis's own form, so that they can come from there and go there.
+//! `DUMP` and `RESTORE`, using Redis's serialization format so that values can be moved to and from Redis.
 
 use bytes::Bytes;
-use quorate_state::rdb::DumpedValue;
+use quorate_state::rdb::RdbValue;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, ValuePart};
 
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
 use super::args::{
-    Planned, at_least, exactly, integer, is, key, otherwise, read_head, syntax, too_long, write_one,
+    PlanResult, at_least, exactly, integer, is_keyword, key, fallback_reply, read_metadata, syntax_error, too_long, write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "dump", 2, READ, KeyPositions::ONE)
-        .docs("2.6.0", "O(N) for N bytes", "A value in Redis's own form.")
-        .differs("The plainest form of each type, which Redis 5 can read, too; for a stream Redis 7.")
+        .docs("2.6.0", "O(N) for N bytes", "Serialize a value in Redis's format.")
+        .differs("Uses the simplest encoding of each type, which Redis 5 can read. Streams need Redis 7.")
         .planned_by(dump),
     Spec::new("generic", "restore", -4, GROW, KeyPositions::ONE)
-        .docs("2.6.0", "O(N) for N bytes", "Write a value that DUMP answered.")
-        .differs("Takes values of Redis 2.8 to 7.4; IDLETIME and FREQ are checked, and not kept. `Bad data format` is followed by the reason.")
+        .docs("2.6.0", "O(N) for N bytes", "Create a key from the output of DUMP.")
+        .differs("Accepts payloads from Redis 2.8 to 7.4. IDLETIME and FREQ are validated but ignored. `Bad \
+             data format` is followed by the reason.")
         .planned_by(restore),
 ];
 
-fn dump(context: &Context, args: &[Bytes]) -> Planned {
+fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let dumped = |entry: Entry| match entry.content {
-        Content::Collection(collection) => DumpedValue::Collection(collection),
-        _ => DumpedValue::Plain(entry.value),
+        Content::Collection(collection) => RdbValue::Collection(collection),
+        _ => RdbValue::String(entry.value),
     };
-    let plan = read_head(key(context, name)?, move |_, entry, _| {
+    let plan = read_metadata(key(context, name)?, move |_, entry, _| {
         Value::bulk_or_null(entry.map(|entry| dumped(entry).dump().into()))
     });
-    Ok(plan.with(ValuePart::Whole))
+    Ok(plan.with_part(ValuePart::Full))
 }
 
 /// The options of `RESTORE`.
@@ -46,68 +47,68 @@ struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
+    fn parse(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
-        while let [word, after @ ..] = rest {
+        while let [arg, after @ ..] = rest {
             rest = match after {
-                _ if is(word, "replace") => {
+                _ if is_keyword(arg, "replace") => {
                     options.replaces = true;
                     after
                 }
-                _ if is(word, "absttl") => {
+                _ if is_keyword(arg, "absttl") => {
                     options.is_absolute = true;
                     after
                 }
-                [seconds, after @ ..] if is(word, "idletime") && !options.has_frequency => {
+                [seconds, after @ ..] if is_keyword(arg, "idletime") && !options.has_frequency => {
                     options.has_idle_time = true;
-                    within(seconds, i64::MAX, "Invalid IDLETIME value, must be >= 0")?;
+                    parse_in_range(seconds, i64::MAX, "Invalid IDLETIME value, must be >= 0")?;
                     after
                 }
-                [frequency, after @ ..] if is(word, "freq") && !options.has_idle_time => {
+                [frequency, after @ ..] if is_keyword(arg, "freq") && !options.has_idle_time => {
                     options.has_frequency = true;
-                    within(frequency, 255, "Invalid FREQ value, must be >= 0 and <= 255")?;
+                    parse_in_range(frequency, 255, "Invalid FREQ value, must be >= 0 and <= 255")?;
                     after
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             };
         }
         Ok(options)
     }
 }
 
-fn within(text: &[u8], max: i64, refusal: &str) -> Result<u64, Value> {
+fn parse_in_range(text: &[u8], max: i64, error_message: &str) -> Result<u64, Value> {
     let number = integer(text)?;
-    if (0..=max).contains(&number) { Ok(number.cast_unsigned()) } else { Err(Value::err(refusal)) }
+    if (0..=max).contains(&number) { Ok(number.cast_unsigned()) } else { Err(Value::err(error_message)) }
 }
 
-fn restore(context: &Context, args: &[Bytes]) -> Planned {
+fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, ttl, dump], options) = at_least(args)?;
-    let (key, options) = (key(context, name)?, RestoreOptions::read(options)?);
-    let (ttl, content, value) = match read_ttl_and_value(context, ttl, dump) {
+    let (key, options) = (key(context, name)?, RestoreOptions::parse(options)?);
+    let (ttl, content, value) = match parse_ttl_and_value(context, ttl, dump) {
         Ok(read) => read,
         // Redis reports an existing key before an invalid TTL or payload.
         Err(error) if !options.replaces => {
-            return Ok(read_head(key, move |_, entry, _| entry.map_or(error, |_| busy())));
+            return Ok(read_metadata(key, move |_, entry, _| entry.map_or(error, |_| busy())));
         }
         Err(error) => return Err(error),
     };
-    let left_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
+    let remaining_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
-    let command = match (ttl, left_ms) {
+    let command = match (ttl, remaining_ms) {
         (0, _) => Command::Set(Set { key, value, content, expiry: Expiry::Never, condition }),
-        // The value has expired on its way.
+        // The absolute expiry time has already passed.
         (_, 0) => Command::Delete(Delete { key, condition }),
-        _ => Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(left_ms), condition }),
+        _ => Command::Set(Set { key, value, content, expiry: Expiry::AfterMs(remaining_ms), condition }),
     };
-    Ok(answered(command))
+    Ok(plan_restore(command))
 }
 
-fn read_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
-    let ttl = within(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
-    match DumpedValue::load(dump).map_err(Value::err)? {
-        DumpedValue::Plain(value) if value.len() > context.value_bytes_max => Err(too_long()),
-        DumpedValue::Plain(value) => Ok((ttl, Content::Octets, value)),
-        DumpedValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
+fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
+    let ttl = parse_in_range(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
+    match RdbValue::load(dump).map_err(Value::err)? {
+        RdbValue::String(value) if value.len() > context.value_bytes_max => Err(too_long()),
+        RdbValue::String(value) => Ok((ttl, Content::Octets, value)),
+        RdbValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
     }
 }
 
@@ -115,10 +116,10 @@ fn busy() -> Value {
     Value::Error("BUSYKEY Target key name already exists.".to_owned())
 }
 
-fn answered(command: Command) -> Plan {
+fn plan_restore(command: Command) -> Plan {
     write_one(command, |reply| match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::OK,
         Reply::Rejected(Rejection::VersionMismatch { .. }) => busy(),
-        reply => otherwise(reply),
+        reply => fallback_reply(reply),
     })
 }

@@ -1,69 +1,69 @@
-//! `GETEX` and `GETDEL`: read a value, and change when it expires or delete it.
+//! `GETEX` and `GETDEL`: read a value and change its expiry or delete it.
 
 use bytes::Bytes;
-use quorate_state::command::{Command, Condition, Delete, Expire, ExpireOnly, Persist};
+use quorate_state::command::{Command, Condition, Delete, Expire, ExpireCondition, Persist};
 use quorate_base::key::Key;
 
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, exactly, is, key, read_value, syntax};
+use super::args::{PlanResult, at_least, exactly, is_keyword, key, read_value, syntax_error};
 use super::spec::{DataCommand, KeyPositions, Spec, WRITE_FAST};
-use super::time::TimeOption;
-use super::txn::looking_first;
+use super::time::ExpiryOption;
+use super::txn::read_string_then;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "getdel", 2, WRITE_FAST, KeyPositions::ONE)
-        .docs("6.2.0", "O(1)", "Delete a key and answer what was there.")
+        .docs("6.2.0", "O(1)", "Get the value of a key and delete the key.")
         .planned_by(getdel),
     Spec::new("string", "getex", -2, WRITE_FAST, KeyPositions::ONE)
-        .docs("6.2.0", "O(1)", "The value of a key, which gets another time to live.")
+        .docs("6.2.0", "O(1)", "Get the value of a key and optionally change its expiry.")
         .differs("PERSIST on a key that never expires counts as a change for WATCH.")
         .planned_by(getex),
 ];
 
-fn getdel(context: &Context, args: &[Bytes]) -> Planned {
+fn getdel(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let key = key(context, name)?;
-    Ok(value_then(key.clone(), Command::Delete(Delete { key, condition: Condition::None })))
+    Ok(get_then(key.clone(), Command::Delete(Delete { key, condition: Condition::None })))
 }
 
-fn getex(context: &Context, args: &[Bytes]) -> Planned {
+fn getex(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], mut rest) = at_least(args)?;
     let key = key(context, name)?;
     let (mut persist, mut time) = (false, None);
-    while let Some(word) = rest.first() {
-        rest = match word {
-            word if is(word, "persist") && time.is_none() => {
+    while let Some(arg) = rest.first() {
+        rest = match arg {
+            arg if is_keyword(arg, "persist") && time.is_none() => {
                 persist = true;
                 &rest[1..]
             }
-            _ if persist => return Err(syntax()),
-            _ => TimeOption::take_into(&mut time, rest)?,
+            _ if persist => return Err(syntax_error()),
+            _ => ExpiryOption::parse_into(&mut time, rest)?,
         };
     }
     Ok(match time {
         Some(time) => expiring(context, key, &time),
         None if persist => {
-            value_then(key.clone(), Command::Persist(Persist { key, condition: Condition::None }))
+            get_then(key.clone(), Command::Persist(Persist { key, condition: Condition::None }))
         }
         None => read_value(key, Value::Null, Value::Bulk),
     })
 }
 
-fn expiring(context: &Context, key: Key, time: &TimeOption) -> Plan {
-    match time.form.lifetime_ms(context, &time.amount, "getex") {
+fn expiring(context: &Context, key: Key, time: &ExpiryOption) -> Plan {
+    match time.format.positive_ttl_ms(context, &time.amount, "getex") {
         Ok(ttl_ms) => {
-            let only = ExpireOnly::Always;
-            value_then(key.clone(), Command::Expire(Expire { key, ttl_ms, only }))
+            let only = ExpireCondition::Always;
+            get_then(key.clone(), Command::Expire(Expire { key, ttl_ms, only }))
         }
-        // Redis looks for the key before it looks at the time.
+        // Redis looks up the key before it validates the time.
         Err(error) => read_value(key, Value::Null, |_| error),
     }
 }
 
-/// Plans a command that is answered with the value from before it, whatever the command replies for an absent
+/// Plans `command` and replies with the key's previous value, ignoring the command's own reply for a missing
 /// key.
-fn value_then(key: Key, command: Command) -> Plan {
-    looking_first(key, command, |before, _| Value::bulk_or_null(before.map(|entry| entry.value)))
+fn get_then(key: Key, command: Command) -> Plan {
+    read_string_then(key, command, |before, _| Value::bulk_or_null(before.map(|entry| entry.value)))
 }

@@ -1,17 +1,18 @@
-//! Glob patterns of `KEYS`, the `SCAN` family and `PSUBSCRIBE`. They match as in Redis (`stringmatchlen` in its `util.c`), but
-//! without backtracking.
+//! Glob patterns for `KEYS`, the `SCAN` family and `PSUBSCRIBE`. They match like Redis's `stringmatchlen`
+//! (`util.c`), but without backtracking.
 //!
-//! The stars divide a pattern into segments of fixed length. The first segment must match at the start and the last one at
-//! the end. For each of the others the leftmost match is the best, because the next star can skip whatever follows it.
-//! Matching takes linear time, except for searching a segment that has wildcards, so the length of those is limited.
+//! Stars split a pattern into fixed-length segments. The first segment must match at the start and the last
+//! at the end. For each other segment the leftmost match is optimal, because the next star can skip whatever
+//! follows it. Matching takes linear time, except when searching for a segment with wildcards, so the length
+//! of such segments is limited.
 
 use memchr::memmem;
 
 use crate::protocol::Value;
 use quorate_common::limits::{GLOB_SEARCHED_BYTES_MAX, GLOB_WILDCARDS_MAX};
 
-/// A pattern. `*` stands for any bytes, `?` for one byte, and `[a-z]` or `[^a]` for one byte of a class. A
-/// `\` makes the next byte literal.
+/// A glob pattern. `*` matches any bytes, `?` one byte, and `[a-z]` or `[^a]` one byte of a class. `\`
+/// escapes the next byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Glob {
     /// One more than there are runs of stars, or none if the pattern exceeds a limit.
@@ -30,7 +31,7 @@ struct GlobSegment {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum GlobPart {
+enum GlobToken {
     /// Any bytes, or none.
     Star,
     /// This byte.
@@ -43,36 +44,36 @@ impl Glob {
     /// Parses a pattern for keys or other short names. A pattern that exceeds a limit is longer than any key, so it matches
     /// nothing.
     pub fn new(pattern: &[u8]) -> Self {
-        Self::checked(pattern).unwrap_or(Self { segments: Vec::new() })
+        Self::try_new(pattern).unwrap_or(Self { segments: Vec::new() })
     }
 
     /// Parses a pattern for strings of any length.
     ///
     /// # Errors
     /// If the pattern exceeds a limit.
-    pub fn checked(mut pattern: &[u8]) -> Result<Self, Value> {
+    pub fn try_new(mut pattern: &[u8]) -> Result<Self, Value> {
         let (mut segments, mut segment, mut wildcards) = (Vec::new(), GlobSegment::default(), 0);
-        while let Some(part) = next_part(&mut pattern) {
-            match part {
-                GlobPart::Byte(byte) => {
+        while let Some(token) = next_token(&mut pattern) {
+            match token {
+                GlobToken::Byte(byte) => {
                     segment.tail.push(byte);
                     segment.len += 1;
                     continue;
                 }
-                GlobPart::Class(class) => {
+                GlobToken::Class(class) => {
                     segment.wildcards.push((std::mem::take(&mut segment.tail), class));
                     segment.len += 1;
                 }
-                GlobPart::Star if segments.is_empty() => segments.push(std::mem::take(&mut segment)),
-                GlobPart::Star if segment.len == 0 => continue,
-                GlobPart::Star if segment.len > GLOB_SEARCHED_BYTES_MAX && !segment.wildcards.is_empty() => {
+                GlobToken::Star if segments.is_empty() => segments.push(std::mem::take(&mut segment)),
+                GlobToken::Star if segment.len == 0 => continue,
+                GlobToken::Star if segment.len > GLOB_SEARCHED_BYTES_MAX && !segment.wildcards.is_empty() => {
                     return Err(Value::err(format_args!(
                         "pattern has {} characters with ? or [] between two *, the limit is \
                          {GLOB_SEARCHED_BYTES_MAX}; use a shorter pattern",
                         segment.len
                     )));
                 }
-                GlobPart::Star => segments.push(std::mem::take(&mut segment)),
+                GlobToken::Star => segments.push(std::mem::take(&mut segment)),
             }
             wildcards += 1;
             if wildcards > GLOB_WILDCARDS_MAX {
@@ -85,7 +86,7 @@ impl Glob {
         Ok(Self { segments })
     }
 
-    /// Returns the literal bytes at the front of the pattern. Every key that it matches begins with them.
+    /// Returns the pattern's literal prefix, which every matching key starts with.
     pub fn literal_prefix(&self) -> Vec<u8> {
         let Some(first) = self.segments.first() else { return Vec::new() };
         first.wildcards.first().map_or(&first.tail, |(literal, _)| literal).clone()
@@ -118,7 +119,7 @@ impl GlobSegment {
     fn matches(&self, mut text: &[u8]) -> bool {
         for (literal, class) in &self.wildcards {
             match text.strip_prefix(&literal[..]) {
-                Some([byte, rest @ ..]) if class.has(*byte) => text = rest,
+                Some([byte, rest @ ..]) if class.contains(*byte) => text = rest,
                 _ => return false,
             }
         }
@@ -134,29 +135,29 @@ impl GlobSegment {
     }
 }
 
-/// Takes the next part from the front of `rest`.
-fn next_part(rest: &mut &[u8]) -> Option<GlobPart> {
-    Some(match take(rest)? {
-        b'*' => GlobPart::Star,
-        b'?' => GlobPart::Class(ByteSet([u64::MAX; 4])),
-        b'[' => GlobPart::Class(class(rest)),
-        // At the end of a pattern, a backslash stands for itself.
-        b'\\' => GlobPart::Byte(take(rest).unwrap_or(b'\\')),
-        byte => GlobPart::Byte(byte),
+/// Parses the next token and advances `rest`.
+fn next_token(rest: &mut &[u8]) -> Option<GlobToken> {
+    Some(match next_byte(rest)? {
+        b'*' => GlobToken::Star,
+        b'?' => GlobToken::Class(ByteSet([u64::MAX; 4])),
+        b'[' => GlobToken::Class(parse_class(rest)),
+        // A trailing backslash is a literal.
+        b'\\' => GlobToken::Byte(next_byte(rest).unwrap_or(b'\\')),
+        byte => GlobToken::Byte(byte),
     })
 }
 
-/// Takes a class up to and including its `]`, or to the end of the pattern if it has none.
-fn class(rest: &mut &[u8]) -> ByteSet {
+/// Parses a class up to and including its `]`, or to the end of the pattern if it is unterminated.
+fn parse_class(rest: &mut &[u8]) -> ByteSet {
     let mut bytes = ByteSet::default();
     let negated = rest.first() == Some(&b'^');
     if negated {
-        take(rest);
+        next_byte(rest);
     }
-    while let Some(byte) = take(rest) {
+    while let Some(byte) = next_byte(rest) {
         match byte {
             b']' => break,
-            b'\\' if !rest.is_empty() => take(rest).into_iter().for_each(|byte| bytes.add(byte, byte)),
+            b'\\' if !rest.is_empty() => next_byte(rest).into_iter().for_each(|byte| bytes.add(byte, byte)),
             from if rest.len() >= 2 && rest[0] == b'-' => {
                 bytes.add(from, rest[1]);
                 *rest = &rest[2..];
@@ -170,7 +171,7 @@ fn class(rest: &mut &[u8]) -> ByteSet {
     bytes
 }
 
-fn take(rest: &mut &[u8]) -> Option<u8> {
+fn next_byte(rest: &mut &[u8]) -> Option<u8> {
     let (first, others) = rest.split_first()?;
     *rest = others;
     Some(*first)
@@ -188,7 +189,7 @@ impl ByteSet {
         }
     }
 
-    fn has(&self, byte: u8) -> bool {
+    fn contains(&self, byte: u8) -> bool {
         self.0[usize::from(byte / 64)] & (1 << (byte % 64)) != 0
     }
 }
@@ -203,7 +204,7 @@ mod tests {
         Glob::new(pattern.as_bytes()).matches(key.as_bytes())
     }
 
-    /// The expected answers are those of Redis 7.0.15 to `KEYS`.
+    /// The expected results are the replies of Redis 7.0.15 to `KEYS`.
     #[test]
     fn patterns_match_as_in_redis() {
         let mut lines =
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_take_no_time() {
+    fn many_stars_do_not_cause_backtracking() {
         let key = "a".repeat(KEY_BYTES_MAX);
         let pattern = "a*".repeat(KEY_BYTES_MAX / 2);
         assert!(matches(&pattern, &key));
@@ -243,19 +244,19 @@ mod tests {
         let searched = |len| format!("*{}*", "?".repeat(len));
         assert!(matches(&searched(KEY_BYTES_MAX), &"a".repeat(KEY_BYTES_MAX)));
         assert!(matches(&("*?".repeat(KEY_BYTES_MAX) + "*"), &"a".repeat(KEY_BYTES_MAX)));
-        assert!(Glob::checked(searched(GLOB_SEARCHED_BYTES_MAX + 1).as_bytes()).is_err());
-        assert!(Glob::checked("?".repeat(GLOB_WILDCARDS_MAX + 1).as_bytes()).is_err());
+        assert!(Glob::try_new(searched(GLOB_SEARCHED_BYTES_MAX + 1).as_bytes()).is_err());
+        assert!(Glob::try_new("?".repeat(GLOB_WILDCARDS_MAX + 1).as_bytes()).is_err());
     }
 
-    /// Matches by the definition, without any optimization.
-    fn slow(parts: &[GlobPart], key: &[u8]) -> bool {
-        match (parts.split_first(), key.split_first()) {
+    /// The naive reference implementation.
+    fn naive_match(tokens: &[GlobToken], key: &[u8]) -> bool {
+        match (tokens.split_first(), key.split_first()) {
             (None, _) => key.is_empty(),
-            (Some((GlobPart::Star, rest)), None) => slow(rest, key),
-            (Some((GlobPart::Star, rest)), Some((_, behind))) => slow(rest, key) || slow(parts, behind),
-            (Some((GlobPart::Byte(own), rest)), Some((byte, behind))) => own == byte && slow(rest, behind),
-            (Some((GlobPart::Class(class), rest)), Some((byte, behind))) => {
-                class.has(*byte) && slow(rest, behind)
+            (Some((GlobToken::Star, rest)), None) => naive_match(rest, key),
+            (Some((GlobToken::Star, rest)), Some((_, key_rest))) => naive_match(rest, key) || naive_match(tokens, key_rest),
+            (Some((GlobToken::Byte(own), rest)), Some((byte, key_rest))) => own == byte && naive_match(rest, key_rest),
+            (Some((GlobToken::Class(class), rest)), Some((byte, key_rest))) => {
+                class.contains(*byte) && naive_match(rest, key_rest)
             }
             (Some(_), None) => false,
         }
@@ -266,8 +267,8 @@ mod tests {
         fn matching_agrees_with_the_definition(pattern in "[ab*?\\[\\]^\\\\-]{0,10}", key in "[ab\\-^]{0,10}") {
             let glob = Glob::new(pattern.as_bytes());
             let mut rest = pattern.as_bytes();
-            let parts: Vec<_> = std::iter::from_fn(|| next_part(&mut rest)).collect();
-            proptest::prop_assert_eq!(glob.matches(key.as_bytes()), slow(&parts, key.as_bytes()));
+            let tokens: Vec<_> = std::iter::from_fn(|| next_token(&mut rest)).collect();
+            proptest::prop_assert_eq!(glob.matches(key.as_bytes()), naive_match(&tokens, key.as_bytes()));
         }
 
         #[test]

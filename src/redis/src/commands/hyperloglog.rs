@@ -1,119 +1,121 @@
-//! `PFADD`, `PFCOUNT` and `PFMERGE`: about how many different elements were seen, in at most 12 KiB.
+//! `PFADD`, `PFCOUNT` and `PFMERGE`: HyperLogLog cardinality estimation in at most 12 KiB per key.
 //!
-//! A value is a string in Redis's form, so it can be taken over from there and given back. P. Flajolet and others, "HyperLogLog"
-//! (2007); the estimate is O. Ertl's, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6.
+//! Values are strings in Redis's encoding, so they can be moved to and from Redis. See P. Flajolet et al.,
+//! "HyperLogLog" (2007). The estimator is algorithm 6 of O. Ertl, "New cardinality estimation algorithms for
+//! HyperLogLog sketches" (2017).
 
 use bytes::Bytes;
 use quorate_state::command::Rejection;
 use quorate_state::map::ValuePart;
 
-use crate::plan::{Context, Plan, ReadShape, StepsPlan};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, is_collection, keys, rejected};
-use super::edit::write_over;
+use super::args::{PlanResult, at_least, is_collection, keys, rejected};
+use super::edit::write_diff;
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("hyperloglog", "pfadd", -2, GROW_FAST, KeyPositions::ONE)
-        .docs("2.8.9", "O(1) for each element", "Count elements, each once.")
+        .docs("2.8.9", "O(1) for each element", "Add elements to a HyperLogLog.")
         .planned_by(pfadd),
     Spec::new("hyperloglog", "pfcount", -2, READ, KeyPositions::ALL)
-        .docs("2.8.9", "O(N) for N keys", "About how many different elements were counted.")
+        .docs("2.8.9", "O(N) for N keys", "Estimate the number of distinct elements in HyperLogLogs.")
         .differs("Does not cache the count in the value, so read-only scripts may call it.")
         .planned_by(pfcount),
     Spec::new("hyperloglog", "pfmerge", -2, GROW, KeyPositions::ALL)
-        .docs("2.8.9", "O(N) for N keys", "Add what other keys have counted.")
+        .docs("2.8.9", "O(N) for N keys", "Merge HyperLogLogs into one.")
         .planned_by(pfmerge),
 ];
 
-/// Bits of an element's hash that choose its register.
+/// The number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// The other bits. A register holds the place of the first one among them that is set.
-const PLACE_BITS: u32 = 64 - INDEX_BITS;
+/// The remaining hash bits. A register stores the highest rank seen: the position of the first set bit among
+/// them.
+const RANK_BITS: u32 = 64 - INDEX_BITS;
 
-/// A value begins with these bytes and its form, and has 11 more before its registers.
+/// A value starts with these bytes, followed by the encoding byte and 11 more header bytes.
 const MAGIC: &[u8] = b"HYLL";
-const HEAD_BYTES: usize = 16;
-/// The form with 6 bits for each register.
+const HEADER_BYTES: usize = 16;
+/// The dense encoding: 6 bits per register.
 const DENSE: u8 = 0;
 const DENSE_BYTES: usize = REGISTERS / 4 * 3;
-/// The form with runs of equal registers.
+/// The sparse encoding: run-length encoded registers.
 const SPARSE: u8 = 1;
-/// A longer value becomes dense, and one with a larger register.
+/// A value switches to the dense encoding above this size, or when a register exceeds `SPARSE_REGISTER_MAX`.
 const SPARSE_BYTES_MAX: usize = 3000;
 const SPARSE_REGISTER_MAX: u8 = 32;
-/// Says that the head does not hold the estimate.
-const NOT_COUNTED: u8 = 0x80;
+/// Header flag that marks the cached cardinality as invalid.
+const CACHE_INVALID: u8 = 0x80;
 
-/// What was seen of the elements whose hashes begin alike, for each beginning.
+/// The decoded registers of a HyperLogLog.
 struct Registers {
-    all: Vec<u8>,
+    values: Vec<u8>,
     is_dense: bool,
 }
 
 impl Registers {
     fn empty() -> Self {
-        Self { all: vec![0; REGISTERS], is_dense: false }
+        Self { values: vec![0; REGISTERS], is_dense: false }
     }
 
-    /// Reads a value. An empty one stands for a key that is absent.
-    fn read(value: &[u8]) -> Result<Self, Value> {
-        let wrong = || Value::Error("WRONGTYPE Key is not a valid HyperLogLog string value.".to_owned());
+    /// Decodes a value. An empty value represents a missing key.
+    fn decode(value: &[u8]) -> Result<Self, Value> {
+        let invalid = || Value::Error("WRONGTYPE Key is not a valid HyperLogLog string value.".to_owned());
         if value.is_empty() {
             return Ok(Self::empty());
         }
-        let (head, registers) = value.split_at_checked(HEAD_BYTES).ok_or_else(wrong)?;
-        match head[MAGIC.len()] {
-            _ if !head.starts_with(MAGIC) => Err(wrong()),
+        let (header, registers) = value.split_at_checked(HEADER_BYTES).ok_or_else(invalid)?;
+        match header[MAGIC.len()] {
+            _ if !header.starts_with(MAGIC) => Err(invalid()),
             DENSE if registers.len() == DENSE_BYTES => {
-                Ok(Self { all: from_dense(registers), is_dense: true })
+                Ok(Self { values: from_dense(registers), is_dense: true })
             }
             SPARSE => from_sparse(registers)
-                .map(|all| Self { all, is_dense: false })
+                .map(|values| Self { values, is_dense: false })
                 .ok_or_else(|| Value::Error("INVALIDOBJ Corrupted HLL object detected".to_owned())),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 
-    /// Notes an element. Returns whether that changed anything.
+    /// Adds an element. Returns whether a register changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur_hash(element);
-        let register = &mut self.all[(hash % REGISTERS as u64) as usize];
-        let place = (hash >> INDEX_BITS | 1 << PLACE_BITS).trailing_zeros() as u8 + 1;
-        let is_new = place > *register;
-        *register = place.max(*register);
+        let register = &mut self.values[(hash % REGISTERS as u64) as usize];
+        let rank = (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
+        let is_new = rank > *register;
+        *register = rank.max(*register);
         is_new
     }
 
     fn merge(&mut self, other: &Self) {
         self.is_dense |= other.is_dense;
-        self.all.iter_mut().zip(&other.all).for_each(|(one, other)| *one = (*one).max(*other));
+        self.values.iter_mut().zip(&other.values).for_each(|(one, other)| *one = (*one).max(*other));
     }
 
-    fn write(&self) -> Vec<u8> {
-        let mut value = [MAGIC, &[SPARSE; 1], &[0; HEAD_BYTES - MAGIC.len() - 1]].concat();
-        value[HEAD_BYTES - 1] = NOT_COUNTED;
-        let sparse = if self.is_dense { None } else { to_sparse(&self.all) };
+    fn encode(&self) -> Vec<u8> {
+        let mut value = [MAGIC, &[SPARSE; 1], &[0; HEADER_BYTES - MAGIC.len() - 1]].concat();
+        value[HEADER_BYTES - 1] = CACHE_INVALID;
+        let sparse = if self.is_dense { None } else { to_sparse(&self.values) };
         match sparse {
             Some(runs) => value.extend(runs),
             None => {
                 value[MAGIC.len()] = DENSE;
-                value.extend(to_dense(&self.all));
+                value.extend(to_dense(&self.values));
             }
         }
         value
     }
 
     fn estimate(&self) -> u64 {
-        let mut counts = [0.0; PLACE_BITS as usize + 2];
-        for &register in &self.all {
-            counts[usize::from(register).min(PLACE_BITS as usize + 1)] += 1.0;
+        let mut counts = [0.0; RANK_BITS as usize + 2];
+        for &register in &self.values {
+            counts[usize::from(register).min(RANK_BITS as usize + 1)] += 1.0;
         }
         let all = REGISTERS as f64;
-        let mut sum = all * tau(1.0 - counts[PLACE_BITS as usize + 1] / all);
-        for count in counts[1..=PLACE_BITS as usize].iter().rev() {
+        let mut sum = all * tau(1.0 - counts[RANK_BITS as usize + 1] / all);
+        for count in counts[1..=RANK_BITS as usize].iter().rev() {
             sum = (sum + count) / 2.0;
         }
         sum += all * sigma(counts[0] / all);
@@ -121,26 +123,26 @@ impl Registers {
     }
 }
 
-/// Corrects for registers that cannot grow any more.
-fn tau(mut share: f64) -> f64 {
-    let (mut weight, mut sum) = (1.0, 1.0 - share);
+/// The correction term for saturated registers.
+fn tau(mut fraction: f64) -> f64 {
+    let (mut weight, mut sum) = (1.0, 1.0 - fraction);
     loop {
         let before = sum;
-        (share, weight) = (share.sqrt(), weight / 2.0);
-        sum -= (1.0 - share).powi(2) * weight;
-        if share == 0.0 || sum == before {
-            return if share == 0.0 { 0.0 } else { sum / 3.0 };
+        (fraction, weight) = (fraction.sqrt(), weight / 2.0);
+        sum -= (1.0 - fraction).powi(2) * weight;
+        if fraction == 0.0 || sum == before {
+            return if fraction == 0.0 { 0.0 } else { sum / 3.0 };
         }
     }
 }
 
-/// Corrects for registers that nothing was noted in.
-fn sigma(mut share: f64) -> f64 {
-    let (mut weight, mut sum) = (1.0, share);
-    while share < 1.0 {
+/// The correction term for empty registers.
+fn sigma(mut fraction: f64) -> f64 {
+    let (mut weight, mut sum) = (1.0, fraction);
+    while fraction < 1.0 {
         let before = sum;
-        share *= share;
-        sum += share * weight;
+        fraction *= fraction;
+        sum += fraction * weight;
         weight *= 2.0;
         if sum == before {
             return sum;
@@ -159,7 +161,8 @@ fn to_dense(registers: &[u8]) -> impl Iterator<Item = u8> {
     registers.as_chunks().0.iter().flat_map(three)
 }
 
-/// Reads runs of registers: `00nnnnnn` is n+1 zeros, `01nnnnnn nnnnnnnn` too, and `1vvvvvnn` is n+1 times v+1.
+/// Decodes the sparse encoding: `00nnnnnn` and `01nnnnnn nnnnnnnn` are n+1 zeros, and `1vvvvvnn` is n+1 times
+/// v+1.
 fn from_sparse(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let mut registers = Vec::with_capacity(REGISTERS);
     while let [first, after @ ..] = bytes {
@@ -182,7 +185,7 @@ fn from_sparse(mut bytes: &[u8]) -> Option<Vec<u8>> {
     (registers.len() == REGISTERS).then_some(registers)
 }
 
-/// Returns the runs of registers, unless they take too much room.
+/// Returns the sparse encoding, or `None` if it exceeds the sparse limits.
 fn to_sparse(registers: &[u8]) -> Option<Vec<u8>> {
     let mut runs = Vec::new();
     for run in registers.chunk_by(|one, next| one == next) {
@@ -198,7 +201,7 @@ fn to_sparse(registers: &[u8]) -> Option<Vec<u8>> {
     (runs.len() <= SPARSE_BYTES_MAX).then_some(runs)
 }
 
-/// A. Appleby's `MurmurHash64A`, with the seed that Redis has for this.
+/// A. Appleby's `MurmurHash64A`, with the seed that Redis uses for HyperLogLog.
 fn murmur_hash(bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SEED: u64 = 0xadc8_3b19;
@@ -216,47 +219,47 @@ fn murmur_hash(bytes: &[u8]) -> u64 {
     mixed(mixed(hash).wrapping_mul(FACTOR))
 }
 
-fn pfadd(_: &Context, args: &[Bytes]) -> Planned {
+fn pfadd(_: &Context, args: &[Bytes]) -> PlanResult {
     let ([key], elements) = at_least(args)?;
     let (key, elements) = (key.clone(), elements.to_vec());
     Ok(StepsPlan::plan(move |call| {
         let before = call("get", vec![key.clone()])?.into_bytes();
-        let mut registers = Registers::read(&before)?;
+        let mut registers = Registers::decode(&before)?;
         let changed = elements.iter().filter(|element| registers.add(element)).count();
         let is_new = before.is_empty();
         if is_new || changed > 0 {
-            write_over(call, &key, &before, registers.write())?;
+            write_diff(call, &key, &before, registers.encode())?;
         }
         Ok(Value::flag(is_new || changed > 0))
     }))
 }
 
-fn pfcount(context: &Context, args: &[Bytes]) -> Planned {
-    let shape = ReadShape::new(|_, found| {
-        let mut all = Registers::empty();
+fn pfcount(context: &Context, args: &[Bytes]) -> PlanResult {
+    let builder = ReadReplyBuilder::new(|_, found| {
+        let mut merged = Registers::empty();
         for entry in found.into_iter().filter_map(|found| found.entry) {
             if is_collection(&entry) {
                 return rejected(&Rejection::WrongType);
             }
-            match Registers::read(&entry.value) {
-                Ok(registers) => all.merge(&registers),
-                Err(wrong) => return wrong,
+            match Registers::decode(&entry.value) {
+                Ok(registers) => merged.merge(&registers),
+                Err(error) => return error,
             }
         }
-        Value::Int(i64::try_from(all.estimate()).unwrap_or(i64::MAX))
+        Value::Int(i64::try_from(merged.estimate()).unwrap_or(i64::MAX))
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Whole, shape })
+    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
 }
 
-fn pfmerge(_: &Context, args: &[Bytes]) -> Planned {
+fn pfmerge(_: &Context, args: &[Bytes]) -> PlanResult {
     let keys = args.to_vec();
     Ok(StepsPlan::plan(move |call| {
-        let mut all = Registers::empty();
+        let mut merged = Registers::empty();
         for key in &keys {
-            all.merge(&Registers::read(&call("get", vec![key.clone()])?.into_bytes())?);
+            merged.merge(&Registers::decode(&call("get", vec![key.clone()])?.into_bytes())?);
         }
         let before = call("get", vec![keys[0].clone()])?.into_bytes();
-        write_over(call, &keys[0], &before, all.write())?;
+        write_diff(call, &keys[0], &before, merged.encode())?;
         Ok(Value::OK)
     }))
 }
@@ -274,45 +277,45 @@ mod tests {
     }
 
     #[test]
-    fn estimates_are_near_and_both_forms_hold_the_same() {
+    fn estimates_are_accurate_and_encodings_round_trip() {
         for count in [0, 1, 5, 100, 1_000, 100_000] {
             let registers = of(0..count);
-            let value = registers.write();
+            let value = registers.encode();
             assert_eq!(value[MAGIC.len()] == DENSE, count > 1_000, "{count}");
-            let read = Registers::read(&value).ok().unwrap();
-            assert_eq!(read.all, registers.all);
+            let read = Registers::decode(&value).ok().unwrap();
+            assert_eq!(read.values, registers.values);
             let error = (read.estimate() as f64 - f64::from(count)).abs();
             assert!(error <= f64::from(count) * 0.03, "{count}: {}", read.estimate());
-            assert_eq!(from_dense(&to_dense(&registers.all).collect::<Vec<_>>()), registers.all);
+            assert_eq!(from_dense(&to_dense(&registers.values).collect::<Vec<_>>()), registers.values);
         }
     }
 
     #[test]
-    fn what_is_merged_counts_once() {
+    fn merge_counts_shared_elements_once() {
         let mut all = of(0..2_000);
         all.merge(&of(1_000..3_000));
-        assert_eq!(all.all, of(0..3_000).all);
+        assert_eq!(all.values, of(0..3_000).values);
     }
 
-    /// `PFADD h a b c` of Redis 7.0 leaves this.
+    /// The expected value is the result of `PFADD h a b c` in Redis 7.0.
     #[test]
-    fn values_are_those_of_redis() {
+    fn encoding_matches_redis() {
         let mut registers = Registers::empty();
         for element in [b"a", b"b", b"c"] {
             registers.add(element);
         }
-        let value: Vec<u8> = registers.write();
+        let value: Vec<u8> = registers.encode();
         let runs = [0x60, 0xf3, 0x80, 0x50, 0xb1, 0x84, 0x4b, 0xfb, 0x80, 0x42, 0x5a];
         assert_eq!(value, [&b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80"[..], &runs].concat());
     }
 
     #[test]
-    fn damaged_values_are_refused() {
-        let value = of(0..3).write();
+    fn corrupt_values_are_rejected() {
+        let value = of(0..3).encode();
         let mut longer = value.clone();
         longer.extend(b"hello");
         for wrong in [&b"x"[..], &value[1..], &longer, &value[..value.len() - 1], &[0x7f; 5_000]] {
-            assert!(Registers::read(wrong).is_err());
+            assert!(Registers::decode(wrong).is_err());
         }
     }
 }

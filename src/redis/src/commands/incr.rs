@@ -5,68 +5,69 @@ use quorate_state::command::{Command, Condition, Incr, IncrFloat, Rejection, Rep
 
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{Planned, exactly, integer, key, otherwise, parse_integer, unanswered, write_one};
+use super::args::{PlanResult, exactly, integer, key, fallback_reply, parse_integer, unexpected_reply, write_one};
 use super::spec::{DataCommand, GROW_FAST, KeyPositions, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "incr", 2, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Add 1 to an integer.")
+        .docs("1.0.0", "O(1)", "Increment an integer by 1.")
         .planned_by(incr),
     Spec::new("string", "incrby", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Add to an integer.")
+        .docs("1.0.0", "O(1)", "Increment an integer by a given amount.")
         .planned_by(incrby),
     Spec::new("string", "decr", 2, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Take 1 from an integer.")
+        .docs("1.0.0", "O(1)", "Decrement an integer by 1.")
         .planned_by(decr),
     Spec::new("string", "decrby", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Take from an integer.")
+        .docs("1.0.0", "O(1)", "Decrement an integer by a given amount.")
         .planned_by(decrby),
     Spec::new("string", "incrbyfloat", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("2.6.0", "O(N) for N digits", "Add to a decimal number.")
-        .differs("Exact decimals, rounded once to 17 places; at most 5 KiB, whatever `value-max`; no hexadecimal numbers.")
+        .docs("2.6.0", "O(N) for N digits", "Increment a decimal number.")
+        .differs("Uses exact decimal arithmetic, rounded once to 17 places. Numbers are limited to 5 KiB \
+             regardless of `value-max`. Hexadecimal is not accepted.")
         .planned_by(incrbyfloat),
 ];
 
-fn incr(context: &Context, args: &[Bytes]) -> Planned {
+fn incr(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     add(context, name, 1)
 }
 
-fn decr(context: &Context, args: &[Bytes]) -> Planned {
+fn decr(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     add(context, name, -1)
 }
 
-fn incrby(context: &Context, args: &[Bytes]) -> Planned {
+fn incrby(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, by] = exactly(args)?;
     add(context, name, integer(by)?)
 }
 
-fn decrby(context: &Context, args: &[Bytes]) -> Planned {
+fn decrby(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, by] = exactly(args)?;
     let by = integer(by)?.checked_neg().ok_or_else(|| Value::err("decrement would overflow"))?;
     add(context, name, by)
 }
 
-fn add(context: &Context, name: &[u8], by: i64) -> Planned {
+fn add(context: &Context, name: &[u8], by: i64) -> PlanResult {
     let (key, condition) = (key(context, name)?, Condition::None);
     let command = Command::Incr(Incr { key, by, init: Some(0), condition });
     Ok(write_one(command, |reply| match reply {
         Reply::Written(written) => {
             let sum = written.value.as_deref().and_then(parse_integer);
-            sum.map_or_else(unanswered, Value::Int)
+            sum.map_or_else(unexpected_reply, Value::Int)
         }
-        reply => otherwise(reply),
+        reply => fallback_reply(reply),
     }))
 }
 
-fn incrbyfloat(context: &Context, args: &[Bytes]) -> Planned {
+fn incrbyfloat(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, by] = exactly(args)?;
     let command = Command::IncrFloat(IncrFloat { key: key(context, name)?, by: by.clone() });
     Ok(write_one(command, |reply| match reply {
-        Reply::Written(written) => written.value.map_or_else(unanswered, Value::Bulk),
+        Reply::Written(written) => written.value.map_or_else(unexpected_reply, Value::Bulk),
         Reply::Rejected(Rejection::Overflow) => Value::err("increment would produce NaN or Infinity"),
-        reply => otherwise(reply),
+        reply => fallback_reply(reply),
     }))
 }

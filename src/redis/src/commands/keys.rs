@@ -1,16 +1,16 @@
-//! `DEL`, `UNLINK`, `EXISTS`, `TOUCH`, `TYPE`, `RENAME`, `RENAMENX`, `MOVE` and `COPY`: commands about keys,
-//! whatever they hold.
+//! `DEL`, `UNLINK`, `EXISTS`, `TOUCH`, `TYPE`, `RENAME`, `RENAMENX`, `MOVE` and `COPY`: commands for keys of
+//! any type.
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejection, Rename, Reply};
 use quorate_base::key::NamespaceId;
 use quorate_state::map::Entry;
 
-use crate::plan::{Applied, Context, Plan, WriteShape};
+use crate::plan::{Applied, Context, Plan, WriteReplyBuilder};
 use quorate_common::Few;
 use crate::protocol::Value;
 use super::args::{
-    Planned, at_least, count_found, exactly, is, key, keys, otherwise, read_head, small_integer, syntax,
+    PlanResult, at_least, count_found, exactly, is_keyword, key, keys, fallback_reply, read_metadata, small_integer, syntax_error,
     write_one,
 };
 use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE_FAST};
@@ -19,41 +19,41 @@ use super::spec::{DataCommand, GROW, KeyPositions, READ_FAST, Spec, WRITE, WRITE
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "del", -2, WRITE, KeyPositions::ALL)
         .docs("1.0.0", "O(N) for N keys", "Delete keys.")
-        .differs("Keys of several groups are deleted group by group, not all at once.")
+        .differs("Not atomic across groups: each group deletes its keys separately.")
         .planned_by(del),
     Spec::new("generic", "unlink", -2, WRITE_FAST, KeyPositions::ALL)
         .docs("4.0.0", "O(N) for N keys", "Delete keys.")
         .differs("The same as DEL.")
         .planned_by(del),
     Spec::new("generic", "exists", -2, READ_FAST, KeyPositions::ALL)
-        .docs("1.0.0", "O(N) for N keys", "How many of the keys exist.")
+        .docs("1.0.0", "O(N) for N keys", "Count how many of the keys exist.")
         .planned_by(exists),
     Spec::new("generic", "touch", -2, READ_FAST, KeyPositions::ALL)
-        .docs("3.2.1", "O(N) for N keys", "How many of the keys exist.")
+        .docs("3.2.1", "O(N) for N keys", "Count how many of the keys exist.")
         .differs("The same as EXISTS: accesses are not recorded.")
         .planned_by(exists),
     Spec::new("generic", "type", 2, READ_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "What a key holds.")
-        .planned_by(kind),
+        .docs("1.0.0", "O(1)", "Get the type of a key.")
+        .planned_by(key_type),
     Spec::new("generic", "rename", 3, WRITE, KeyPositions::TWO)
-        .docs("1.0.0", "O(1)", "Give a value another key.")
+        .docs("1.0.0", "O(1)", "Rename a key.")
         .planned_by(rename),
     Spec::new("generic", "renamenx", 3, WRITE_FAST, KeyPositions::TWO)
-        .docs("1.0.0", "O(1)", "Give a value another key that does not exist.")
+        .docs("1.0.0", "O(1)", "Rename a key if the new name does not exist.")
         .planned_by(renamenx),
     Spec::new("generic", "move", 3, WRITE_FAST, KeyPositions::ONE)
         .docs("1.0.0", "O(1)", "Move a key to another database.")
         .planned_by(move_to),
     Spec::new("generic", "copy", -3, GROW, KeyPositions::TWO)
-        .docs("6.2.0", "O(1)", "Write a value to another key too.")
+        .docs("6.2.0", "O(1)", "Copy the value of a key to another key.")
         .planned_by(copy),
 ];
 
-/// Plans `DEL` and `UNLINK`, which are the same here. Each key is deleted on its own.
-fn del(context: &Context, args: &[Bytes]) -> Planned {
+/// Plans `DEL` and `UNLINK`, which are identical here. Each key is a separate store command.
+fn del(context: &Context, args: &[Bytes]) -> PlanResult {
     let delete = |key| Command::Delete(Delete { key, condition: Condition::None });
     let commands = keys(context, args)?.into_iter().map(delete).collect();
-    Ok(Plan::Write { commands, shape: WriteShape::new(|_, applied| deleted(applied)) })
+    Ok(Plan::Write { commands, builder: WriteReplyBuilder::new(|_, applied| deleted(applied)) })
 }
 
 fn deleted(applied: Few<Applied>) -> Value {
@@ -61,23 +61,23 @@ fn deleted(applied: Few<Applied>) -> Value {
     for Applied { reply, .. } in applied {
         match reply {
             Reply::Deleted { deleted, .. } => count += usize::from(deleted),
-            reply => return otherwise(reply),
+            reply => return fallback_reply(reply),
         }
     }
     Value::count(count)
 }
 
 /// Plans `EXISTS` and `TOUCH`, which are the same here because accesses are not recorded.
-fn exists(context: &Context, args: &[Bytes]) -> Planned {
+fn exists(context: &Context, args: &[Bytes]) -> PlanResult {
     keys(context, args).map(count_found)
 }
 
-fn kind(context: &Context, args: &[Bytes]) -> Planned {
+fn key_type(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
-    Ok(read_head(key(context, name)?, |_, entry, _| Value::Simple(type_of(entry.as_ref()))))
+    Ok(read_metadata(key(context, name)?, |_, entry, _| Value::Simple(type_of(entry.as_ref()))))
 }
 
-/// Returns the name that Redis has for the type of what a key holds.
+/// Returns the Redis type name of an entry.
 pub fn type_of(entry: Option<&Entry>) -> &'static str {
     match entry.map(|entry| &entry.content) {
         None => "none",
@@ -86,27 +86,27 @@ pub fn type_of(entry: Option<&Entry>) -> &'static str {
     }
 }
 
-fn rename(context: &Context, args: &[Bytes]) -> Planned {
+fn rename(context: &Context, args: &[Bytes]) -> PlanResult {
     rename_with(context, args, false)
 }
 
-fn renamenx(context: &Context, args: &[Bytes]) -> Planned {
+fn renamenx(context: &Context, args: &[Bytes]) -> PlanResult {
     rename_with(context, args, true)
 }
 
-fn rename_with(context: &Context, args: &[Bytes], if_absent: bool) -> Planned {
+fn rename_with(context: &Context, args: &[Bytes], if_absent: bool) -> PlanResult {
     let [from, to] = exactly(args)?;
     let (from, to) = (key(context, from)?, key(context, to)?);
     Ok(write_one(Command::Rename(Rename { from, to, if_absent }), move |reply| match reply {
         Reply::Written(_) if if_absent => Value::Int(1),
         Reply::Written(_) => Value::OK,
-        Reply::Rejected(Rejection::Unmet) => Value::Int(0),
-        reply => otherwise(reply),
+        Reply::Rejected(Rejection::ConditionNotMet) => Value::Int(0),
+        reply => fallback_reply(reply),
     }))
 }
 
-/// Plans `MOVE`. A key has the same slot in every database, so this is a change of one group.
-fn move_to(context: &Context, args: &[Bytes]) -> Planned {
+/// Plans `MOVE`. A key has the same slot in every database, so only one group is involved.
+fn move_to(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, target] = exactly(args)?;
     let target = Context { namespace: database(context, target)?, ..*context };
     if target.namespace == context.namespace {
@@ -115,26 +115,26 @@ fn move_to(context: &Context, args: &[Bytes]) -> Planned {
     let (from, to) = (key(context, name)?, key(&target, name)?);
     Ok(write_one(Command::Rename(Rename { from, to, if_absent: true }), |reply| match reply {
         Reply::Written(_) => Value::Int(1),
-        Reply::Rejected(Rejection::Missing | Rejection::Unmet) => Value::Int(0),
-        reply => otherwise(reply),
+        Reply::Rejected(Rejection::Missing | Rejection::ConditionNotMet) => Value::Int(0),
+        reply => fallback_reply(reply),
     }))
 }
 
-fn copy(context: &Context, args: &[Bytes]) -> Planned {
+fn copy(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([from, to], mut options) = at_least(args)?;
     let (mut replace, mut target) = (false, *context);
     loop {
         options = match options {
             [] => break,
-            [word, rest @ ..] if is(word, "replace") => {
+            [arg, rest @ ..] if is_keyword(arg, "replace") => {
                 replace = true;
                 rest
             }
-            [word, database, rest @ ..] if is(word, "db") => {
+            [arg, database, rest @ ..] if is_keyword(arg, "db") => {
                 target.namespace = self::database(context, database)?;
                 rest
             }
-            _ => return Err(syntax()),
+            _ => return Err(syntax_error()),
         };
     }
     if from == to && target.namespace == context.namespace {
@@ -143,12 +143,12 @@ fn copy(context: &Context, args: &[Bytes]) -> Planned {
     let (from, to) = (key(context, from)?, key(&target, to)?);
     Ok(write_one(Command::Copy(Copy { from, to, replace }), |reply| match reply {
         Reply::Written(_) => Value::Int(1),
-        Reply::Rejected(Rejection::Missing | Rejection::Unmet) => Value::Int(0),
-        reply => otherwise(reply),
+        Reply::Rejected(Rejection::Missing | Rejection::ConditionNotMet) => Value::Int(0),
+        reply => fallback_reply(reply),
     }))
 }
 
-/// Reads the number of a database.
+/// Parses a database index.
 fn database(context: &Context, arg: &[u8]) -> Result<NamespaceId, Value> {
     let number = NamespaceId::try_from(small_integer(arg)?).ok().filter(|number| *number < context.databases);
     number.ok_or_else(|| Value::err("DB index is out of range"))

@@ -4,16 +4,16 @@
 use bytes::Bytes;
 use quorate_state::map::ValuePart;
 
-use crate::plan::{Context, Plan, ReadShape};
+use crate::plan::{Context, Plan, ReadReplyBuilder};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, integer, is, is_collection, key, syntax};
+use super::args::{PlanResult, at_least, integer, is_keyword, is_collection, key, syntax_error};
 use super::spec::{DataCommand, KeyPositions, READ, Spec};
 use quorate_common::limits::LCS_CELLS_MAX;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, READ, KeyPositions::TWO)
-    .docs("7.0.0", "O(N*M) for values of N and M bytes", "The longest common subsequence of two values.")
-    .differs("Bounded to 4 Mi cells (N*M).")
+    .docs("7.0.0", "O(N*M) for values of N and M bytes", "Find the longest common subsequence of two strings.")
+    .differs("N*M is limited to 4 Mi.")
     .planned_by(lcs)];
 
 /// The options of the command.
@@ -21,20 +21,20 @@ pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, REA
 struct LcsOptions {
     /// Whether to return only the length of the subsequence.
     len: bool,
-    /// Whether to return the positions of its pieces.
-    pieces: bool,
-    /// The shortest piece to return, in bytes.
-    piece_len_min: usize,
-    /// Whether to return the length of each piece.
+    /// `IDX`: return the positions of the matches.
+    idx: bool,
+    /// `MINMATCHLEN`: the shortest match to return, in bytes.
+    match_len_min: usize,
+    /// `WITHMATCHLEN`: return the length of each match.
     with_len: bool,
 }
 
-fn lcs(context: &Context, args: &[Bytes]) -> Planned {
+fn lcs(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([a, b], rest) = at_least(args)?;
     // Redis checks the types of the keys before the options.
-    let options = LcsOptions::read(rest);
+    let options = LcsOptions::parse(rest);
     let keys = [key(context, a)?, key(context, b)?].into_iter().collect();
-    let shape = ReadShape::new(move |_, found| {
+    let builder = ReadReplyBuilder::new(move |_, found| {
         if found.iter().filter_map(|found| found.entry.as_ref()).any(is_collection) {
             return Value::err("The specified keys must contain string values");
         }
@@ -43,26 +43,26 @@ fn lcs(context: &Context, args: &[Bytes]) -> Planned {
         let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
         options.map_or_else(|error| error, |options| to_value(&a, &b, options))
     });
-    Ok(Plan::Read { keys, part: ValuePart::Whole, shape })
+    Ok(Plan::Read { keys, part: ValuePart::Full, builder })
 }
 
 impl LcsOptions {
-    fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
+    fn parse(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
-        while let [word, after @ ..] = rest {
+        while let [arg, after @ ..] = rest {
             rest = after;
-            match (word, after) {
-                (word, _) if is(word, "idx") => options.pieces = true,
-                (word, _) if is(word, "len") => options.len = true,
-                (word, _) if is(word, "withmatchlen") => options.with_len = true,
-                (word, [min, after @ ..]) if is(word, "minmatchlen") => {
-                    options.piece_len_min = usize::try_from(integer(min)?).unwrap_or(0);
+            match (arg, after) {
+                (arg, _) if is_keyword(arg, "idx") => options.idx = true,
+                (arg, _) if is_keyword(arg, "len") => options.len = true,
+                (arg, _) if is_keyword(arg, "withmatchlen") => options.with_len = true,
+                (arg, [min, after @ ..]) if is_keyword(arg, "minmatchlen") => {
+                    options.match_len_min = usize::try_from(integer(min)?).unwrap_or(0);
                     rest = after;
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             }
         }
-        if options.len && options.pieces {
+        if options.len && options.idx {
             return Err(Value::err("If you want both the length and indexes, please just use IDX."));
         }
         Ok(options)
@@ -77,13 +77,13 @@ fn to_value(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
     if options.len {
         return len;
     }
-    let pieces = table.pieces();
-    if options.pieces {
-        let long = pieces.iter().filter(|piece| piece.len >= options.piece_len_min);
-        let matches = long.map(|piece| piece.to_value(options.with_len)).collect();
+    let runs = table.runs();
+    if options.idx {
+        let long = runs.iter().filter(|run| run.len >= options.match_len_min);
+        let matches = long.map(|run| run.to_value(options.with_len)).collect();
         return Value::Map(vec![(Value::text("matches"), Value::Array(matches)), (Value::text("len"), len)]);
     }
-    Value::Bulk(pieces.iter().rev().flat_map(|piece| &a[piece.a..piece.a + piece.len]).copied().collect())
+    Value::Bulk(runs.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]).copied().collect())
 }
 
 /// The lengths of the longest common subsequences of all prefixes of two values.
@@ -93,8 +93,8 @@ struct LcsTable<'a> {
     lens: Vec<u32>,
 }
 
-/// A piece of the subsequence: bytes that stand together in both values.
-struct LcsPiece {
+/// A run of the subsequence that is contiguous in both values.
+struct LcsMatch {
     a: usize,
     b: usize,
     len: usize,
@@ -123,29 +123,29 @@ impl<'a> LcsTable<'a> {
         self.lens[i * (self.b.len() + 1) + j] as usize
     }
 
-    /// Returns the pieces from the last to the first. If there are several longest subsequences, returns the
-    /// one that Redis finds.
-    fn pieces(&self) -> Vec<LcsPiece> {
+    /// Returns the matches from last to first. If there are several longest subsequences, picks the same one
+    /// as Redis.
+    fn runs(&self) -> Vec<LcsMatch> {
         let (mut i, mut j) = (self.a.len(), self.b.len());
-        let mut pieces: Vec<LcsPiece> = Vec::new();
+        let mut runs: Vec<LcsMatch> = Vec::new();
         while i > 0 && j > 0 {
             if self.a[i - 1] != self.b[j - 1] {
                 (i, j) = if self.at(i - 1, j) > self.at(i, j - 1) { (i - 1, j) } else { (i, j - 1) };
                 continue;
             }
-            match pieces.last_mut() {
-                Some(piece) if (piece.a, piece.b) == (i, j) => {
-                    *piece = LcsPiece { a: i - 1, b: j - 1, len: piece.len + 1 };
+            match runs.last_mut() {
+                Some(run) if (run.a, run.b) == (i, j) => {
+                    *run = LcsMatch { a: i - 1, b: j - 1, len: run.len + 1 };
                 }
-                _ => pieces.push(LcsPiece { a: i - 1, b: j - 1, len: 1 }),
+                _ => runs.push(LcsMatch { a: i - 1, b: j - 1, len: 1 }),
             }
             (i, j) = (i - 1, j - 1);
         }
-        pieces
+        runs
     }
 }
 
-impl LcsPiece {
+impl LcsMatch {
     fn to_value(&self, with_len: bool) -> Value {
         let range = |from: usize| Value::Array(vec![Value::count(from), Value::count(from + self.len - 1)]);
         let mut to_value = vec![range(self.a), range(self.b)];

@@ -1,50 +1,50 @@
-//! `MEMORY USAGE`: how much a key takes.
+//! `MEMORY USAGE`: the size of a key and its value.
 
 use bytes::Bytes;
 
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, integer, is, key, read_head, syntax, wrong_number};
+use super::args::{PlanResult, at_least, integer, is_keyword, key, read_metadata, syntax_error, arity_error};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
     &[Spec::new("server", "memory", -2, NO_FLAGS, KeyPositions::NONE)
-        .docs("4.0.0", "O(1)", "What keys take.")
-        .with(&SUBCOMMANDS)
+        .docs("4.0.0", "O(1)", "Inspect memory usage.")
+        .with_subcommands(&SUBCOMMANDS)
         .planned_by(memory)];
 
 const SUBCOMMANDS: [Spec; 2] = [
     Spec::new("server", "memory|usage", -3, READ, KeyPositions::SECOND)
-        .docs("4.0.0", "O(1)", "The bytes that a key takes.")
-        .differs("The bytes of key and value. `GET /metrics` has the memory of the whole node."),
+        .docs("4.0.0", "O(1)", "Get the memory usage of a key, in bytes.")
+        .differs("Counts only the bytes of the key and value. See `GET /metrics` for the node's total memory."),
     Spec::new("server", "memory|help", 2, NO_FLAGS, KeyPositions::NONE).docs(
         "4.0.0",
         "O(1)",
-        "The subcommands.",
+        "List the subcommands.",
     ),
 ];
 
 const HELP: [&str; 3] = [
     "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "USAGE <key> [SAMPLES <count>]",
-    "    Return the bytes of <key> and its value.",
+    "    Return the size of <key> and its value, in bytes.",
 ];
 
-fn memory(context: &Context, args: &[Bytes]) -> Planned {
+fn memory(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([subcommand], rest) = at_least(args)?;
     match (subcommand, rest) {
-        (word, [name]) if is(word, "usage") => usage(context, name),
-        (word, [name, option, count]) if is(word, "usage") && is(option, "samples") => {
+        (arg, [name]) if is_keyword(arg, "usage") => usage(context, name),
+        (arg, [name, option, count]) if is_keyword(arg, "usage") && is_keyword(option, "samples") => {
             integer(count)?;
             usage(context, name)
         }
-        (word, []) if is(word, "usage") => Err(wrong_number("memory|usage")),
-        (word, _) if is(word, "usage") => Err(syntax()),
-        (word, []) if is(word, "help") => {
-            Ok(Plan::Now(Value::Array(HELP.into_iter().map(Value::Simple).collect())))
+        (arg, []) if is_keyword(arg, "usage") => Err(arity_error("memory|usage")),
+        (arg, _) if is_keyword(arg, "usage") => Err(syntax_error()),
+        (arg, []) if is_keyword(arg, "help") => {
+            Ok(Plan::Immediate(Value::Array(HELP.into_iter().map(Value::Simple).collect())))
         }
-        (word, _) if is(word, "help") => Err(wrong_number("memory|help")),
+        (arg, _) if is_keyword(arg, "help") => Err(arity_error("memory|help")),
         (other, _) => {
             let other = String::from_utf8_lossy(other);
             Err(Value::err(format_args!("unknown subcommand '{other}'. Try MEMORY HELP.")))
@@ -52,9 +52,9 @@ fn memory(context: &Context, args: &[Bytes]) -> Planned {
     }
 }
 
-fn usage(context: &Context, name: &Bytes) -> Planned {
+fn usage(context: &Context, name: &Bytes) -> PlanResult {
     let name_len = name.len();
-    Ok(read_head(key(context, name)?, move |_, entry, _| {
+    Ok(read_metadata(key(context, name)?, move |_, entry, _| {
         entry.map_or(Value::Null, |entry| Value::count(name_len + entry.len as usize))
     }))
 }

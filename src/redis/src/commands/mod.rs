@@ -1,9 +1,9 @@
-//! What the Redis commands about data mean: turns arguments into a [`Plan`](crate::plan::Plan), and results
-//! into an answer.
+//! Planners for the Redis data commands: each converts arguments into a [`Plan`](super::plan::Plan), and the
+//! plan's results into a reply.
 //!
-//! Pure, like the store below: no clock, no socket, no cluster. Semantics, answers and error texts are those
-//! of Redis 7.0. Where a command differs, its [`Spec`](spec::Spec) says so. `docs/redis-commands.md` is made
-//! from these descriptions.
+//! Planners are pure, like the store: they use no clock, socket or cluster state. Semantics, replies and
+//! error texts are those of Redis 7.0. Differences are recorded in the command's [`Spec`](spec::Spec), from
+//! which `docs/redis-commands.md` is generated.
 
 pub mod args;
 mod bitfield;
@@ -60,7 +60,7 @@ pub fn commands() -> impl Iterator<Item = &'static DataCommand> {
     FAMILIES.iter().chain(collections::FAMILIES).copied().flatten()
 }
 
-/// Returns the command that is a step of another one.
+/// Looks up a command that a multi-step command may call, including internal ones.
 pub fn find_step(name: &str) -> Option<&'static DataCommand> {
     collections::find_step(name).or_else(|| find(name.as_bytes()))
 }

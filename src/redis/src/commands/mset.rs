@@ -1,4 +1,4 @@
-//! `MSET` and `MSETNX`: set several keys at once.
+//! `MSET` and `MSETNX`: set several keys atomically.
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
@@ -7,33 +7,33 @@ use quorate_base::limits::TXN_COMMANDS_MAX;
 
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{Planned, key, otherwise, value, write_one, wrong_number};
+use super::args::{PlanResult, key, fallback_reply, value, write_one, arity_error};
 use super::spec::{DataCommand, GROW, KeyPositions, Spec};
-use super::txn::together;
+use super::txn::transaction;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "mset", -3, GROW, KeyPositions::PAIRS)
-        .docs("1.0.1", "O(N) for N keys", "Set keys, all at once.")
+        .docs("1.0.1", "O(N) for N keys", "Set several keys atomically.")
         .planned_by(mset),
     Spec::new("string", "msetnx", -3, GROW, KeyPositions::PAIRS)
-        .docs("1.0.1", "O(N) for N keys", "Set keys, all at once, if none of them exists.")
+        .docs("1.0.1", "O(N) for N keys", "Set several keys atomically if none of them exists.")
         .planned_by(msetnx),
 ];
 
-fn mset(context: &Context, args: &[Bytes]) -> Planned {
+fn mset(context: &Context, args: &[Bytes]) -> PlanResult {
     let mut pairs = pairs(context, args, "mset")?;
     // One pair needs no transaction.
     match pairs.len() {
         1 => Ok(write_one(pairs.remove(0), |reply| all_set(reply, Value::OK))),
-        _ => Ok(together(Vec::new(), pairs, |reply| all_set(reply, Value::OK))),
+        _ => Ok(transaction(Vec::new(), pairs, |reply| all_set(reply, Value::OK))),
     }
 }
 
-fn msetnx(context: &Context, args: &[Bytes]) -> Planned {
+fn msetnx(context: &Context, args: &[Bytes]) -> PlanResult {
     let pairs = pairs(context, args, "msetnx")?;
     let absent = pairs.iter().filter_map(Command::key).map(|key| (key.clone(), Condition::Absent)).collect();
-    Ok(together(absent, pairs, |reply| match reply {
+    Ok(transaction(absent, pairs, |reply| match reply {
         Reply::Rejected(Rejection::VersionMismatch { .. }) => Value::Int(0),
         reply => all_set(reply, Value::Int(1)),
     }))
@@ -41,7 +41,7 @@ fn msetnx(context: &Context, args: &[Bytes]) -> Planned {
 
 /// Returns a `SET` command for each pair of key and value.
 fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command>, Value> {
-    let (pairs, []) = args.as_chunks() else { return Err(wrong_number(command)) };
+    let (pairs, []) = args.as_chunks() else { return Err(arity_error(command)) };
     pairs.iter().map(|[name, bytes]| Ok(set(key(context, name)?, value(context, bytes)?))).collect()
 }
 
@@ -50,18 +50,18 @@ fn set(key: Key, value: Bytes) -> Command {
     Command::Set(Set { key, value, content, expiry, condition })
 }
 
-/// Returns `answer` if everything was set, or else the error.
-fn all_set(reply: Reply, answer: Value) -> Value {
+/// Returns `success` if every key was set, or else the error.
+fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
         // Each value is within its limit, so there are too many of them.
         Reply::Rejected(Rejection::TooLarge) => {
-            Value::err(format_args!("at most {TXN_COMMANDS_MAX} keys are set together"))
+            Value::err(format_args!("too many keys: at most {TXN_COMMANDS_MAX} can be set atomically"))
         }
-        Reply::Written(_) | Reply::Done => answer,
+        Reply::Written(_) | Reply::Done => success,
         Reply::Many(replies) => {
-            let refused = replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_)));
-            refused.map_or(answer, otherwise)
+            let failure = replies.into_iter().find(|reply| !matches!(reply, Reply::Written(_)));
+            failure.map_or(success, fallback_reply)
         }
-        reply => otherwise(reply),
+        reply => fallback_reply(reply),
     }
 }

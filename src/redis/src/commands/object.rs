@@ -1,5 +1,5 @@
-//! `OBJECT`: how a value is stored. The answer is the encoding that Redis would choose for a value written
-//! whole. All values have one encoding here, so the answer follows from the value alone.
+//! `OBJECT`: inspects how a value is stored. Quorate has one internal encoding per type, so `OBJECT ENCODING`
+//! reports the one that Redis would choose if the value were written in a single command.
 
 use bytes::Bytes;
 use quorate_state::command::Content;
@@ -8,37 +8,37 @@ use quorate_state::map::{Entry, ValuePart};
 
 use crate::plan::{Context, Plan};
 use crate::protocol::Value;
-use super::args::{Planned, at_least, is, key, parse_integer, read_head, wrong_number};
+use super::args::{PlanResult, at_least, is_keyword, key, parse_integer, read_metadata, arity_error};
 use super::spec::{DataCommand, KeyPositions, NO_FLAGS, READ, Spec};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] =
     &[Spec::new("generic", "object", -2, NO_FLAGS, KeyPositions::NONE)
-        .docs("2.2.3", "O(1)", "How a value is kept.")
-        .with(&SUBCOMMANDS)
+        .docs("2.2.3", "O(1)", "Inspect how a value is stored.")
+        .with_subcommands(&SUBCOMMANDS)
         .planned_by(object)];
 
 const SUBCOMMANDS: [Spec; 5] = [
     Spec::new("generic", "object|encoding", 3, READ, KeyPositions::SECOND)
-        .docs("2.2.3", "O(1)", "The encoding of a value.")
-        .differs("The one Redis would choose for the value when it is written whole."),
+        .docs("2.2.3", "O(1)", "Get the encoding of a value.")
+        .differs("Reports the encoding that Redis would choose if the value were written in a single command."),
     Spec::new("generic", "object|refcount", 3, READ, KeyPositions::SECOND)
-        .docs("2.2.3", "O(1)", "How often a value is shared.")
+        .docs("2.2.3", "O(1)", "Get the reference count of a value.")
         .differs("Always 1."),
     Spec::new("generic", "object|idletime", 3, READ, KeyPositions::SECOND)
-        .docs("2.2.3", "O(1)", "How long a key was not accessed.")
-        .differs("Refused: accesses are not recorded."),
+        .docs("2.2.3", "O(1)", "Get the time since a key was last accessed.")
+        .differs("Returns an error: accesses are not recorded."),
     Spec::new("generic", "object|freq", 3, READ, KeyPositions::SECOND)
-        .docs("4.0.0", "O(1)", "How often a key is accessed.")
-        .differs("Refused: accesses are not recorded."),
+        .docs("4.0.0", "O(1)", "Get the access frequency of a key.")
+        .differs("Returns an error: accesses are not recorded."),
     Spec::new("generic", "object|help", 2, NO_FLAGS, KeyPositions::NONE).docs(
         "6.2.0",
         "O(1)",
-        "The subcommands.",
+        "List the subcommands.",
     ),
 ];
 
-/// The longest value that Redis keeps in one piece with its metadata, in bytes.
+/// The longest string for which Redis uses the `embstr` encoding, in bytes.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
 const HELP: [&str; 9] = [
@@ -46,30 +46,30 @@ const HELP: [&str; 9] = [
     "ENCODING <key>",
     "    Return the encoding Redis would choose for the value of <key>.",
     "FREQ <key>",
-    "    Refused: accesses are not recorded.",
+    "    Not supported: accesses are not recorded.",
     "IDLETIME <key>",
-    "    Refused: accesses are not recorded.",
+    "    Not supported: accesses are not recorded.",
     "REFCOUNT <key>",
     "    Return 1.",
 ];
 
-fn object(context: &Context, args: &[Bytes]) -> Planned {
+fn object(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([subcommand], rest) = at_least(args)?;
     let one_key = |name| match rest {
         [of] => key(context, of),
-        _ => Err(wrong_number(name)),
+        _ => Err(arity_error(name)),
     };
     match subcommand {
-        word if is(word, "encoding") => {
+        arg if is_keyword(arg, "encoding") => {
             Ok(of_value(one_key("object|encoding")?, |value| Value::text(encoding(value))))
         }
-        word if is(word, "refcount") => Ok(of_value(one_key("object|refcount")?, |_| Value::Int(1))),
-        word if is(word, "idletime") => {
-            Ok(of_value(one_key("object|idletime")?, |_| unrecorded("idle time")))
+        arg if is_keyword(arg, "refcount") => Ok(of_value(one_key("object|refcount")?, |_| Value::Int(1))),
+        arg if is_keyword(arg, "idletime") => {
+            Ok(of_value(one_key("object|idletime")?, |_| not_tracked_error("idle time")))
         }
-        word if is(word, "freq") => Ok(of_value(one_key("object|freq")?, |_| unrecorded("access frequency"))),
-        word if is(word, "help") && rest.is_empty() => Ok(Plan::Now(help())),
-        word if is(word, "help") => Err(wrong_number("object|help")),
+        arg if is_keyword(arg, "freq") => Ok(of_value(one_key("object|freq")?, |_| not_tracked_error("access frequency"))),
+        arg if is_keyword(arg, "help") && rest.is_empty() => Ok(Plan::Immediate(help())),
+        arg if is_keyword(arg, "help") => Err(arity_error("object|help")),
         other => {
             let other = String::from_utf8_lossy(other);
             Err(Value::err(format_args!("unknown subcommand '{other}'. Try OBJECT HELP.")))
@@ -78,8 +78,8 @@ fn object(context: &Context, args: &[Bytes]) -> Planned {
 }
 
 fn of_value(key: Key, to_value: fn(&Entry) -> Value) -> Plan {
-    read_head(key, move |_, entry, _| entry.map_or(Value::Null, |entry| to_value(&entry)))
-        .with(ValuePart::Whole)
+    read_metadata(key, move |_, entry, _| entry.map_or(Value::Null, |entry| to_value(&entry)))
+        .with_part(ValuePart::Full)
 }
 
 fn encoding(entry: &Entry) -> &'static str {
@@ -93,7 +93,7 @@ fn encoding(entry: &Entry) -> &'static str {
     }
 }
 
-fn unrecorded(what: &str) -> Value {
+fn not_tracked_error(what: &str) -> Value {
     Value::err(format_args!("{what} is not tracked: accesses to keys are not recorded"))
 }
 

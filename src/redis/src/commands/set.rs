@@ -1,6 +1,6 @@
 //! `SET` and its older forms `SETNX`, `SETEX`, `PSETEX` and `GETSET`.
 //!
-//! A point in time that has passed deletes the key, because a value written with it would expire at once.
+//! An expiry time in the past deletes the key, because the value would expire immediately.
 
 use bytes::Bytes;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Rejection, Reply, Set};
@@ -8,27 +8,27 @@ use quorate_base::key::Key;
 
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{Planned, at_least, exactly, is, key, otherwise, syntax, value, write_one};
+use super::args::{PlanResult, at_least, exactly, is_keyword, key, fallback_reply, syntax_error, value, write_one};
 use super::spec::{DataCommand, GROW, GROW_FAST, KeyPositions, Spec};
-use super::time::{Form, TimeOption};
-use super::txn::looking_first;
+use super::time::{ExpiryFormat, ExpiryOption};
+use super::txn::read_string_then;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("string", "set", -3, GROW, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Set a key, under conditions and for a time if asked.")
+        .docs("1.0.0", "O(1)", "Set the value of a key, optionally with a condition and an expiry.")
         .planned_by(set),
     Spec::new("string", "setnx", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Set a key that does not exist.")
+        .docs("1.0.0", "O(1)", "Set a key if it does not exist.")
         .planned_by(setnx),
     Spec::new("string", "setex", 4, GROW, KeyPositions::ONE)
-        .docs("2.0.0", "O(1)", "Set a key for some seconds.")
+        .docs("2.0.0", "O(1)", "Set a key with a time to live in seconds.")
         .planned_by(setex),
     Spec::new("string", "psetex", 4, GROW, KeyPositions::ONE)
-        .docs("2.6.0", "O(1)", "Set a key for some milliseconds.")
+        .docs("2.6.0", "O(1)", "Set a key with a time to live in milliseconds.")
         .planned_by(psetex),
     Spec::new("string", "getset", 3, GROW_FAST, KeyPositions::ONE)
-        .docs("1.0.0", "O(1)", "Set a key and answer what was there before.")
+        .docs("1.0.0", "O(1)", "Set a key and return its previous value.")
         .planned_by(getset),
 ];
 
@@ -37,36 +37,36 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 struct SetOptions {
     condition: Condition,
     keep_ttl: bool,
-    /// Whether to answer with the previous value.
+    /// Whether to reply with the previous value.
     get: bool,
-    time: Option<TimeOption>,
+    time: Option<ExpiryOption>,
 }
 
 impl SetOptions {
-    fn read(mut rest: &[Bytes]) -> Result<Self, Value> {
+    fn parse(mut rest: &[Bytes]) -> Result<Self, Value> {
         let mut options = Self::default();
-        while let Some(word) = rest.first() {
-            rest = match word {
-                word if is(word, "nx") => options.only(Condition::Absent, rest)?,
-                word if is(word, "xx") => options.only(Condition::Present, rest)?,
-                word if is(word, "get") => {
+        while let Some(arg) = rest.first() {
+            rest = match arg {
+                arg if is_keyword(arg, "nx") => options.set_condition(Condition::Absent, rest)?,
+                arg if is_keyword(arg, "xx") => options.set_condition(Condition::Present, rest)?,
+                arg if is_keyword(arg, "get") => {
                     options.get = true;
                     &rest[1..]
                 }
-                word if is(word, "keepttl") && options.time.is_none() => {
+                arg if is_keyword(arg, "keepttl") && options.time.is_none() => {
                     options.keep_ttl = true;
                     &rest[1..]
                 }
-                _ if options.keep_ttl => return Err(syntax()),
-                _ => TimeOption::take_into(&mut options.time, rest)?,
+                _ if options.keep_ttl => return Err(syntax_error()),
+                _ => ExpiryOption::parse_into(&mut options.time, rest)?,
             };
         }
         Ok(options)
     }
 
-    fn only<'a>(&mut self, condition: Condition, rest: &'a [Bytes]) -> Result<&'a [Bytes], Value> {
+    fn set_condition<'a>(&mut self, condition: Condition, rest: &'a [Bytes]) -> Result<&'a [Bytes], Value> {
         if self.condition != Condition::None && self.condition != condition {
-            return Err(syntax());
+            return Err(syntax_error());
         }
         self.condition = condition;
         Ok(&rest[1..])
@@ -77,74 +77,74 @@ impl SetOptions {
         match &self.time {
             None if self.keep_ttl => Ok(Expiry::Keep),
             None => Ok(Expiry::Default),
-            Some(time) => time.form.lifetime_ms(context, &time.amount, "set").map(Expiry::AboutMs),
+            Some(time) => time.format.positive_ttl_ms(context, &time.amount, "set").map(Expiry::JitteredMs),
         }
     }
 }
 
-fn set(context: &Context, args: &[Bytes]) -> Planned {
+fn set(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, bytes], rest) = at_least(args)?;
-    let options = SetOptions::read(rest)?;
+    let options = SetOptions::parse(rest)?;
     let expiry = options.expiry(context)?;
     let name = key(context, name)?;
-    let command = written(name.clone(), value(context, bytes)?, expiry, options.condition);
+    let command = write_command(name.clone(), value(context, bytes)?, expiry, options.condition);
     if options.get {
-        return Ok(looking_first(name, command, |before, reply| match reply {
-            Reply::Rejected(Rejection::TooLarge) => otherwise(reply),
+        return Ok(read_string_then(name, command, |before, reply| match reply {
+            Reply::Rejected(Rejection::TooLarge) => fallback_reply(reply),
             _ => Value::bulk_or_null(before.map(|entry| entry.value)),
         }));
     }
-    Ok(write_one(command, plainly))
+    Ok(write_one(command, set_reply))
 }
 
-/// Returns the answer of a `SET` without the option `GET`.
-pub fn plainly(reply: Reply) -> Value {
-    done(reply, Value::OK, Value::Null)
+/// Converts the store's reply to a `SET` without the `GET` option.
+pub fn set_reply(reply: Reply) -> Value {
+    conditional_reply(reply, Value::OK, Value::Null)
 }
 
-fn setnx(context: &Context, args: &[Bytes]) -> Planned {
+fn setnx(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, bytes] = exactly(args)?;
-    let command = written(key(context, name)?, value(context, bytes)?, Expiry::Default, Condition::Absent);
-    Ok(write_one(command, |reply| done(reply, Value::Int(1), Value::Int(0))))
+    let command = write_command(key(context, name)?, value(context, bytes)?, Expiry::Default, Condition::Absent);
+    Ok(write_one(command, |reply| conditional_reply(reply, Value::Int(1), Value::Int(0))))
 }
 
-fn setex(context: &Context, args: &[Bytes]) -> Planned {
-    set_for(context, args, Form::Ex, "setex")
+fn setex(context: &Context, args: &[Bytes]) -> PlanResult {
+    set_with_ttl(context, args, ExpiryFormat::Ex, "setex")
 }
 
-fn psetex(context: &Context, args: &[Bytes]) -> Planned {
-    set_for(context, args, Form::Px, "psetex")
+fn psetex(context: &Context, args: &[Bytes]) -> PlanResult {
+    set_with_ttl(context, args, ExpiryFormat::Px, "psetex")
 }
 
-fn set_for(context: &Context, args: &[Bytes], form: Form, command: &str) -> Planned {
+fn set_with_ttl(context: &Context, args: &[Bytes], form: ExpiryFormat, command: &str) -> PlanResult {
     let [name, amount, bytes] = exactly(args)?;
-    let expiry = Expiry::AboutMs(form.lifetime_ms(context, amount, command)?);
-    let command = written(key(context, name)?, value(context, bytes)?, expiry, Condition::None);
-    Ok(write_one(command, plainly))
+    let expiry = Expiry::JitteredMs(form.positive_ttl_ms(context, amount, command)?);
+    let command = write_command(key(context, name)?, value(context, bytes)?, expiry, Condition::None);
+    Ok(write_one(command, set_reply))
 }
 
-fn getset(context: &Context, args: &[Bytes]) -> Planned {
+fn getset(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name, bytes] = exactly(args)?;
     let name = key(context, name)?;
-    let command = written(name.clone(), value(context, bytes)?, Expiry::Default, Condition::None);
-    Ok(looking_first(name, command, |before, reply| match reply {
-        Reply::Rejected(_) => otherwise(reply),
+    let command = write_command(name.clone(), value(context, bytes)?, Expiry::Default, Condition::None);
+    Ok(read_string_then(name, command, |before, reply| match reply {
+        Reply::Rejected(_) => fallback_reply(reply),
         _ => Value::bulk_or_null(before.map(|entry| entry.value)),
     }))
 }
 
-/// Returns the command for a write. If the value would expire at once, the command deletes the key.
-fn written(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
+/// Builds the store command for a write: a delete if the value would expire immediately.
+fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
     match expiry {
-        Expiry::AboutMs(0) => Command::Delete(Delete { key, condition }),
+        Expiry::JitteredMs(0) => Command::Delete(Delete { key, condition }),
         expiry => Command::Set(Set { key, value, content: Content::Octets, expiry, condition }),
     }
 }
 
-fn done(reply: Reply, written: Value, unmet: Value) -> Value {
+fn conditional_reply(reply: Reply, written: Value, unmet: Value) -> Value {
     match reply {
         Reply::Written(_) | Reply::Deleted { .. } | Reply::Done => written,
         Reply::Rejected(Rejection::VersionMismatch { .. }) => unmet,
-        reply => otherwise(reply),
+        reply => fallback_reply(reply),
     }
 }

@@ -1,12 +1,12 @@
-//! Descriptions of commands: their names, arguments and costs. `COMMAND` and `COMMAND DOCS` show them to
-//! clients, the docs show them to people.
+//! Command specs: name, arity, flags, key positions and documentation. They are the source of `COMMAND`,
+//! `COMMAND DOCS` and the command reference.
 
 use bytes::Bytes;
 
 use crate::plan::{Context, Plan, Planner};
 use crate::protocol::Value;
 
-/// A command's description, as Redis gives it.
+/// A command's metadata, as reported by Redis's `COMMAND`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
     /// The name in lower case. The name of a subcommand has the form `object|encoding`.
@@ -19,13 +19,13 @@ pub struct Spec {
     pub keys: KeyPositions,
     /// The group of commands it belongs to, such as `string`, `generic` or `bitmap`.
     pub group: &'static str,
-    /// The first version of Redis that had it.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
     /// What the command does, in one line.
     pub summary: &'static str,
-    /// What the command costs.
+    /// The command's time complexity.
     pub complexity: &'static str,
-    /// How the command differs from Redis here, in one sentence.
+    /// How Quorate's behaviour differs from Redis's, if it does.
     pub differs: Option<&'static str>,
     /// Its subcommands.
     pub subcommands: &'static [Spec],
@@ -46,8 +46,8 @@ pub const GROW: &[&str] = &["write", "denyoom"];
 /// The flags of a command that changes data, may need more memory, and takes constant time for each key.
 pub const GROW_FAST: &[&str] = &["write", "denyoom", "fast"];
 
-/// The positions of the arguments that are keys. The name is argument 0. A negative last position counts from
-/// the end. A negative first position says where the search for the word `STREAMS` begins.
+/// The positions of a command's key arguments. The command name is argument 0. A negative `last` counts from
+/// the end. A negative `first` gives the position at which to start searching for the `STREAMS` keyword.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyPositions {
     /// The position of the first key. 0 if there is none.
@@ -70,21 +70,21 @@ impl KeyPositions {
     /// Every argument.
     pub const ALL: Self = Self::new(1, -1, 1);
     /// Every argument but the first.
-    pub const BEHIND_FIRST: Self = Self::new(2, -1, 1);
+    pub const ALL_BUT_FIRST: Self = Self::new(2, -1, 1);
     /// Every other argument.
     pub const PAIRS: Self = Self::new(1, -1, 2);
-    /// As many as the second argument says, right after it.
-    pub const COUNTED: Self = Self::new(3, Self::SAID_BEFORE, 1);
-    /// As many as the first argument says, right after it.
-    pub const COUNTED_FIRST: Self = Self::new(2, Self::SAID_BEFORE, 1);
+    /// The second argument is `numkeys`, and the keys follow it.
+    pub const NUMKEYS_SECOND: Self = Self::new(3, Self::LAST_FROM_NUMKEYS, 1);
+    /// The first argument is `numkeys`, and the keys follow it.
+    pub const NUMKEYS_FIRST: Self = Self::new(2, Self::LAST_FROM_NUMKEYS, 1);
 
-    /// The first half of what stands behind the word `STREAMS`, which comes after the command's name.
+    /// The first half of the arguments after `STREAMS` (`XREAD`).
     pub const STREAMS: Self = Self::new(-1, 0, 1);
-    /// The same if options with two arguments may come before.
+    /// Like `STREAMS`, but the search skips `GROUP group consumer` (`XREADGROUP`).
     pub const STREAMS_OF_GROUP: Self = Self::new(-4, 0, 1);
 
-    /// Stands for the last position if the argument before the first key says how many keys there are.
-    pub const SAID_BEFORE: i32 = 0;
+    /// The value of `last` if the argument before the first key is the number of keys.
+    pub const LAST_FROM_NUMKEYS: i32 = 0;
 
     const fn new(first: i32, last: i32, step: i32) -> Self {
         Self { first, last, step }
@@ -92,7 +92,7 @@ impl KeyPositions {
 }
 
 impl Spec {
-    /// Creates a description without texts.
+    /// Creates a spec without documentation.
     pub const fn new(
         group: &'static str,
         name: &'static str,
@@ -104,27 +104,27 @@ impl Spec {
         Self { name, arity, flags, keys, group, since, summary, complexity, differs: None, subcommands: &[] }
     }
 
-    /// Adds the first version of Redis that had the command, its cost, and what it does.
+    /// Sets the Redis version that introduced the command, its complexity and its summary.
     pub const fn docs(self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
         Self { since, complexity, summary, ..self }
     }
 
     /// Adds how the command differs from Redis.
-    pub const fn differs(self, how: &'static str) -> Self {
-        Self { differs: Some(how), ..self }
+    pub const fn differs(self, difference: &'static str) -> Self {
+        Self { differs: Some(difference), ..self }
     }
 
     /// Adds the subcommands.
-    pub const fn with(self, subcommands: &'static [Self]) -> Self {
+    pub const fn with_subcommands(self, subcommands: &'static [Self]) -> Self {
         Self { subcommands, ..self }
     }
 
-    /// Makes a data command from this description and its planner.
+    /// Creates a data command from this spec and a planner.
     pub const fn planned_by(self, planner: Planner) -> DataCommand {
         DataCommand { spec: self, planner: Some(planner) }
     }
 
-    /// Makes a data command that the store carries out on a collection.
+    /// Creates a data command that the store's collection command of the same name implements.
     pub const fn on_collection(self) -> DataCommand {
         DataCommand { spec: self, planner: None }
     }
@@ -143,13 +143,13 @@ impl Spec {
     }
 
     /// Returns whether the command may be called with this many arguments, the name included.
-    pub fn takes(&self, arguments: usize) -> bool {
+    pub fn accepts_arity(&self, arguments: usize) -> bool {
         let needed = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { arguments >= needed } else { arguments == needed }
     }
 
-    /// Returns the description that applies to a call: that of the subcommand, if the command has subcommands. `None` if the
-    /// subcommand is unknown. `args` are the arguments after the name.
+    /// Returns the spec that applies to a call: the subcommand's, if the command has subcommands, or `None`
+    /// if the subcommand is unknown. `args` excludes the command name.
     pub fn resolve(&'static self, args: &[Bytes]) -> Option<&'static Self> {
         match args.first() {
             Some(name) if !self.subcommands.is_empty() => self.subcommand(name),
@@ -163,25 +163,25 @@ impl Spec {
     }
 }
 
-/// A command about data.
+/// A command that reads or writes keys.
 #[derive(Debug, Clone, Copy)]
 pub struct DataCommand {
     /// The description of the command.
     pub spec: Spec,
-    /// Turns the arguments of the command into a plan. `None` if the store has a command of this name for collections.
+    /// Converts the arguments into a plan. `None` if the store has a collection command of this name.
     planner: Option<Planner>,
 }
 
 impl DataCommand {
     /// Adds how the command differs from Redis.
-    pub const fn differs(self, how: &'static str) -> Self {
-        Self { spec: self.spec.differs(how), ..self }
+    pub const fn differs(self, difference: &'static str) -> Self {
+        Self { spec: self.spec.differs(difference), ..self }
     }
 
-    /// Turns the arguments of the command into a plan.
+    /// Converts the command's arguments into a plan.
     ///
     /// # Errors
-    /// The answer to wrong arguments.
+    /// The error reply for invalid arguments.
     pub fn plan(&self, context: &Context, args: &[Bytes]) -> Result<Plan, Value> {
         match self.planner {
             Some(planner) => planner(context, args),

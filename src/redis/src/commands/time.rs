@@ -1,35 +1,35 @@
-//! Points in time as commands give them: in seconds or milliseconds, from now or since 1970.
+//! Expiry times in command arguments: seconds or milliseconds, relative or as a Unix timestamp.
 //!
-//! The store only knows times from now, which it measures in group time. So the node that takes a command
-//! converts a point since 1970 once, with its own wall clock.
+//! The store accepts only relative times, which it measures in group time. The node that receives a command
+//! therefore converts a timestamp once, using its own wall clock.
 
 use bytes::Bytes;
 
 use crate::plan::Context;
 use crate::protocol::Value;
-use super::args::{integer, is, syntax};
+use super::args::{integer, is_keyword, syntax_error};
 
-/// The form in which a point in time is given.
+/// The unit and origin of an expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ExpiryFormat {
     /// Seconds from now.
     Ex,
     /// Milliseconds from now.
     Px,
-    /// Seconds since 1970.
+    /// Unix timestamp in seconds.
     ExAt,
-    /// Milliseconds since 1970.
+    /// Unix timestamp in milliseconds.
     PxAt,
 }
 
-impl Form {
-    /// Returns the form that an option's word stands for.
-    pub(super) fn named(word: &[u8]) -> Option<Self> {
+impl ExpiryFormat {
+    /// Parses an option keyword such as `EX`.
+    pub(super) fn from_keyword(arg: &[u8]) -> Option<Self> {
         let forms = [("ex", Self::Ex), ("px", Self::Px), ("exat", Self::ExAt), ("pxat", Self::PxAt)];
-        forms.into_iter().find(|(name, _)| is(word, name)).map(|(_, form)| form)
+        forms.into_iter().find(|(name, _)| is_keyword(arg, name)).map(|(_, form)| form)
     }
 
-    /// Returns the point in ms since 1970, or `None` if it does not fit into 64 bits.
+    /// Returns the Unix timestamp in ms, or `None` if it overflows 64 bits.
     fn at_ms(self, context: &Context, amount: i64) -> Option<i64> {
         let ms = match self {
             Self::Ex | Self::ExAt => amount.checked_mul(1000)?,
@@ -41,41 +41,41 @@ impl Form {
         }
     }
 
-    /// Returns the milliseconds from now until the point, or 0 if it has passed. The error names `command`.
-    pub(super) fn left_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
+    /// Returns the milliseconds until the expiry time, or 0 if it has passed. `command` is used in the error.
+    pub(super) fn remaining_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
         let at_ms = self.at_ms(context, integer(amount)?).ok_or_else(|| invalid(command))?;
         Ok(u64::try_from(at_ms).map_or(0, |at_ms| at_ms.saturating_sub(context.wall_ms)))
     }
 
-    /// Does the same as [`Self::left_ms`], for commands that take no amount below 1.
-    pub(super) fn lifetime_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
+    /// Like [`Self::remaining_ms`], but rejects an amount below 1.
+    pub(super) fn positive_ttl_ms(self, context: &Context, amount: &[u8], command: &str) -> Result<u64, Value> {
         if integer(amount)? < 1 {
             return Err(invalid(command));
         }
-        self.left_ms(context, amount, command)
+        self.remaining_ms(context, amount, command)
     }
 }
 
-/// An option of a command that gives a point in time.
+/// An `EX`, `PX`, `EXAT` or `PXAT` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct TimeOption {
-    pub(super) form: Form,
+pub(super) struct ExpiryOption {
+    pub(super) format: ExpiryFormat,
     pub(super) amount: Bytes,
 }
 
-impl TimeOption {
-    /// Takes such an option from the front of `options` into `taken`, and returns the options that are left.
-    /// A second one replaces the first if it has the same form.
-    pub(super) fn take_into<'a>(
-        taken: &mut Option<Self>,
+impl ExpiryOption {
+    /// Parses the option at the start of `options` into `parsed`, and returns the remaining options. A
+    /// repeated option replaces the earlier one if it has the same keyword, and is a syntax error otherwise.
+    pub(super) fn parse_into<'a>(
+        parsed: &mut Option<Self>,
         options: &'a [Bytes],
     ) -> Result<&'a [Bytes], Value> {
-        let [word, amount, rest @ ..] = options else { return Err(syntax()) };
-        let form = Form::named(word).ok_or_else(syntax)?;
-        if taken.as_ref().is_some_and(|before| before.form != form) {
-            return Err(syntax());
+        let [arg, amount, rest @ ..] = options else { return Err(syntax_error()) };
+        let format = ExpiryFormat::from_keyword(arg).ok_or_else(syntax_error)?;
+        if parsed.as_ref().is_some_and(|before| before.format != format) {
+            return Err(syntax_error());
         }
-        *taken = Some(Self { form, amount: amount.clone() });
+        *parsed = Some(Self { format, amount: amount.clone() });
         Ok(rest)
     }
 }

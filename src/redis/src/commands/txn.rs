@@ -1,4 +1,4 @@
-//! Plans of several commands that act as one: they are applied together, with nothing between them.
+//! Plans that combine several store commands into one atomic transaction.
 
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_base::key::Key;
@@ -6,25 +6,25 @@ use quorate_state::map::{Entry, ValuePart};
 
 use crate::plan::Plan;
 use crate::protocol::Value;
-use super::args::{is_collection, otherwise, rejected, write_one};
+use super::args::{is_collection, fallback_reply, rejected, write_one};
 
-/// Plans a read of a key that holds no collection, and a command right after it. `answer` gets the entry from before the
-/// command, and the command's reply.
-pub(super) fn looking_first(
+/// Plans an atomic read of a string key followed by `command`. `to_reply` receives the previous entry and the
+/// command's reply.
+pub(super) fn read_string_then(
     key: Key,
     command: Command,
-    answer: impl FnOnce(Option<Entry>, Reply) -> Value + Send + 'static,
+    to_reply: impl FnOnce(Option<Entry>, Reply) -> Value + Send + 'static,
 ) -> Plan {
-    let answer = |before: Option<Entry>, reply| match before {
+    let to_reply = |before: Option<Entry>, reply| match before {
         Some(before) if is_collection(&before) => rejected(&Rejection::WrongType),
-        before => answer(before, reply),
+        before => to_reply(before, reply),
     };
-    looking_at(key, ValuePart::Whole, Condition::Plain, on_plain(command), answer)
+    read_then(key, ValuePart::Full, Condition::StringOrAbsent, require_string(command), to_reply)
 }
 
-/// Returns the command with the condition that the key holds no collection, if it has no other one. Within `MULTI` nobody else
-/// checks that.
-fn on_plain(mut command: Command) -> Command {
+/// Adds the condition that the key is not a collection, unless the command already has a condition. Inside
+/// `MULTI`, nothing else checks the type.
+fn require_string(mut command: Command) -> Command {
     let condition = match &mut command {
         Command::Set(set) => &mut set.condition,
         Command::Delete(delete) => &mut delete.condition,
@@ -32,32 +32,31 @@ fn on_plain(mut command: Command) -> Command {
         _ => return command,
     };
     if *condition == Condition::None {
-        *condition = Condition::Plain;
+        *condition = Condition::StringOrAbsent;
     }
     command
 }
 
-/// Plans a read of a part of a key, and a command right after it, if the condition holds.
-pub(super) fn looking_at(
+/// Plans an atomic read of `part` of a key followed by `command`, both guarded by `condition`.
+pub(super) fn read_then(
     key: Key,
     part: ValuePart,
     condition: Condition,
     command: Command,
-    answer: impl FnOnce(Option<Entry>, Reply) -> Value + Send + 'static,
+    to_reply: impl FnOnce(Option<Entry>, Reply) -> Value + Send + 'static,
 ) -> Plan {
     let watched = if condition == Condition::None { Vec::new() } else { vec![(key.clone(), condition)] };
     let txn = Txn { watched, commands: vec![Command::Get(Get { key, part }), command] };
     write_one(Command::Txn(txn), |reply| match pair(reply) {
-        Ok((Reply::Found(before), reply)) => answer(before.map(|before| *before), reply),
-        // This happens within a transaction of many commands. What they read together has a limit, but the
-        // write was done.
-        Ok(_) => Value::Error("UNKNOWN The command was carried out, but its answer is too large".to_owned()),
-        Err(reply) => otherwise(reply),
+        Ok((Reply::Found(before), reply)) => to_reply(before.map(|before| *before), reply),
+        // In a large transaction the reads can exceed their combined size limit. The write was still applied.
+        Ok(_) => Value::Error("UNKNOWN The command was executed, but its reply is too large".to_owned()),
+        Err(reply) => fallback_reply(reply),
     })
 }
 
-/// Returns the two replies of a transaction of two commands. If it was not carried out, returns its single
-/// reply as the error.
+/// Returns the two replies of a two-command transaction. If it was not applied, returns its single reply as
+/// the error.
 fn pair(reply: Reply) -> Result<(Reply, Reply), Reply> {
     match reply {
         Reply::Many(replies) => match <[Reply; 2]>::try_from(replies) {
@@ -68,12 +67,12 @@ fn pair(reply: Reply) -> Result<(Reply, Reply), Reply> {
     }
 }
 
-/// Plans commands that are applied together if the condition of every watched key holds. `answer` gets the
-/// replies.
-pub(super) fn together(
+/// Plans commands that are applied atomically if every watched key meets its condition. `to_reply` receives
+/// the replies.
+pub(super) fn transaction(
     watched: Vec<(Key, Condition)>,
     commands: Vec<Command>,
-    answer: impl FnOnce(Reply) -> Value + Send + 'static,
+    to_reply: impl FnOnce(Reply) -> Value + Send + 'static,
 ) -> Plan {
-    write_one(Command::Txn(Txn { watched, commands }), answer)
+    write_one(Command::Txn(Txn { watched, commands }), to_reply)
 }

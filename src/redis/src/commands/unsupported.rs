@@ -1,58 +1,59 @@
-//! The commands of Redis 7.0 that Quorate does not have, by family, with the reason, which their answer
-//! tells, too.
+//! The Redis 7.0 commands that Quorate does not support, by family, with the reason that their error reply
+//! gives.
 
-/// Commands that are refused for one reason.
-pub struct Family {
-    /// What the commands are about.
+/// Commands that are unsupported for the same reason.
+pub struct UnsupportedFamily {
+    /// The family's name in the documentation.
     pub name: &'static str,
     /// The names of the commands, in lower case.
     pub commands: &'static [&'static str],
-    /// Why they are refused.
-    pub why: &'static str,
+    /// Why they are not supported.
+    pub reason: &'static str,
 }
 
-/// Returns why there is no such command, if Redis has it.
-pub fn why(name: &[u8]) -> Option<&'static str> {
+/// Returns why a Redis command is unsupported, or `None` if `name` is not in the list.
+pub fn reason(name: &[u8]) -> Option<&'static str> {
     let is_named = |command: &&str| command.as_bytes().eq_ignore_ascii_case(name);
-    REFUSED.iter().find(|family| family.commands.iter().any(&is_named)).map(|family| family.why)
+    UNSUPPORTED.iter().find(|family| family.commands.iter().any(&is_named)).map(|family| family.reason)
 }
 
-/// All families of refused commands.
-pub const REFUSED: &[Family] = &[
-    Family {
-        name: "Tests of HyperLogLogs",
+/// All families of unsupported commands.
+pub const UNSUPPORTED: &[UnsupportedFamily] = &[
+    UnsupportedFamily {
+        name: "HyperLogLog debugging",
         commands: &["pfdebug", "pfselftest"],
-        why: "They test Redis's own code.",
+        reason: "They test Redis internals.",
     },
-    Family {
+    UnsupportedFamily {
         name: "Functions",
         commands: &["fcall", "fcall_ro"],
-        why: "Functions are not built. `EVAL` and `EVALSHA` run scripts.",
+        reason: "Functions are not implemented. Use `EVAL` or `EVALSHA`.",
     },
-    Family {
+    UnsupportedFamily {
         name: "Databases",
         commands: &["swapdb"],
-        why: "Groups keep the keys of all databases together, so two of them cannot change places at one moment.",
+        reason: "Every group stores keys of all databases, so two databases cannot be swapped atomically.",
     },
-    Family {
+    UnsupportedFamily {
         name: "Migration",
         commands: &["migrate", "restore-asking"],
-        why: "Nodes open no connections to other servers. `DUMP` and `RESTORE` are there for tools that do.",
+        reason: "Nodes do not connect to other Redis servers. Use `DUMP` and `RESTORE`.",
     },
-    Family {
+    UnsupportedFamily {
         name: "Replication",
         commands: &["failover", "psync", "replconf", "replicaof", "role", "slaveof", "sync"],
-        why: "Raft replicates; `quorate group` and `quorate member` show and change who takes part.",
+        reason: "Replication uses Raft. Manage it with `quorate group` and `quorate member`.",
     },
-    Family {
+    UnsupportedFamily {
         name: "Persistence",
         commands: &["bgrewriteaof", "bgsave", "lastsave", "save"],
-        why: "Every write is on the disks of a majority before it is acknowledged; snapshots are taken when they are due.",
+        reason: "Every write is on the disks of a majority before it is acknowledged, and snapshots are taken \
+             automatically.",
     },
-    Family { name: "Modules", commands: &["module"], why: "No foreign code runs within a node." },
-    Family {
-        name: "Operation",
+    UnsupportedFamily { name: "Modules", commands: &["module"], reason: "Nodes do not load native extensions." },
+    UnsupportedFamily {
+        name: "Operations",
         commands: &["latency", "lolwut", "monitor", "shutdown"],
-        why: "`GET /metrics`, `quorate status` and the service manager are there for this.",
+        reason: "Use `GET /metrics`, `quorate status` and the service manager instead.",
     },
 ];

@@ -1,13 +1,13 @@
-//! Encodes answers as bytes, in RESP2 or RESP3.
+//! Encodes replies in RESP2 or RESP3.
 //!
-//! Guarantees: whatever a [`Value`] holds, it is written as exactly one answer. Text on a line of its own
-//! never contains line ends.
+//! Every [`Value`] is written as exactly one reply, whatever it contains: line breaks in simple strings and
+//! errors are replaced.
 
 use bytes::{BufMut, BytesMut};
 
 use super::Value;
 
-/// The most characters of a 64-bit number: its digits and its sign.
+/// The maximum length of a 64-bit integer in decimal, including its sign.
 const DIGITS_MAX: usize = 20;
 /// The prefix that marks a verbatim string as plain text.
 const VERBATIM_KIND: &[u8] = b"txt:";
@@ -15,7 +15,7 @@ const VERBATIM_KIND: &[u8] = b"txt:";
 /// The version of the protocol a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RespVersion {
-    /// Version 2, with which every connection begins.
+    /// RESP2, the default for a new connection.
     #[default]
     Resp2,
     /// Version 3, chosen with `HELLO 3`.
@@ -39,16 +39,16 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Encoded(bytes), _) => out.put_slice(bytes),
         (Value::Status(text), _) => line(out, b'+', text.as_bytes()),
         (Value::Error(text), _) => line(out, b'-', text.as_bytes()),
-        (Value::Int(number), _) => head(out, b':', *number),
+        (Value::Int(number), _) => header(out, b':', *number),
         (Value::Bulk(bytes), _) => bulk(out, bytes),
         (Value::Null, RespVersion::Resp2) => out.put_slice(b"$-1\r\n"),
         (Value::NullArray, RespVersion::Resp2) => out.put_slice(b"*-1\r\n"),
         (Value::Null | Value::NullArray, RespVersion::Resp3) => out.put_slice(b"_\r\n"),
-        (Value::Set(values), RespVersion::Resp3) => many(out, b'~', values, protocol),
-        (Value::Push(values), RespVersion::Resp3) => many(out, b'>', values, protocol),
+        (Value::Set(values), RespVersion::Resp3) => aggregate(out, b'~', values, protocol),
+        (Value::Push(values), RespVersion::Resp3) => aggregate(out, b'>', values, protocol),
         (Value::Several(values), _) => values.iter().for_each(|value| put(out, value, protocol)),
         (Value::Array(values) | Value::Set(values) | Value::Push(values), _) => {
-            many(out, b'*', values, protocol)
+            aggregate(out, b'*', values, protocol)
         }
         (Value::Map(pairs), _)
         | (Value::Pairs(pairs), RespVersion::Resp2)
@@ -63,7 +63,7 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         }
         (Value::Double(number), RespVersion::Resp2) => bulk(out, double(*number).as_bytes()),
         (Value::Double(number), RespVersion::Resp3) => line(out, b',', double(*number).as_bytes()),
-        (Value::Bool(is), RespVersion::Resp2) => head(out, b':', i64::from(*is)),
+        (Value::Bool(is), RespVersion::Resp2) => header(out, b':', i64::from(*is)),
         (Value::Bool(is), RespVersion::Resp3) => line(out, b'#', if *is { b"t" } else { b"f" }),
         (Value::Verbatim(text), RespVersion::Resp2) => bulk(out, text.as_bytes()),
         (Value::Verbatim(text), RespVersion::Resp3) => verbatim(out, text),
@@ -71,17 +71,17 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
 }
 
 /// Appends a line with a type byte and a number.
-fn head(out: &mut BytesMut, kind: u8, number: i64) {
+fn header(out: &mut BytesMut, kind: u8, number: i64) {
     out.put_u8(kind);
     if number < 0 {
         out.put_u8(b'-');
     }
-    let (mut digits, mut at, mut left) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
+    let (mut digits, mut at, mut remaining) = ([0; DIGITS_MAX], DIGITS_MAX, number.unsigned_abs());
     loop {
         at -= 1;
-        digits[at] = b'0' + (left % 10) as u8;
-        left /= 10;
-        if left == 0 {
+        digits[at] = b'0' + (remaining % 10) as u8;
+        remaining /= 10;
+        if remaining == 0 {
             break;
         }
     }
@@ -90,11 +90,11 @@ fn head(out: &mut BytesMut, kind: u8, number: i64) {
 }
 
 fn length(out: &mut BytesMut, kind: u8, len: usize) {
-    head(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
+    header(out, kind, i64::try_from(len).unwrap_or(i64::MAX));
 }
 
-/// Appends a line with a type byte and text. Replaces line ends in the text, since they would begin another
-/// answer.
+/// Appends a line with a type byte and text. Line breaks in the text are replaced, because they would start
+/// another reply.
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_u8(kind);
     let start = out.len();
@@ -132,7 +132,7 @@ pub fn bulk_length(out: &mut BytesMut, len: usize) {
     length(out, b'$', len);
 }
 
-fn many(out: &mut BytesMut, kind: u8, values: &[Value], protocol: RespVersion) {
+fn aggregate(out: &mut BytesMut, kind: u8, values: &[Value], protocol: RespVersion) {
     length(out, kind, values.len());
     values.iter().for_each(|value| put(out, value, protocol));
 }
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn assert_put(value: &Value, two: &str, three: &str) {
-        for (protocol, expected) in [(RespVersion::Resp2, two), (RespVersion::Resp3, three)] {
+    fn assert_put(value: &Value, resp2: &str, resp3: &str) {
+        for (protocol, expected) in [(RespVersion::Resp2, resp2), (RespVersion::Resp3, resp3)] {
             let mut out = BytesMut::new();
             put(&mut out, value, protocol);
             assert_eq!(out, expected.as_bytes(), "{protocol:?}");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_has_a_form_in_both_versions() {
+    fn every_value_encodes_in_resp2_and_resp3() {
         let same = |value: &Value, text| assert_put(value, text, text);
         same(&Value::OK, "+OK\r\n");
         same(&Value::err("no"), "-ERR no\r\n");
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_one_line_whatever_it_quotes() {
+    fn line_breaks_in_errors_are_replaced() {
         assert_put(&Value::err("no 'a\r\n+OK'"), "-ERR no 'a  +OK'\r\n", "-ERR no 'a  +OK'\r\n");
     }
 }

@@ -1,7 +1,7 @@
-//! An answer of the Redis protocol, before it is encoded for the version that the connection speaks.
+//! A RESP reply, independent of the protocol version.
 //!
-//! Nothing here copies a stored value: [`Value::Bulk`] shares the entry's bytes. RESP2 has no maps, sets,
-//! doubles or booleans. The encoder writes them as RESP2 servers do, so commands need not know the version.
+//! Stored values are not copied: [`Value::Bulk`] shares the entry's bytes. RESP2 has no maps, sets, doubles
+//! or booleans. The encoder converts them as Redis does, so commands need not know the version.
 
 pub mod encode;
 pub mod parse;
@@ -9,49 +9,49 @@ pub mod parse;
 use bytes::Bytes;
 use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 
-/// One answer, or one part of it.
+/// A reply, or an element of one.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// A status such as `OK`.
     Simple(&'static str),
-    /// An answer that another node has encoded for this connection.
+    /// A reply that another node has already encoded for this connection.
     Encoded(Bytes),
-    /// A status that a script chose.
+    /// A status returned by a script.
     Status(String),
     /// An error that begins with its code, such as `ERR syntax error`.
     Error(String),
     /// An integer.
     Int(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(Bytes),
-    /// The null that stands for a missing value.
+    /// The null bulk string.
     Null,
-    /// The null that stands for a missing array. RESP3 has only one null.
+    /// The null array. RESP3 has a single null type.
     NullArray,
-    /// Values in order.
+    /// An array.
     Array(Vec<Value>),
-    /// Pairs in order. In RESP2 this is an array of twice the length.
+    /// An ordered map. In RESP2, a flat array of keys and values.
     Map(Vec<(Value, Value)>),
-    /// Pairs in order. In RESP3 each is an array of its own.
+    /// A list of pairs. In RESP3, an array of two-element arrays; in RESP2, a flat array.
     Pairs(Vec<(Value, Value)>),
-    /// Values with their names. In RESP2 each pair is an array of its own, in RESP3 this is a map.
+    /// Named values. In RESP3, a map; in RESP2, an array of two-element arrays.
     Named(Vec<(Value, Value)>),
-    /// Something that the client did not ask for just now. In RESP2 this is an array.
+    /// An out-of-band push message. In RESP2, an array.
     Push(Vec<Value>),
-    /// Several answers to one command, one after the other.
+    /// Several consecutive replies to one command.
     Several(Vec<Value>),
-    /// Values without order. In RESP2 this is an array.
+    /// A set. In RESP2, an array.
     Set(Vec<Value>),
     /// A floating-point number. In RESP2 this is its text.
     Double(f64),
     /// A boolean. In RESP2 this is 1 or 0.
     Bool(bool),
-    /// Text for people. In RESP2 this is a bulk string.
+    /// A verbatim string, for human-readable text. In RESP2, a bulk string.
     Verbatim(String),
 }
 
 impl Value {
-    /// The usual answer to a command that succeeded.
+    /// The `OK` status reply.
     pub const OK: Self = Self::Simple("OK");
 
     /// Returns an error with the code `ERR`.
@@ -59,7 +59,7 @@ impl Value {
         Self::Error(format!("ERR {text}"))
     }
 
-    /// Returns an answer that was encoded already. An error is still one.
+    /// Wraps an already encoded reply. An error reply is decoded to `Error`.
     pub fn encoded(bytes: Bytes) -> Self {
         match bytes.strip_prefix(b"-") {
             Some(error) => Self::Error(String::from_utf8_lossy(error).trim_end().to_owned()),
@@ -67,7 +67,7 @@ impl Value {
         }
     }
 
-    /// Returns whether this is no answer in the strict sense, or several such.
+    /// Returns whether this is a push message, or a sequence of them.
     pub fn is_push(&self) -> bool {
         match self {
             Self::Push(_) => true,
@@ -76,7 +76,7 @@ impl Value {
         }
     }
 
-    /// Returns whether the answer stands for nothing.
+    /// Returns whether this is a null reply.
     pub fn is_null(&self) -> bool {
         match self {
             Self::Null | Self::NullArray => true,
@@ -85,7 +85,7 @@ impl Value {
         }
     }
 
-    /// Returns text that is known at compile time.
+    /// Returns a bulk string with static text.
     pub const fn text(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
@@ -100,12 +100,12 @@ impl Value {
         bytes.map_or(Self::Null, Self::Bulk)
     }
 
-    /// Returns the bytes of a string. Anything else has none.
+    /// Returns the bytes of a bulk string, or empty bytes for any other value.
     pub fn into_bytes(self) -> Bytes {
         if let Self::Bulk(bytes) = self { bytes } else { Bytes::new() }
     }
 
-    /// Returns about how many bytes the value takes, in memory and on the wire.
+    /// Returns the approximate size of the value, in memory and on the wire.
     pub fn bytes(&self) -> usize {
         let within = match self {
             Self::Status(text) | Self::Error(text) | Self::Verbatim(text) => text.len(),

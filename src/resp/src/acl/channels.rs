@@ -26,7 +26,7 @@ pub(crate) fn may_subscribe(caller: &Caller, kind: TopicKind, name: &[u8]) -> bo
 /// Returns whether `PUBSUB` shows a channel to the caller. The names of the server's channels contain keys.
 pub(crate) fn may_inspect(caller: &Caller, channel: &[u8]) -> bool {
     let is_usable = || allows(caller, Verb::Subscribe, channel) || allows(caller, Verb::Publish, channel);
-    caller.cluster(Verb::Admin).is_ok() || !is_server_channel(channel) && is_usable()
+    caller.check_cluster(Verb::Admin).is_ok() || !is_server_channel(channel) && is_usable()
 }
 
 fn allows(caller: &Caller, verb: Verb, channel: &[u8]) -> bool {

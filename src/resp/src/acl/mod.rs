@@ -1,7 +1,7 @@
 //! Access control: checks each command, its channels and the keys of its plan against the connection's token.
 //!
-//! The token of a connection is checked again before each run of commands. If it was deleted or has expired,
-//! the connection loses its rights and its transaction. The error texts are those of Redis 7.0.
+//! The token is revalidated before each batch of commands. If it was deleted or has expired, the connection
+//! loses its permissions and its open transaction. Error texts are those of Redis 7.0.
 
 pub(crate) mod channels;
 mod permissions;
@@ -13,12 +13,12 @@ use quorate_state::map::KeyRef;
 
 use quorate_redis::commands::spec::Spec;
 use quorate_redis::errors;
-use quorate_redis::plan::{Context, Keyspace, Plan};
-use crate::server::no_subcommand;
+use quorate_redis::plan::{Context, KeyspaceOp, Plan};
+use crate::server::unknown_subcommand;
 use crate::session::Session;
-use crate::command_table::What;
+use crate::command_table::CommandKind;
 use quorate_redis::protocol::Value;
-use quorate_net::auth::{Caller, Denied, Gate, Grant, GuardedProtocol, Now, Verb};
+use quorate_net::auth::{Caller, Denied, Authenticator, Grant, GuardedProtocol, Now, Verb};
 use quorate_util::clock;
 use permissions::{MissingPermission, Permission};
 
@@ -33,21 +33,21 @@ pub(crate) const NO_KEY: &str =
 const NO_CHANNEL: &str =
     "NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// Returns the time in the form that the gate needs.
+/// Returns the current time in the form that the authenticator needs.
 pub(crate) fn now(wall_ms: u64) -> Now {
     Now { wall_ms, boot_ms: clock::boot_ms() }
 }
 
-/// Returns the identity of a connection now. If its token was deleted or has expired, the connection loses
-/// its rights.
-pub(crate) fn caller(gate: &Gate, session: &mut Session, context: &Context) -> Result<Caller, Denied> {
-    if !gate.is_on() {
+/// Returns the connection's current identity. If its token was deleted or has expired, the connection is
+/// signed out.
+pub(crate) fn caller(authenticator: &Authenticator, session: &mut Session, context: &Context) -> Result<Caller, Denied> {
+    if !authenticator.is_enabled() {
         return Ok(Caller::Trusted);
     }
     let grant = session.grant.clone().ok_or(Denied::Missing)?;
-    match gate.recheck(&grant, now(context.wall_ms)) {
-        Ok(()) => gate.may_go_on(&grant, clock::boot_ns()).map(|()| Caller::Granted(grant)),
-        Err(Denied::Unsure) => Err(Denied::Unsure),
+    match authenticator.recheck(&grant, now(context.wall_ms)) {
+        Ok(()) => authenticator.check_rate(&grant, clock::boot_ns()).map(|()| Caller::Granted(grant)),
+        Err(Denied::Unconfirmed) => Err(Denied::Unconfirmed),
         Err(_) => {
             // A client must not keep waiting for messages or invalidations that will never come.
             session.closing |= session.subscriptions.is_some();
@@ -59,27 +59,27 @@ pub(crate) fn caller(gate: &Gate, session: &mut Session, context: &Context) -> R
 
 /// Checks whether the caller may use a command at all. [`check_plan`] checks the keys of its plan.
 pub(crate) fn check_command(
-    gate: &Gate,
+    authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,
-    (what, spec): (What, &Spec),
+    (kind, spec): (CommandKind, &Spec),
     context: &Context,
     arguments: &[Bytes],
 ) -> Result<(), Value> {
     if matches!(caller, Ok(Caller::Trusted)) {
         return Ok(());
     }
-    let permission = Permission::of(what, spec, arguments);
+    let permission = Permission::of(kind, spec, arguments);
     if permission == Permission::Nothing {
         return Ok(());
     }
     let caller = caller.as_ref().map_err(|denied| {
-        gate.count(GuardedProtocol::Resp, Some(denied));
-        answer(denied)
+        authenticator.count(GuardedProtocol::Resp, Some(denied));
+        denied_reply(denied)
     })?;
     let decision = permission.check(caller, context.namespace, spec, arguments);
-    gate.count(GuardedProtocol::Resp, decision.is_err().then_some(&Denied::Forbidden("")));
+    authenticator.count(GuardedProtocol::Resp, decision.is_err().then_some(&Denied::Forbidden("")));
     decision.map_err(|missing| match missing {
-        MissingPermission::Command => no_command(spec, arguments),
+        MissingPermission::Command => command_denied(spec, arguments),
         MissingPermission::Key => Value::Error(NO_KEY.to_owned()),
         MissingPermission::Channel => Value::Error(NO_CHANNEL.to_owned()),
     })
@@ -87,34 +87,34 @@ pub(crate) fn check_command(
 
 /// Returns whether the token of a connection is still valid. A subscriber sends no commands, so its token is checked
 /// before each message.
-pub(crate) fn may_receive(gate: &Gate, session: &Session) -> bool {
-    let is_valid = |grant: &Arc<Grant>| gate.recheck(grant, now(clock::wall_ms())).is_ok();
-    !gate.is_on() || session.grant.as_ref().is_some_and(is_valid)
+pub(crate) fn may_receive(authenticator: &Authenticator, session: &Session) -> bool {
+    let is_valid = |grant: &Arc<Grant>| authenticator.recheck(grant, now(clock::wall_ms())).is_ok();
+    !authenticator.is_enabled() || session.grant.as_ref().is_some_and(is_valid)
 }
 
 /// Returns whether the caller may read or write a key. If not, [`check_command`] and [`check_plan`] make the
 /// error.
-pub(crate) fn may(caller: &Result<Caller, Denied>, verb: Verb, key: KeyRef<'_>) -> bool {
-    caller.as_ref().is_ok_and(|caller| caller.keys(verb, key.namespace(), key.user_key()).is_ok())
+pub(crate) fn is_key_allowed(caller: &Result<Caller, Denied>, verb: Verb, key: KeyRef<'_>) -> bool {
+    caller.as_ref().is_ok_and(|caller| caller.check_prefix(verb, key.namespace(), key.user_key()).is_ok())
 }
 
-/// Notes how many commands a caller had carried out.
-pub(crate) fn spend(gate: &Gate, session: &Session, commands: usize) {
+/// Charges executed commands to the token's rate limit.
+pub(crate) fn charge_rate_limit(authenticator: &Authenticator, session: &Session, commands: usize) {
     if let Some(grant) = &session.grant {
-        gate.spend(grant, commands, clock::boot_ns());
+        authenticator.spend(grant, commands, clock::boot_ns());
     }
 }
 
 /// Counts commands that were allowed without [`check_command`], in the same way as that function.
-pub(crate) fn count(gate: &Gate, caller: &Result<Caller, Denied>, commands: usize) {
+pub(crate) fn count_allowed(authenticator: &Authenticator, caller: &Result<Caller, Denied>, commands: usize) {
     if !matches!(caller, Ok(Caller::Trusted)) {
-        (0..commands).for_each(|_| gate.count(GuardedProtocol::Resp, None));
+        (0..commands).for_each(|_| authenticator.count(GuardedProtocol::Resp, None));
     }
 }
 
-/// Checks whether the caller may carry out a plan.
+/// Checks whether the caller may execute a plan.
 pub(crate) fn check_plan(
-    gate: &Gate,
+    authenticator: &Authenticator,
     caller: &Result<Caller, Denied>,
     spec: &Spec,
     context: &Context,
@@ -123,57 +123,57 @@ pub(crate) fn check_plan(
     let caller = match caller {
         Ok(Caller::Trusted) => return Ok(()),
         Ok(caller) => caller,
-        Err(denied) => return Err(answer(denied)),
+        Err(denied) => return Err(denied_reply(denied)),
     };
     let decision = match plan {
-        // Each step of a command is checked by itself.
-        Plan::Now(_) | Plan::Steps(_) => Ok(()),
-        Plan::Read { keys, .. } => keys.iter().try_for_each(|key| caller.key(Verb::Read, key)),
-        Plan::Write { commands, .. } => commands.iter().try_for_each(|command| caller.command(command)),
-        Plan::Take(takes, _) => takes.iter().try_for_each(|take| caller.command(&take.command)),
+        // The steps of a multi-step command are checked individually as they run.
+        Plan::Immediate(_) | Plan::Steps(_) => Ok(()),
+        Plan::Read { keys, .. } => keys.iter().try_for_each(|key| caller.check_key(Verb::Read, key)),
+        Plan::Write { commands, .. } => commands.iter().try_for_each(|command| caller.check_command(command)),
+        Plan::Pop(takes, _) => takes.iter().try_for_each(|take| caller.check_command(&take.command)),
         Plan::Keyspace(keyspace) => check_keyspace(caller, context, keyspace),
     };
     decision.map_err(|denied| {
-        gate.count(GuardedProtocol::Resp, Some(&denied));
+        authenticator.count(GuardedProtocol::Resp, Some(&denied));
         match plan {
-            Plan::Keyspace(_) => no_command(spec, &[]),
+            Plan::Keyspace(_) => command_denied(spec, &[]),
             _ => Value::Error(NO_KEY.to_owned()),
         }
     })
 }
 
-/// Checks a command about all keys. It needs a right to all keys that it can show. If it has a pattern, these
-/// are the keys that begin with the pattern's literal prefix.
-fn check_keyspace(caller: &Caller, context: &Context, keyspace: &Keyspace) -> Result<(), Denied> {
+/// Checks a keyspace command. The caller needs access to every key that it could return: with a pattern, all
+/// keys that start with the pattern's literal prefix.
+fn check_keyspace(caller: &Caller, context: &Context, keyspace: &KeyspaceOp) -> Result<(), Denied> {
     let prefix = match keyspace {
-        Keyspace::Flush | Keyspace::FlushAll => return caller.cluster(Verb::Admin),
-        Keyspace::Scan(plan) => plan.pattern.as_ref().map(|pattern| pattern.literal_prefix()),
-        Keyspace::Keys(pattern) => Some(pattern.literal_prefix()),
-        Keyspace::Size | Keyspace::Random => None,
+        KeyspaceOp::Flush | KeyspaceOp::FlushAll => return caller.check_cluster(Verb::Admin),
+        KeyspaceOp::Scan(plan) => plan.pattern.as_ref().map(|pattern| pattern.literal_prefix()),
+        KeyspaceOp::Keys(pattern) => Some(pattern.literal_prefix()),
+        KeyspaceOp::Size | KeyspaceOp::Random => None,
     };
-    caller.keys(Verb::Read, context.namespace, &prefix.unwrap_or_default())
+    caller.check_prefix(Verb::Read, context.namespace, &prefix.unwrap_or_default())
 }
 
-/// Returns the error that answers a refused client.
-pub(crate) fn answer(denied: &Denied) -> Value {
+/// Returns the error reply for a denied request.
+pub(crate) fn denied_reply(denied: &Denied) -> Value {
     Value::Error(match denied {
         Denied::Missing => NO_AUTH.to_owned(),
-        Denied::Wrong | Denied::Expired => WRONG_PASS.to_owned(),
+        Denied::Invalid | Denied::Expired => WRONG_PASS.to_owned(),
         Denied::Limited { retry_after_ms } => format!("ERR {denied} (in {retry_after_ms} ms)"),
         Denied::Throttled { retry_after_ms } => format!("THROTTLED {denied} (in {retry_after_ms} ms)"),
-        Denied::Unsure => format!("{}: {denied}", errors::LOADING),
+        Denied::Unconfirmed => format!("{}: {denied}", errors::LOADING),
         Denied::Forbidden(_) => NO_KEY.to_owned(),
     })
 }
 
-/// Returns the error that refuses a command, with the command's full name.
-fn no_command(spec: &Spec, arguments: &[Bytes]) -> Value {
+/// Returns the `NOPERM` error for a command, with its full name.
+fn command_denied(spec: &Spec, arguments: &[Bytes]) -> Value {
     let name = match arguments.first().filter(|_| !spec.subcommands.is_empty()) {
         None => spec.name,
-        Some(word) => match spec.subcommand(word) {
+        Some(arg) => match spec.subcommand(arg) {
             Some(subcommand) => subcommand.name,
             // Client libraries probe for newer subcommands and expect this error.
-            None => return no_subcommand(&spec.name.to_ascii_uppercase(), word),
+            None => return unknown_subcommand(&spec.name.to_ascii_uppercase(), arg),
         },
     };
     Value::Error(format!("NOPERM this user has no permissions to run the '{name}' command"))

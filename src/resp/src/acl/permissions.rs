@@ -11,8 +11,8 @@ use quorate_net::auth::{Caller, Verb};
 use quorate_redis::commands::args::parse_integer;
 use quorate_redis::commands::spec::Spec;
 use crate::pubsub::TopicKind;
-use crate::server::Server;
-use crate::command_table::What;
+use crate::server::ServerCommand;
+use crate::command_table::CommandKind;
 
 /// The permission that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) enum Permission {
     CountSubscribers,
 }
 
-/// What a caller lacks the permission for. Each has its own error in Redis.
+/// What the caller lacks permission for. Each variant has its own Redis error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MissingPermission {
     Command,
@@ -55,81 +55,81 @@ pub(super) enum MissingPermission {
 
 impl Permission {
     /// Returns the permission that a command with these arguments needs.
-    pub(super) fn of(what: What, spec: &Spec, arguments: &[Bytes]) -> Self {
+    pub(super) fn of(kind: CommandKind, spec: &Spec, arguments: &[Bytes]) -> Self {
         let subcommand = arguments.first().filter(|_| !spec.subcommands.is_empty());
-        let subcommand = subcommand.map(|word| word.to_ascii_lowercase()).unwrap_or_default();
-        match what {
+        let subcommand = subcommand.map(|arg| arg.to_ascii_lowercase()).unwrap_or_default();
+        match kind {
             _ if subcommand == b"help" => Self::Token,
-            What::Data(_) => Self::Data,
-            What::Server(server) => Self::of_server(server, &subcommand),
+            CommandKind::Data(_) => Self::Data,
+            CommandKind::Server(server) => Self::of_server(server, &subcommand),
         }
     }
 
-    fn of_server(server: Server, subcommand: &[u8]) -> Self {
+    fn of_server(server: ServerCommand, subcommand: &[u8]) -> Self {
         match server {
-            Server::Auth | Server::Hello | Server::Quit | Server::Reset => Self::Nothing,
-            Server::Asking
-            | Server::Command
-            | Server::Discard
-            | Server::Echo
-            | Server::Exec
+            ServerCommand::Auth | ServerCommand::Hello | ServerCommand::Quit | ServerCommand::Reset => Self::Nothing,
+            ServerCommand::Asking
+            | ServerCommand::Command
+            | ServerCommand::Discard
+            | ServerCommand::Echo
+            | ServerCommand::Exec
             // `INFO` omits the sections that the token may not see.
-            | Server::Info
-            | Server::Multi
-            | Server::Ping
-            | Server::Punsubscribe
-            | Server::Readonly
-            | Server::Readwrite
-            | Server::Select
-            | Server::Sunsubscribe
-            | Server::Time
-            | Server::Unsubscribe
-            | Server::Unwatch
-            | Server::Wait => Self::Token,
-            Server::Debug | Server::Slowlog => Self::Admin,
-            Server::CacheAbsent
-            | Server::CacheGet
-            | Server::CacheInvalidate
-            | Server::CacheOnce
-            | Server::CacheSet
-            | Server::LockAcquire
-            | Server::LockRelease => Self::Data,
-            Server::Eval | Server::EvalRo | Server::Evalsha | Server::EvalshaRo => Self::ScriptKeys,
-            Server::Watch => Self::ReadArguments,
-            Server::Publish | Server::Spublish => Self::Publish,
-            Server::Subscribe => Self::Subscribe(TopicKind::Channel),
-            Server::Psubscribe => Self::Subscribe(TopicKind::Pattern),
-            Server::Ssubscribe => Self::Subscribe(TopicKind::Shard),
-            Server::Acl
-            | Server::Client
-            | Server::Cluster
-            | Server::Config
-            | Server::Function
-            | Server::Pubsub
-            | Server::Script => Self::of_subcommand(server, subcommand),
+            | ServerCommand::Info
+            | ServerCommand::Multi
+            | ServerCommand::Ping
+            | ServerCommand::Punsubscribe
+            | ServerCommand::Readonly
+            | ServerCommand::Readwrite
+            | ServerCommand::Select
+            | ServerCommand::Sunsubscribe
+            | ServerCommand::Time
+            | ServerCommand::Unsubscribe
+            | ServerCommand::Unwatch
+            | ServerCommand::Wait => Self::Token,
+            ServerCommand::Debug | ServerCommand::Slowlog => Self::Admin,
+            ServerCommand::CacheAbsent
+            | ServerCommand::CacheGet
+            | ServerCommand::CacheInvalidate
+            | ServerCommand::CacheOnce
+            | ServerCommand::CacheSet
+            | ServerCommand::LockAcquire
+            | ServerCommand::LockRelease => Self::Data,
+            ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo => Self::ScriptKeys,
+            ServerCommand::Watch => Self::ReadArguments,
+            ServerCommand::Publish | ServerCommand::Spublish => Self::Publish,
+            ServerCommand::Subscribe => Self::Subscribe(TopicKind::Channel),
+            ServerCommand::Psubscribe => Self::Subscribe(TopicKind::Pattern),
+            ServerCommand::Ssubscribe => Self::Subscribe(TopicKind::Shard),
+            ServerCommand::Acl
+            | ServerCommand::Client
+            | ServerCommand::Cluster
+            | ServerCommand::Config
+            | ServerCommand::Function
+            | ServerCommand::Pubsub
+            | ServerCommand::Script => Self::of_subcommand(server, subcommand),
         }
     }
 
-    fn of_subcommand(server: Server, subcommand: &[u8]) -> Self {
+    fn of_subcommand(server: ServerCommand, subcommand: &[u8]) -> Self {
         match (server, subcommand) {
-            (Server::Acl, b"cat" | b"whoami")
+            (ServerCommand::Acl, b"cat" | b"whoami")
             | (
-                Server::Client,
+                ServerCommand::Client,
                 b"caching" | b"consistency" | b"getname" | b"getredir" | b"id" | b"info" | b"no-evict"
                 | b"no-touch" | b"reply" | b"setinfo" | b"setname" | b"trackinginfo",
             )
             // Client libraries read the topology and settings when they connect.
             | (
-                Server::Cluster,
+                ServerCommand::Cluster,
                 b"info" | b"keyslot" | b"myid" | b"nodes" | b"replicas" | b"shards" | b"slaves" | b"slots",
             )
-            | (Server::Config, b"get")
-            | (Server::Function, b"list") => Self::Token,
-            (Server::Client, b"tracking") => Self::ReadSome,
-            (Server::Cluster, b"countkeysinslot" | b"getkeysinslot") => Self::ReadNamespace,
-            (Server::Pubsub, b"channels" | b"shardchannels") => Self::ListChannels,
-            (Server::Pubsub, b"numsub" | b"shardnumsub") => Self::CountSubscribers,
-            (Server::Script, b"exists" | b"load") => Self::Scripting,
+            | (ServerCommand::Config, b"get")
+            | (ServerCommand::Function, b"list") => Self::Token,
+            (ServerCommand::Client, b"tracking") => Self::ReadSome,
+            (ServerCommand::Cluster, b"countkeysinslot" | b"getkeysinslot") => Self::ReadNamespace,
+            (ServerCommand::Pubsub, b"channels" | b"shardchannels") => Self::ListChannels,
+            (ServerCommand::Pubsub, b"numsub" | b"shardnumsub") => Self::CountSubscribers,
+            (ServerCommand::Script, b"exists" | b"load") => Self::Scripting,
             _ => Self::Admin,
         }
     }
@@ -144,15 +144,15 @@ impl Permission {
     ) -> Result<(), MissingPermission> {
         use MissingPermission::{Channel, Command, Key};
         let require = |is_allowed: bool, missing| if is_allowed { Ok(()) } else { Err(missing) };
-        let is_admin = || caller.cluster(Verb::Admin).is_ok();
-        let may = |verb, prefix: &[u8]| caller.keys(verb, namespace, prefix).is_ok();
-        let may_script = || caller.some_keys().is_ok() || caller.some_channels().is_ok();
-        let may_list = || is_admin() || caller.some_channels().is_ok();
+        let is_admin = || caller.check_cluster(Verb::Admin).is_ok();
+        let may = |verb, prefix: &[u8]| caller.check_prefix(verb, namespace, prefix).is_ok();
+        let may_script = || caller.check_any_key().is_ok() || caller.check_any_channel().is_ok();
+        let may_list = || is_admin() || caller.check_any_channel().is_ok();
         match self {
             Self::Nothing | Self::Token => Ok(()),
             Self::Admin => require(is_admin(), Command),
             Self::Data => require(
-                caller.some_keys().is_ok() || is_admin(),
+                caller.check_any_key().is_ok() || is_admin(),
                 if spec.keys.first == 0 { Command } else { Key },
             ),
             Self::Scripting => require(may_script(), Command),
@@ -164,7 +164,7 @@ impl Permission {
                 )
             }
             Self::ReadArguments => require(arguments.iter().all(|key| may(Verb::Read, key)), Key),
-            Self::ReadSome => require(caller.has_rule(|rule| rule.names(Verb::Read)), Command),
+            Self::ReadSome => require(caller.has_rule(|rule| rule.has_verb(Verb::Read)), Command),
             Self::ReadNamespace => require(may(Verb::Read, b""), Command),
             Self::Publish => {
                 require(arguments.first().is_some_and(|name| may_publish(caller, name)), Channel)

@@ -7,10 +7,10 @@ use quorate_common::client_memory::MemoryCharge;
 /// A buffer is copied into a smaller allocation when its data has fallen to its peak size divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 
-/// Frees the allocation of a buffer that has been larger than `kept_bytes_max` and is now mostly consumed. Otherwise
-/// one remaining byte would keep all of it alive. `charge` is the peak size of the buffer.
-pub(super) fn shrink(buffer: &mut BytesMut, charge: &mut MemoryCharge, kept_bytes_max: usize) {
-    if charge.bytes() > kept_bytes_max && buffer.len() <= charge.bytes() / SHRINK_DIVISOR {
+/// Reallocates a buffer that grew beyond `retained_bytes_max` and is now mostly consumed. Otherwise one
+/// remaining byte would keep the whole allocation alive. `charge` is the peak size of the buffer.
+pub(super) fn shrink(buffer: &mut BytesMut, charge: &mut MemoryCharge, retained_bytes_max: usize) {
+    if charge.bytes() > retained_bytes_max && buffer.len() <= charge.bytes() / SHRINK_DIVISOR {
         *buffer = BytesMut::from(&buffer[..]);
         charge.set(buffer.len());
     }

@@ -1,14 +1,14 @@
-//! One connection: reads commands, has them carried out, and writes the answers.
+//! The connection loop: reads commands, executes them and writes the replies.
 //!
-//! Relies on the parser for commands and on [`crate::executor`] for what they do. Guarantees:
+//! Guarantees:
 //!
-//! - Commands are carried out and answered in the order in which they came.
-//! - A connection holds a bounded amount of memory: one incomplete command, one batch of commands, and
-//!   `RESP_OUTPUT_BYTES_MAX` of answers plus what one batch adds to them. Above that it reads no more
-//!   commands until the client has read its answers.
-//! - A client that reads no answers for `RESP_STALL_MAX` is disconnected.
-//! - An idle connection holds no buffers.
-//! - All buffers are charged to the node's limit for client memory. An evicted connection closes at once.
+//! - Commands are executed and replied to in arrival order.
+//! - Memory is bounded: one incomplete command, one batch of commands, and `RESP_OUTPUT_BYTES_MAX` of replies
+//!   plus the replies of one batch. Above that limit, no more commands are read until the client has read its
+//!   replies.
+//! - A client that reads no replies for `RESP_STALL_MAX` is disconnected.
+//! - An idle connection has no buffers.
+//! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
 
 mod buffers;
 mod linger;
@@ -33,28 +33,28 @@ use crate::RespShared;
 use crate::blocking::BlockedCommand;
 use crate::clients::RespClient;
 use crate::acl;
-use crate::pubsub::PushedMessage;
+use crate::pubsub::PushMessage;
 use quorate_redis::protocol::parse::{Frame, Limits, Parser, ProtocolError};
-use crate::session::{ARGUMENT_BYTES, Face, Session};
+use crate::session::{ARGUMENT_BYTES, ListenerKind, Session};
 use quorate_redis::protocol::Value;
 use quorate_common::client_memory::MemoryCharge;
-use quorate_common::limits::{RESP_AHEAD_BYTES_MAX, RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX, RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_BYTES, RESP_SPARE_BUFFER_BYTES_MAX, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN};
+use quorate_common::limits::{RESP_READ_AHEAD_BYTES_MAX, RESP_BATCH_BYTES_MAX, RESP_BATCH_COMMANDS_MAX, RESP_LINGER_TIMEOUT, RESP_OUTPUT_BYTES_MAX, RESP_OUTPUT_PAUSE_BYTES, RESP_OUTPUT_PAUSE_TIMEOUT, RESP_READ_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_STALL_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX, TRACKING_WITHIN};
 use quorate_net::tls::Stream;
-use quorate_common::yield_budget::Turn;
+use quorate_common::yield_budget::YieldBudget;
 use streamed::StreamedMessage;
 
-/// Why a connection ends.
+/// The reason why a connection closes.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// The client left, or the connection broke.
-    Gone,
+    Disconnected,
     /// The connection was killed, or the listener is stopping.
-    Ordered,
+    ByServer,
     /// The client sent something that is not a request.
     Malformed(ProtocolError),
-    /// The client asked for it.
-    Asked,
-    /// The client does not read its answers.
+    /// A command closed the connection, for example `QUIT`.
+    ByCommand,
+    /// The client does not read its replies.
     Stalled,
     /// The buffers of all clients exceed their limit, and those of this one are among the largest.
     Evicted,
@@ -74,35 +74,35 @@ struct Connection {
     arguments_charge: MemoryCharge,
     /// Whether the client has read nothing since a pause of its pipeline timed out.
     is_not_reading: bool,
-    /// The deadline by which the client must have read some of its answers.
-    stalled_at: Option<Instant>,
+    /// The deadline by which the client must have read some of its replies.
+    stall_deadline: Option<Instant>,
     /// Whether the listener is stopping.
     stopping: bool,
-    /// Whether commands came after the listener began to stop.
-    late: bool,
+    /// Whether commands arrived after the listener began to stop.
+    received_during_shutdown: bool,
     session: Session,
     shared: Arc<RespShared>,
-    /// The connection's turn on its thread. It began when the connection last stopped waiting for the client.
-    turn: Turn,
+    /// The connection's time slice on its thread. It restarts after each wait for the client.
+    time_slice: YieldBudget,
 }
 
-/// Serves a client until it leaves, is killed, or `stopping` becomes `true`. In the last two cases the client
-/// still gets its remaining answers.
+/// Serves a client until it disconnects, is killed, or `stopping` becomes `true`. In the last two cases,
+/// pending replies are still sent.
 pub(crate) async fn serve(
     stream: Stream,
-    face: Face,
+    listener_kind: ListenerKind,
     shared: Arc<RespShared>,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let clients = shared.clients(face);
-    let client = clients.enter(stream.peer_addr()?, stream.local_addr()?);
-    let listed = Leave(shared.clone(), face, client.id);
-    let session = Session::new(client.clone(), face, &shared.config);
+    let clients = shared.clients(listener_kind);
+    let client = clients.register(stream.peer_addr()?, stream.local_addr()?);
+    let registration = Registration(shared.clone(), listener_kind, client.id);
+    let session = Session::new(client.clone(), listener_kind, &shared.config);
     let mut connection = Connection::new(stream, session, shared);
     let served = async {
-        let end = connection.serve(pin!(orders(&client, stopping))).await;
-        drop(listed);
-        connection.end(end).await
+        let reason = connection.serve(pin!(next_signal(&client, stopping))).await;
+        drop(registration);
+        connection.close(reason).await
     };
     // Eviction cancels a running command too, because it may wait for a long time and keep its memory.
     let result = tokio::select! {
@@ -117,28 +117,28 @@ pub(crate) async fn serve(
 }
 
 /// Removes the client from the list of connections when dropped, however the connection ends.
-pub(crate) struct Leave(pub(crate) Arc<RespShared>, pub(crate) Face, pub(crate) u64);
+pub(crate) struct Registration(pub(crate) Arc<RespShared>, pub(crate) ListenerKind, pub(crate) u64);
 
-impl Drop for Leave {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.0.clients(self.1).leave(self.2);
+        self.0.clients(self.1).unregister(self.2);
     }
 }
 
-/// An order from outside the connection.
-enum Order {
-    /// The connection must end.
-    End,
+/// A control signal from outside the connection.
+enum Signal {
+    /// The connection was killed.
+    Kill,
     /// The listener is stopping.
     Stop,
 }
 
-/// Waits for an order to the connection. The future lives as long as the connection, so that a wait need not
-/// subscribe again.
-async fn orders(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Order {
+/// Waits for a control signal. The future lives as long as the connection, which avoids subscribing again for
+/// every wait.
+async fn next_signal(client: &RespClient, mut stopping: watch::Receiver<bool>) -> Signal {
     tokio::select! {
-        () = client.killed() => Order::End,
-        _ = stopping.wait_for(|stopping| *stopping) => Order::Stop,
+        () = client.killed() => Signal::Kill,
+        _ = stopping.wait_for(|stopping| *stopping) => Signal::Stop,
     }
 }
 
@@ -155,55 +155,55 @@ impl Connection {
             arguments_charge: session.client.account.buffer(),
             streamed: None,
             is_not_reading: false,
-            stalled_at: None,
+            stall_deadline: None,
             stopping: false,
-            late: false,
+            received_during_shutdown: false,
             session,
             shared,
-            turn: Turn::begin(),
+            time_slice: YieldBudget::start(),
         }
     }
 
-    async fn serve(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> End {
+    async fn serve(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> CloseReason {
         loop {
             self.input_charge.grow_to(self.input.len());
-            let (frames, fault) = self.batch();
+            let (frames, protocol_error) = self.next_batch();
             self.charge_arguments(&frames);
-            let idle = frames.is_empty() && fault.is_none();
-            if let Err(end) = self.carry_out(&frames, orders.as_mut()).await {
-                return end;
+            let idle = frames.is_empty() && protocol_error.is_none();
+            if let Err(reason) = self.execute(&frames, signals.as_mut()).await {
+                return reason;
             }
-            buffer_pool::hand_on_frames(frames);
-            match fault {
-                Some(error) if error.ends_connection() => return End::Malformed(error),
-                Some(error) => self.refuse(error),
+            buffer_pool::release_frames(frames);
+            match protocol_error {
+                Some(error) if error.ends_connection() => return CloseReason::Malformed(error),
+                Some(error) => self.reject(error),
                 None => {}
             }
             if idle {
-                self.give_back();
-                if let Err(end) = self.wait(orders.as_mut()).await {
-                    return end;
+                self.release_buffers();
+                if let Err(reason) = self.wait(signals.as_mut()).await {
+                    return reason;
                 }
-                self.turn = Turn::begin();
+                self.time_slice = YieldBudget::start();
             }
         }
     }
 
-    /// Takes the complete commands from the input, as many as may be carried out together.
-    fn batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
+    /// Parses the next batch of complete commands from the input, up to the batch limits.
+    fn next_batch(&mut self) -> (Vec<Frame>, Option<ProtocolError>) {
         let (mut frames, mut bytes) = (Vec::new(), 0);
         if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
             return (frames, None);
         }
-        let commands_max = self.limit();
+        let commands_max = self.apply_limits();
         while frames.len() < commands_max && bytes < RESP_BATCH_BYTES_MAX {
-            match self.parser.next_in(&mut self.input, buffer_pool::frame).and_then(no_http) {
+            match self.parser.next_in(&mut self.input, buffer_pool::acquire_frame).and_then(reject_http) {
                 Ok(Some(frame)) => {
                     bytes += frame.iter().map(|argument| argument.len()).sum::<usize>();
                     frames.push(frame);
                 }
                 Ok(None) => break,
-                // The client speaks another protocol, so nothing that came with it was meant for Redis.
+                // The client speaks another protocol, so discard the commands parsed so far as well.
                 Err(error @ ProtocolError::Foreign) => return (Vec::new(), Some(error)),
                 Err(error) => return (frames, Some(error)),
             }
@@ -224,74 +224,73 @@ impl Connection {
         self.arguments_charge.set(bytes + count * ARGUMENT_BYTES);
     }
 
-    /// Answers a command that was too long to be kept.
-    fn refuse(&mut self, error: ProtocolError) {
-        self.session.spoil_transaction();
+    /// Replies with an error to a command that was discarded for being too long.
+    fn reject(&mut self, error: ProtocolError) {
+        self.session.mark_transaction_aborted();
         self.session.commands += 1;
-        let answer = Value::err(error);
-        self.shared.metrics.refused(None, &answer);
+        let reply = Value::err(error);
+        self.shared.metrics.record_rejection(None, &reply);
         self.prepare_output();
-        self.session.answer(&answer, &mut self.output);
+        self.session.write_reply(&reply, &mut self.output);
     }
 
-    /// Sets the limits of the parser, and returns how many commands the next batch may have. A client that
-    /// has not authenticated yet gets low limits and one command at a time, because the commands after the
-    /// one that authenticates run with the rights of its token.
-    fn limit(&mut self) -> usize {
-        let is_stranger = self.is_stranger();
-        let limits = match is_stranger {
-            true => Limits::for_strangers(),
+    /// Sets the parser's limits and returns the maximum size of the next batch. An unauthenticated client
+    /// gets low limits and one command per batch, because commands that follow `AUTH` run with the
+    /// permissions of its token.
+    fn apply_limits(&mut self) -> usize {
+        let needs_auth = self.needs_auth();
+        let limits = match needs_auth {
+            true => Limits::unauthenticated(),
             false => Limits::for_values(self.shared.config.value_max),
         };
-        self.parser.limit(limits);
-        if is_stranger { 1 } else { RESP_BATCH_COMMANDS_MAX }
+        self.parser.set_limits(limits);
+        if needs_auth { 1 } else { RESP_BATCH_COMMANDS_MAX }
     }
 
-    /// Returns whether the client still has to authenticate.
-    fn is_stranger(&self) -> bool {
-        let is_gated = self.shared.node().is_some_and(|node| node.gate().is_on());
-        is_gated && self.session.grant.is_none()
+    fn needs_auth(&self) -> bool {
+        let is_auth_enabled = self.shared.node().is_some_and(|node| node.authenticator().is_enabled());
+        is_auth_enabled && self.session.grant.is_none()
     }
 
-    /// Returns the most bytes to read before the commands in them are parsed.
-    fn ahead_max(&self) -> usize {
-        let is_limited = self.is_stranger() || self.shared.starting.client_memory().is_under_pressure();
-        if is_limited { RESP_READ_BYTES } else { RESP_AHEAD_BYTES_MAX }
+    /// Returns the maximum number of bytes to read ahead of the parser.
+    fn read_ahead_max(&self) -> usize {
+        let is_limited = self.needs_auth() || self.shared.starting.client_memory().is_under_pressure();
+        if is_limited { RESP_READ_BYTES } else { RESP_READ_AHEAD_BYTES_MAX }
     }
 
-    /// Carries out commands and sends as much of the answers as the client takes.
-    async fn carry_out(
+    /// Executes commands and sends as much of the replies as the socket accepts.
+    async fn execute(
         &mut self,
         frames: &[Frame],
-        mut orders: Pin<&mut impl Future<Output = Order>>,
-    ) -> Result<(), End> {
+        mut signals: Pin<&mut impl Future<Output = Signal>>,
+    ) -> Result<(), CloseReason> {
         let mut at = 0;
         if !frames.is_empty() {
             self.prepare_output();
         }
         while at < frames.len() {
-            at = crate::executor::advance(&self.shared, &mut self.session, frames, at, &mut self.output).await;
+            at = crate::executor::execute_run(&self.shared, &mut self.session, frames, at, &mut self.output).await;
             self.session.charge_state();
             self.send()?;
             if self.session.closing {
-                return Err(End::Asked);
+                return Err(CloseReason::ByCommand);
             }
-            self.wait_for_parts(orders.as_mut()).await?;
+            self.wait_if_blocked(signals.as_mut()).await?;
             while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
-                self.sent_more().await?;
+                self.send_when_writable().await?;
             }
             if at < frames.len() || !self.input.is_empty() {
                 self.pause_for_reader().await?;
-                self.turn.give_way().await;
+                self.time_slice.yield_if_exhausted().await;
             }
         }
         Ok(())
     }
 
     /// Pauses a pipeline while the client reads its replies, so that a client that reads uses little memory.
-    async fn pause_for_reader(&mut self) -> Result<(), End> {
+    async fn pause_for_reader(&mut self) -> Result<(), CloseReason> {
         while self.output.len() >= RESP_OUTPUT_PAUSE_BYTES && !self.is_not_reading {
-            match timeout(RESP_OUTPUT_PAUSE_TIMEOUT, self.sent_more()).await {
+            match timeout(RESP_OUTPUT_PAUSE_TIMEOUT, self.send_when_writable()).await {
                 Ok(sent) => sent?,
                 Err(_) => self.is_not_reading = true,
             }
@@ -299,31 +298,31 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits until a blocked command should be tried again, if there is one. What the client sends meanwhile is kept.
-    async fn wait_for_parts(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
+    /// If a command is blocked, waits until it should be retried. Input received meanwhile stays buffered.
+    async fn wait_if_blocked(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
         let Some(mut blocked) = self.session.blocked.take() else { return Ok(()) };
-        while let Some(message) = self.wait_for_part(&mut blocked, orders.as_mut()).await? {
-            self.hear(message)?;
+        while let Some(message) = self.wait_for_retry(&mut blocked, signals.as_mut()).await? {
+            self.push_message(message)?;
         }
         self.session.blocked = Some(blocked);
         Ok(())
     }
 
-    /// Waits until a blocked command should be tried again. Returns a message if one comes before.
-    async fn wait_for_part(
+    /// Waits until the blocked command should be retried, or returns a push message that arrives first.
+    async fn wait_for_retry(
         &mut self,
         blocked: &mut BlockedCommand,
-        orders: Pin<&mut impl Future<Output = Order>>,
-    ) -> Result<Option<PushedMessage>, End> {
-        while self.unsent() {
-            self.sent_more().await?;
+        signals: Pin<&mut impl Future<Output = Signal>>,
+    ) -> Result<Option<PushMessage>, CloseReason> {
+        while self.has_unsent_output() {
+            self.send_when_writable().await?;
         }
-        let ahead_max = self.ahead_max();
+        let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         let input_charge = &mut self.input_charge;
-        let left = poll_fn(|cx| {
-            while input.len() < ahead_max {
-                match ready!(receive::poll_receive(stream, parser, input, ahead_max, cx)) {
+        let disconnected = poll_fn(|cx| {
+            while input.len() < read_ahead_max {
+                match ready!(receive::poll_receive(stream, parser, input, read_ahead_max, cx)) {
                     Ok(1..) => input_charge.grow_to(input.len()),
                     Ok(0) | Err(_) => return Poll::Ready(()),
                 }
@@ -332,41 +331,42 @@ impl Connection {
         });
         let (client, subscriptions) = (self.session.client.clone(), &mut self.session.subscriptions);
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
-        let Some(node) = self.shared.node() else { return Err(End::Ordered) };
+        let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
         tokio::select! {
             () = blocked.wait(node) => {}
-            answer = client.unblocked() => blocked.end(answer),
+            reply = client.unblocked() => blocked.finish_with(reply),
             message = message => return Ok(Some(message)),
-            _ = orders => return Err(End::Ordered),
-            () = left => return Err(End::Gone),
+            _ = signals => return Err(CloseReason::ByServer),
+            () = disconnected => return Err(CloseReason::Disconnected),
         }
         Ok(None)
     }
 
-    /// Waits until the client can take more answers, and sends them.
-    async fn sent_more(&mut self) -> Result<(), End> {
-        let stalled_at = self.stalled_at.unwrap_or_else(|| Instant::now() + RESP_STALL_MAX);
+    /// Waits until the socket is writable, then sends more output.
+    async fn send_when_writable(&mut self) -> Result<(), CloseReason> {
+        let stall_deadline = self.stall_deadline.unwrap_or_else(|| Instant::now() + RESP_STALL_MAX);
         tokio::select! {
-            ready = poll_fn(|cx| self.stream.poll_writable(cx)) => ready.map_err(|_| End::Gone)?,
-            () = sleep_until(stalled_at) => return Err(End::Stalled),
+            ready = poll_fn(|cx| self.stream.poll_writable(cx)) => ready.map_err(|_| CloseReason::Disconnected)?,
+            () = sleep_until(stall_deadline) => return Err(CloseReason::Stalled),
         }
         self.send()
     }
 
     /// Sends what can be sent without waiting.
-    fn send(&mut self) -> Result<(), End> {
-        // Behind what the client does not take, it would not hear in time of the keys that it keeps.
+    fn send(&mut self) -> Result<(), CloseReason> {
+        // Invalidation messages queue behind unread replies, so a tracking client gets a shorter write
+        // timeout.
         let stall_max = if self.session.tracking.is_some() { TRACKING_WITHIN } else { RESP_STALL_MAX };
         // The replies of an evicted client may be incomplete.
         if !self.session.reserve_output(self.output.len()) {
-            return Err(End::Evicted);
+            return Err(CloseReason::Evicted);
         }
         match self.send_now() {
-            Ok(()) => self.stalled_at = None,
+            Ok(()) => self.stall_deadline = None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.stalled_at.get_or_insert_with(|| Instant::now() + stall_max);
+                self.stall_deadline.get_or_insert_with(|| Instant::now() + stall_max);
             }
-            Err(_) => return Err(End::Gone),
+            Err(_) => return Err(CloseReason::Disconnected),
         }
         buffers::shrink(&mut self.output, &mut self.session.output_charge, RESP_OUTPUT_PAUSE_BYTES);
         Ok(())
@@ -378,7 +378,7 @@ impl Connection {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 sent => {
                     self.output.advance(sent);
-                    (self.stalled_at, self.is_not_reading) = (None, false);
+                    (self.stall_deadline, self.is_not_reading) = (None, false);
                     self.shared.metrics.bytes_out.fetch_add(sent as u64, Relaxed);
                 }
             }
@@ -390,154 +390,154 @@ impl Connection {
         self.stream.try_flush()
     }
 
-    /// Returns whether some answers have not left yet.
-    fn unsent(&self) -> bool {
-        !self.output.is_empty() || self.stream.holds_back()
+    fn has_unsent_output(&self) -> bool {
+        !self.output.is_empty() || self.stream.has_buffered_output()
     }
 
-    /// Waits until the client sends something, can take more answers, or an order comes.
-    async fn wait(&mut self, mut orders: Pin<&mut impl Future<Output = Order>>) -> Result<(), End> {
+    /// Waits for input, a writable socket, a push message or a control signal.
+    async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
         if self.stopping {
-            return self.take_last().await;
+            return self.drain_input().await;
         }
-        let (unsent, waiting, ahead_max) = (self.unsent(), self.output.len(), self.ahead_max());
+        let (unsent, output_len, read_ahead_max) = (self.has_unsent_output(), self.output.len(), self.read_ahead_max());
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
         // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
         let takes_messages = self.session.tracking.is_some()
-            || waiting < SUBSCRIBER_OUTPUT_BYTES_MAX && self.streamed.is_none();
+            || output_len < SUBSCRIBER_OUTPUT_BYTES_MAX && self.streamed.is_none();
         let subscriptions = &mut self.session.subscriptions;
         let ready = poll_fn(|cx| {
-            if let Poll::Ready(order) = orders.as_mut().poll(cx) {
-                return Poll::Ready(Ok(Ready::Ordered(order)));
+            if let Poll::Ready(signal) = signals.as_mut().poll(cx) {
+                return Poll::Ready(Ok(Ready::Signal(signal)));
             }
             if unsent && stream.poll_writable(cx)?.is_ready() {
                 return Poll::Ready(Ok(Ready::Writable));
             }
             if takes_messages
-                && waiting < RESP_OUTPUT_BYTES_MAX
+                && output_len < RESP_OUTPUT_BYTES_MAX
                 && let Some(subscriptions) = subscriptions
                 && let Poll::Ready(message) = subscriptions.poll(cx)
             {
                 return Poll::Ready(Ok(Ready::Message(message)));
             }
-            match waiting {
+            match output_len {
                 ..RESP_OUTPUT_BYTES_MAX => {
-                    receive::poll_receive(stream, parser, input, ahead_max, cx).map_ok(Ready::Received)
+                    receive::poll_receive(stream, parser, input, read_ahead_max, cx).map_ok(Ready::Received)
                 }
                 _ => Poll::Pending,
             }
         });
-        let ready: io::Result<Ready> = match self.stalled_at {
-            Some(stalled_at) => timeout_at(stalled_at, ready).await.map_err(|_| End::Stalled)?,
+        let ready: io::Result<Ready> = match self.stall_deadline {
+            Some(stall_deadline) => timeout_at(stall_deadline, ready).await.map_err(|_| CloseReason::Stalled)?,
             None => ready.await,
         };
         match ready {
-            Ok(Ready::Ordered(Order::End)) => Err(End::Ordered),
-            Ok(Ready::Ordered(Order::Stop)) => {
+            Ok(Ready::Signal(Signal::Kill)) => Err(CloseReason::ByServer),
+            Ok(Ready::Signal(Signal::Stop)) => {
                 self.stopping = true;
-                self.take_last().await
+                self.drain_input().await
             }
             Ok(Ready::Writable) => self.send(),
-            Ok(Ready::Message(message)) => self.hear(message),
+            Ok(Ready::Message(message)) => self.push_message(message),
             Ok(Ready::Received(received @ 1..)) => {
                 self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
                 Ok(())
             }
-            Ok(Ready::Received(0)) | Err(_) => Err(End::Gone),
+            Ok(Ready::Received(0)) | Err(_) => Err(CloseReason::Disconnected),
         }
     }
 
-    /// Sends a message to the client.
-    fn hear(&mut self, message: PushedMessage) -> Result<(), End> {
-        if !self.shared.node().is_some_and(|node| acl::may_receive(node.gate(), &self.session)) {
-            return Err(End::Ordered);
+    /// Sends a push message to the client.
+    fn push_message(&mut self, message: PushMessage) -> Result<(), CloseReason> {
+        if !self.shared.node().is_some_and(|node| acl::may_receive(node.authenticator(), &self.session)) {
+            return Err(CloseReason::ByServer);
         }
         self.prepare_output();
         match message {
-            PushedMessage::Published(message) if message.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
+            PushMessage::Published(message) if message.text_bytes() > SUBSCRIBER_OUTPUT_BYTES_MAX => {
                 self.streamed = Some(StreamedMessage::begin(message, &self.session, &mut self.output));
             }
-            message => self.session.hear(message, &self.shared.hub, &mut self.output),
+            message => self.session.write_push(message, &self.shared.broker, &mut self.output),
         }
         self.send()
     }
 
     /// Makes `output` ready for the next reply or message.
     fn prepare_output(&mut self) {
-        buffer_pool::furnish(&mut self.output);
+        buffer_pool::acquire(&mut self.output);
         if let Some(streamed) = self.streamed.take() {
             streamed.write_remaining(&mut self.output);
         }
     }
 
-    /// Reads what the client had sent when the listener began to stop. If a command is incomplete, waits a
-    /// moment for the rest, so that it is answered too.
-    async fn take_last(&mut self) -> Result<(), End> {
-        let rest_within = if self.input.is_empty() { Duration::ZERO } else { RESP_LINGER_TIMEOUT };
-        let ahead_max = self.ahead_max();
+    /// During shutdown, reads what the client has already sent. Waits briefly for the rest of an incomplete
+    /// command so that it gets a reply too.
+    async fn drain_input(&mut self) -> Result<(), CloseReason> {
+        let grace_period = if self.input.is_empty() { Duration::ZERO } else { RESP_LINGER_TIMEOUT };
+        let read_ahead_max = self.read_ahead_max();
         let (stream, parser, input) = (&mut self.stream, &self.parser, &mut self.input);
-        let receive = poll_fn(|cx| receive::poll_receive(stream, parser, input, ahead_max, cx));
-        match timeout(rest_within, receive).await {
+        let receive = poll_fn(|cx| receive::poll_receive(stream, parser, input, read_ahead_max, cx));
+        match timeout(grace_period, receive).await {
             Ok(Ok(received @ 1..)) => {
-                self.late = true;
+                self.received_during_shutdown = true;
                 self.shared.metrics.bytes_in.fetch_add(received as u64, Relaxed);
                 Ok(())
             }
-            _ => Err(End::Ordered),
+            _ => Err(CloseReason::ByServer),
         }
     }
 
-    /// Gives back the buffers that an idle connection does not need.
-    fn give_back(&mut self) {
+    /// Releases the buffers that an idle connection does not need.
+    fn release_buffers(&mut self) {
         let input = (&mut self.input, &mut self.input_charge);
         for (buffer, charge) in [input, (&mut self.output, &mut self.session.output_charge)] {
             if buffer.is_empty() {
-                buffer_pool::hand_on(buffer);
+                buffer_pool::release(buffer);
                 charge.set(0);
             } else {
-                buffers::shrink(buffer, charge, RESP_SPARE_BUFFER_BYTES_MAX);
+                buffers::shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
             }
         }
     }
 
-    /// Sends the last answers and closes.
-    async fn end(&mut self, end: End) -> io::Result<()> {
+    /// Sends the remaining replies and closes the connection.
+    async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
         (self.session.tracking, self.session.subscriptions) = (None, None);
         let addr = self.session.client.addr;
-        match end {
-            End::Gone | End::Evicted => return Ok(()),
-            End::Stalled => {
+        match reason {
+            CloseReason::Disconnected | CloseReason::Evicted => return Ok(()),
+            CloseReason::Stalled => {
                 self.shared.metrics.stalled.fetch_add(1, Relaxed);
                 let bytes = self.output.len();
-                tracing::warn!(%addr, bytes, "disconnected a client of the Redis protocol that reads no answers");
+                tracing::warn!(%addr, bytes, "disconnected a Redis client that is not reading its replies");
                 return Ok(());
             }
-            End::Malformed(error) => {
+            CloseReason::Malformed(error) => {
                 self.shared.metrics.malformed.fetch_add(1, Relaxed);
                 match error {
                     ProtocolError::Foreign if self.shared.metrics.may_warn_of_foreign() => tracing::warn!(
                         %addr,
-                        "closed a connection on which HTTP or another protocol came in place of Redis's: a web page \
-                         or another program may be used to attack this node (said once a minute at most)"
+                        "closed a Redis connection that received HTTP or another protocol: possible \
+                         cross-protocol attack from a web page or another program (logged at most once a \
+                         minute)"
                     ),
-                    _ => tracing::debug!(%addr, %error, "closing a connection of the Redis protocol"),
+                    _ => tracing::debug!(%addr, %error, "closing a Redis connection after a protocol error"),
                 }
                 self.prepare_output();
-                self.session.answer(&Value::err(error), &mut self.output);
+                self.session.write_reply(&Value::err(error), &mut self.output);
             }
-            // An idle client has no command under way, so closing the connection cannot cost it an answer.
-            End::Ordered if !self.late => return self.finish().await,
-            End::Ordered | End::Asked => {}
+            // An idle client has no command in flight, so closing without lingering cannot lose a reply.
+            CloseReason::ByServer if !self.received_during_shutdown => return self.finish().await,
+            CloseReason::ByServer | CloseReason::ByCommand => {}
         }
         self.finish().await?;
         linger::linger(&mut self.stream).await;
         Ok(())
     }
 
-    /// Sends the remaining answers and shuts down the stream.
+    /// Flushes the remaining replies and shuts down the stream.
     async fn finish(&mut self) -> io::Result<()> {
-        while self.unsent() {
-            if self.sent_more().await.is_err() {
+        while self.has_unsent_output() {
+            if self.send_when_writable().await.is_err() {
                 return Ok(());
             }
         }
@@ -545,9 +545,9 @@ impl Connection {
     }
 }
 
-/// Refuses the words that only HTTP clients send, as Redis does. In an HTTP request, `Host:` comes before
-/// anything that a web page can choose.
-fn no_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
+/// Rejects the `POST` and `Host:` commands, which only HTTP clients send, as Redis does. In an HTTP request,
+/// `Host:` precedes anything that a web page controls.
+fn reject_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
     match frame.as_ref().and_then(|frame| frame.first()) {
         Some(name) if name.eq_ignore_ascii_case(b"host:") || name.eq_ignore_ascii_case(b"post") => {
             Err(ProtocolError::Foreign)
@@ -558,13 +558,13 @@ fn no_http(frame: Option<Frame>) -> Result<Option<Frame>, ProtocolError> {
 
 /// The reason why a wait ended.
 enum Ready {
-    /// An order came.
-    Ordered(Order),
-    /// The client can take more answers.
+    /// A control signal arrived.
+    Signal(Signal),
+    /// The socket is writable.
     Writable,
-    /// A message came for the client.
-    Message(PushedMessage),
-    /// This many bytes came. 0 means that the client left.
+    /// A push message arrived for the client.
+    Message(PushMessage),
+    /// This many bytes were read. 0 means that the client disconnected.
     Received(usize),
 }
 

@@ -1,14 +1,14 @@
-//! Answers `GET`s of keys that this node leads. They are most of the requests to a cache, so their values go
-//! straight from the map into the answer.
+//! The fast path for `GET`s of keys whose group this node leads. These dominate cache traffic, so values are
+//! copied directly from the map into the reply buffer.
 //!
-//! Guarantees: the answers are the same as those of other runs, which carry out every command that this
-//! module leaves.
+//! Replies are identical to those of the general path, which handles every command that the fast path
+//! declines.
 
 use bytes::BytesMut;
 use quorate_state::map::KeyRef;
 use tokio::time::Instant;
 
-use super::joins;
+use super::joins_run;
 use quorate_net::auth::{Caller, Denied, Verb};
 use quorate_common::limits::RESP_IN_PLACE_BYTES_MAX;
 use quorate_node::Node;
@@ -18,36 +18,35 @@ use crate::session::{ReplyMode, Session};
 use quorate_redis::protocol::Value;
 use quorate_redis::protocol::encode;
 use crate::acl;
-use quorate_common::trace::{Kind, Noted, Protocol};
+use quorate_common::trace::{AccessKind, RequestStats, Protocol};
 
 pub(super) const GET: &str = "get";
 
-/// Answers the `GET`s at the front of `frames`, as many as it can. Answers none if other reads follow that
-/// would join them in one run. Returns how many it answered, and the notes about them for the request's
-/// trace.
-pub(super) async fn answer(
+/// Executes as many leading `GET`s of `frames` as possible, or none if they are followed by other reads that
+/// would share their run. Returns the number executed and their request statistics.
+pub(super) async fn execute(
     node: &Node,
     session: &Session,
     (caller, context): (&Result<Caller, Denied>, &Context),
     frames: &[Frame],
     out: &mut BytesMut,
-) -> (usize, Noted) {
-    let (mut count, mut noted) = (0, Noted::default());
-    let is_plain = session.queue.is_none() && session.replies == ReplyMode::On && !session.only_hears();
-    if !is_plain || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
-        return (count, noted);
+) -> (usize, RequestStats) {
+    let (mut count, mut stats) = (0, RequestStats::default());
+    let is_eligible = session.queue.is_none() && session.reply_mode == ReplyMode::On && !session.is_resp2_subscriber();
+    if !is_eligible || node.has_rate(context.namespace) || node.has_loader(context.namespace) {
+        return (count, stats);
     }
-    let may_read = |key| acl::may(caller, Verb::Read, key);
+    let may_read = |key| acl::is_key_allowed(caller, Verb::Read, key);
     let gets = frames.iter().take_while(|frame| key_of(frame, context).is_some_and(may_read)).count();
-    if gets == 0 || joins(frames.get(gets), false) {
-        return (count, noted);
+    if gets == 0 || joins_run(frames.get(gets), false) {
+        return (count, stats);
     }
-    let (keys, began) = (frames[..gets].iter().filter_map(|frame| key_of(frame, context)), Instant::now());
+    let (keys, started_at) = (frames[..gets].iter().filter_map(|frame| key_of(frame, context)), Instant::now());
     let slots = keys.clone().map(|key| key.slot());
     let Some(replica) = node.led_replica(slots, session.read_consistency()).await else {
-        return (count, noted);
+        return (count, stats);
     };
-    (noted.group, noted.times.round) = (Some(replica.group()), began.elapsed());
+    (stats.group, stats.timings.read_index) = (Some(replica.group()), started_at.elapsed());
     let end = out.len() + RESP_IN_PLACE_BYTES_MAX;
     node.read_in_place(&replica, Protocol::Resp, keys, |value| {
         match value {
@@ -58,13 +57,13 @@ pub(super) async fn answer(
         out.len() < end
     });
     if count > 0 {
-        acl::count(node.gate(), caller, count);
-        noted.asks(Kind::Read, count, frames[0][1].len());
+        acl::count_allowed(node.authenticator(), caller, count);
+        stats.record_access(AccessKind::Read, count, frames[0][1].len());
     }
-    (count, noted)
+    (count, stats)
 }
 
-/// Returns the key of a `GET`. Returns `None` for another command, and for a `GET` that must be refused.
+/// Returns the key of a `GET`, or `None` for another command or an invalid `GET`.
 fn key_of<'a>(frame: &'a Frame, context: &Context) -> Option<KeyRef<'a>> {
     match frame.as_slice() {
         [name, key] if name.eq_ignore_ascii_case(GET.as_bytes()) => KeyRef::new(context.namespace, key).ok(),

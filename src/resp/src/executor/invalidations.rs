@@ -8,31 +8,31 @@ use futures_util::future::join_all;
 use quorate_base::key::Key;
 use tokio::time::Instant;
 
-use super::Runner;
+use super::Executor;
 use quorate_common::error::Result;
 use quorate_common::limits::TRACKING_WITHIN;
 use quorate_node::{Node, Read, ReadOk};
 use crate::RespShared;
-use crate::pubsub::PushedMessage;
+use crate::pubsub::PushMessage;
 use crate::session::Session;
 
-impl Runner<'_> {
+impl Executor<'_> {
     /// Returns the keys that are about to be read, if the client tracks keys.
-    pub(super) fn tracked(&self, reads: &[Read]) -> Vec<Key> {
+    pub(super) fn tracked_keys(&self, reads: &[Read]) -> Vec<Key> {
         let reads = reads.iter().filter(|_| self.session.tracking.is_some());
         reads.map(|read| read.key.clone()).collect()
     }
 
-    /// Records the versions of these keys in the replies.
-    pub(super) fn note_versions(&mut self, tracked: &[Key], found: &[Result<ReadOk>]) {
+    /// Records the version at which each tracked key was returned to the client.
+    pub(super) fn record_versions(&mut self, tracked: &[Key], found: &[Result<ReadOk>]) {
         let Some(tracking) = &mut self.session.tracking else { return };
         for (key, found) in tracked.iter().zip(found) {
-            found.iter().for_each(|found| tracking.answer(key.user_key(), found.version));
+            found.iter().for_each(|found| tracking.record_version(key.user_key(), found.version));
         }
     }
 }
 
-/// Writes the invalidations that belong to a run. Its replies are in `out`, from `replies_at` on.
+/// Writes the invalidations for a run whose replies start at offset `replies_at` of `out`.
 pub(super) async fn write_invalidations(
     shared: &RespShared,
     node: &Node,
@@ -47,11 +47,12 @@ pub(super) async fn write_invalidations(
         let fetched = groups.into_iter().map(|group| shared.tracker.catch_up(node, group, deadline));
         let is_complete = join_all(fetched).await.into_iter().all(|is_complete| is_complete);
         let replies_end = out.len();
-        session.write_queued_messages(&shared.hub, out);
+        session.write_queued_messages(&shared.broker, out);
         if !is_complete {
-            session.hear(PushedMessage::Changed(None), &shared.hub, out);
+            session.write_push(PushMessage::Invalidation(None), &shared.broker, out);
         }
         let message_bytes = out.len() - replies_end;
+        // Moves the invalidations in front of the run's replies.
         out[replies_at..].rotate_right(message_bytes);
         if is_redirected {
             // Lets the other connection send the invalidations first.
@@ -59,8 +60,8 @@ pub(super) async fn write_invalidations(
         }
     }
     // These keys are already stale in the replies, so their invalidations must come after them.
-    let stale = session.tracking.as_mut().map(|tracking| tracking.overtaken()).unwrap_or_default();
+    let stale = session.tracking.as_mut().map(|tracking| tracking.take_stale_keys()).unwrap_or_default();
     for key in stale {
-        session.hear(PushedMessage::Changed(Some(vec![key])), &shared.hub, out);
+        session.write_push(PushMessage::Invalidation(Some(vec![key])), &shared.broker, out);
     }
 }

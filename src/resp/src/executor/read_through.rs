@@ -1,23 +1,24 @@
-//! Fetches the keys that `GET` and `MGET` miss, in namespaces with a loader.
+//! Read-through for `GET` and `MGET`: fetches missing keys from the origin in namespaces that have a loader.
 
 use bytes::{Bytes, BytesMut};
 use quorate_base::key::Key;
 
-use super::Runner;
+use super::Executor;
 use quorate_net::auth::Verb;
-use quorate_common::limits::LOADS_AT_ONCE_MAX;
+use quorate_common::limits::CONCURRENT_LOADS_MAX;
 use quorate_node::{LoadedKey, Read, ReadOk};
-use crate::pubsub::PushedMessage;
+use crate::pubsub::PushMessage;
 use quorate_redis::protocol::parse::Frame;
 use quorate_redis::protocol::Value;
 use quorate_redis::errors;
 use crate::acl;
 
-impl Runner<'_> {
-    /// Fetches what the reads at the front of `frames` miss. Returns how many commands can be carried out then.
+impl Executor<'_> {
+    /// Loads the keys that the leading reads of `frames` would miss. Returns how many commands can then be
+    /// executed.
     ///
     /// # Errors
-    /// The answer to the first one, if a key of it could not be fetched.
+    /// The error reply for the first command, if one of its keys could not be loaded.
     pub(super) async fn load_missing(&mut self, frames: &[Frame]) -> Result<usize, Value> {
         if !self.node.has_loader(self.context.namespace) || self.session.queue.is_some() {
             return Ok(frames.len());
@@ -26,13 +27,13 @@ impl Runner<'_> {
         if others > 0 {
             return Ok(others);
         }
-        let may_read = |key: &Key| acl::may(&self.caller, Verb::Read, key.into());
+        let may_read = |key: &Key| acl::is_key_allowed(&self.caller, Verb::Read, key.into());
         let (mut keys, mut ends) = (Vec::new(), Vec::new());
         for frame in frames.iter().take_while(|frame| is_get(frame)) {
             let read = frame[1..].iter().filter_map(|key| Key::new(self.context.namespace, key).ok());
             keys.extend(read.filter(may_read));
             ends.push(keys.len());
-            if keys.len() >= LOADS_AT_ONCE_MAX {
+            if keys.len() >= CONCURRENT_LOADS_MAX {
                 break;
             }
         }
@@ -47,7 +48,7 @@ impl Runner<'_> {
             Some(0) => Err(loaded
                 .into_iter()
                 .find_map(Result::err)
-                .map_or(Value::Null, |error| errors::answer(&error))),
+                .map_or(Value::Null, |error| errors::to_reply(&error))),
             Some(before) => Ok(before),
             None => Ok(ends.len()),
         }
@@ -64,11 +65,12 @@ impl Runner<'_> {
         UncachedValues(values)
     }
 
-    /// Invalidates the uncached values for a tracking client. No write would ever do that.
+    /// Sends a tracking client invalidations for the uncached values. They are not stored, so no write would
+    /// ever invalidate them.
     pub(super) fn invalidate_uncached(&mut self, out: &mut BytesMut) {
         if self.session.tracking.is_some() && !self.uncached.is_empty() {
             let keys = self.uncached.keys().map(|key| Bytes::copy_from_slice(key.user_key())).collect();
-            self.session.hear(PushedMessage::Changed(Some(keys)), &self.shared.hub, out);
+            self.session.write_push(PushMessage::Invalidation(Some(keys)), &self.shared.broker, out);
         }
     }
 }

@@ -1,57 +1,59 @@
-//! Scripts that a client sends one after the other, without waiting for answers. They are carried out together, so that they share
-//! a log entry: queues of jobs add thousands in this way.
+//! Batches pipelined script calls so that they share one log entry. Job queue libraries enqueue thousands of
+//! jobs this way.
 
 use bytes::BytesMut;
 use quorate_base::key::Key;
 use quorate_base::slot::Slot;
 
-use super::Runner;
-use quorate_common::limits::SCRIPTS_TOGETHER_MAX;
+use super::Executor;
+use quorate_common::limits::SCRIPT_BATCH_MAX;
 use quorate_redis::protocol::parse::Frame;
 use crate::scripting::commands as script;
-use crate::server::{Call, Server};
-use crate::session::Face;
+use crate::server::{Call, ServerCommand};
+use crate::session::ListenerKind;
 use crate::command_table;
-use crate::command_table::{Known, What};
+use crate::command_table::{CommandEntry, CommandKind};
 
-impl Runner<'_> {
-    /// Runs the scripts at the front of `frames`, the first of which may be run. Returns their number.
+impl Executor<'_> {
+    /// Executes the leading script calls of `frames`, the first of which is already admitted. Returns how
+    /// many were executed.
     pub(super) async fn run_scripts(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
-        let calls = self.scripts_together(frames);
+        let calls = self.script_batch(frames);
         let (shared, node, context) = (self.shared, self.node, self.context);
         let mut call = Call { shared, node, context, session: self.session, arguments: &[] };
-        let sent: Vec<(Server, &[_])> =
+        let requests: Vec<(ServerCommand, &[_])> =
             calls.iter().map(|&(_, server, frame)| (server, &frame[1..])).collect();
-        let answers = script::several(&mut call, &sent).await;
-        let executed = answers.len();
-        let took = self.began.elapsed();
-        for ((known, ..), answer) in calls.iter().zip(answers) {
-            self.shared.metrics.called(Some(known.row), &answer, took);
-            self.answer(&answer, out).await;
+        let replies = script::eval_batch(&mut call, &requests).await;
+        let executed = replies.len();
+        let elapsed = self.started_at.elapsed();
+        for ((entry, ..), reply) in calls.iter().zip(replies) {
+            self.shared.metrics.record_call(Some(entry.row), &reply, elapsed);
+            self.send_reply(&reply, out).await;
         }
         executed
     }
 
-    /// Returns the calls of scripts at the front that can take effect together. In a cluster these are about one slot.
-    fn scripts_together<'f>(&self, frames: &'f [Frame]) -> Vec<(&'static Known, Server, &'f Frame)> {
+    /// Returns the leading script calls that can be committed as one batch. On the cluster port they must
+    /// share a slot.
+    fn script_batch<'f>(&self, frames: &'f [Frame]) -> Vec<(&'static CommandEntry, ServerCommand, &'f Frame)> {
         let slot = |frame: &Frame| self.first_slot(frame);
-        let may_join = |(known, frame): (&'static Known, &Frame)| {
-            (self.session.face == Face::Plain || slot(frame) == slot(&frames[0]))
-                && self.admit(Some(known), frame).is_ok()
+        let may_join = |(entry, frame): (&'static CommandEntry, &Frame)| {
+            (self.session.listener_kind == ListenerKind::Standalone || slot(frame) == slot(&frames[0]))
+                && self.admit(Some(entry), frame).is_ok()
         };
         let mut calls = Vec::new();
-        for frame in frames.iter().take(SCRIPTS_TOGETHER_MAX) {
-            let Some(known) = command_table::find(&frame[0]) else { break };
-            let What::Server(server) = known.what else { break };
-            if !script::is_call(server) || !calls.is_empty() && !may_join((known, frame)) {
+        for frame in frames.iter().take(SCRIPT_BATCH_MAX) {
+            let Some(entry) = command_table::find(&frame[0]) else { break };
+            let CommandKind::Server(server) = entry.kind else { break };
+            if !script::is_eval(server) || !calls.is_empty() && !may_join((entry, frame)) {
                 break;
             }
-            calls.push((known, server, frame));
+            calls.push((entry, server, frame));
         }
         calls
     }
 
-    /// Returns the slot of the first key that a call names.
+    /// Returns the slot of a script call's first key.
     fn first_slot(&self, frame: &Frame) -> Option<Slot> {
         let [_, _, count, key, ..] = &frame[..] else { return None };
         let key = Key::new(self.context.namespace, key).ok().filter(|_| count != "0")?;

@@ -1,105 +1,106 @@
-//! Carries out `SET`s of a key and a value without options. They are most of the writes to a cache, so their
-//! bytes go straight from the request into the log.
+//! The fast path for `SET key value` without options. These dominate cache writes, so their bytes are encoded
+//! directly from the request into the log.
 //!
-//! Guarantees: the answers are the same as those of [`Runner::advance`], which carries out every command that
-//! this module leaves.
+//! Replies are identical to those of [`Executor::advance`], which handles every command that the fast path
+//! declines.
 
 use bytes::BytesMut;
-use quorate_state::command::{Encode, PlainSet, Reply};
+use quorate_state::command::{Encode, SimpleSet, Reply};
 use quorate_state::map::KeyRef;
 
-use super::{Runner, Step, joins};
+use super::{Executor, Step, joins_run};
 use quorate_net::auth::Verb;
 use quorate_common::error::Result;
-use quorate_common::namespace::Replication;
+use quorate_common::namespace::ReplicationMode;
 use quorate_node::WriteOk;
 use quorate_redis::commands::set;
-use crate::reply::{of_write, was_full};
+use crate::reply::{write_reply, hit_reply_limit};
 use quorate_redis::protocol::parse::Frame;
-use crate::session::Face;
+use crate::session::ListenerKind;
 use crate::command_table;
-use crate::command_table::Known;
+use crate::command_table::CommandEntry;
 use crate::tracking::session::version_of;
 use quorate_redis::errors;
 use crate::{acl, redirect};
 
 const SET: &[u8] = b"set";
 
-impl Runner<'_> {
-    /// Carries out the plain `SET`s at the front and returns how many there were. Carries out none if other
-    /// writes follow that can travel with them.
-    pub(super) async fn set_plainly(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
-        let Some(known) =
-            command_table::find(SET).filter(|_| self.session.queue.is_none() && !self.session.only_hears())
+impl Executor<'_> {
+    /// Executes the leading option-less `SET`s and returns their number. Executes none if they are followed
+    /// by other writes that would share their run.
+    pub(super) async fn execute_simple_sets(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
+        let Some(entry) =
+            command_table::find(SET).filter(|_| self.session.queue.is_none() && !self.session.is_resp2_subscriber())
         else {
             return 0;
         };
-        let sets: Vec<PlainSet<'_>> = frames.iter().map_while(|frame| self.plain_set(known, frame)).collect();
-        if sets.is_empty() || joins(frames.get(sets.len()), true) {
+        let sets: Vec<SimpleSet<'_>> = frames.iter().map_while(|frame| self.simple_set(entry, frame)).collect();
+        if sets.is_empty() || joins_run(frames.get(sets.len()), true) {
             return 0;
         }
-        acl::count(self.node.gate(), &self.caller, sets.len());
-        self.operation = known.spec.name;
-        self.session.client.called(Some(known.row));
+        acl::count_allowed(self.node.authenticator(), &self.caller, sets.len());
+        self.operation = entry.spec.name;
+        self.session.client.record_command(Some(entry.row));
         let written = self.write(&sets, true).await;
-        let took = self.began.elapsed();
+        let elapsed = self.started_at.elapsed();
         if let Some(tracking) = &mut self.session.tracking {
             for (set, written) in sets.iter().zip(&written) {
                 let version = written.as_ref().ok().and_then(|written| version_of(&written.reply));
-                version.inspect(|version| tracking.answer(set.key.user_key(), *version));
+                version.inspect(|version| tracking.record_version(set.key.user_key(), *version));
             }
         }
         for written in written {
-            let answer = written.map_or_else(|error| errors::answer(&error), |ok| set::plainly(ok.reply));
-            self.shared.metrics.called(Some(known.row), &answer, took);
-            self.session.answer(&answer, out);
+            let reply = written.map_or_else(|error| errors::to_reply(&error), |ok| set::set_reply(ok.reply));
+            self.shared.metrics.record_call(Some(entry.row), &reply, elapsed);
+            self.session.write_reply(&reply, out);
         }
         sets.len()
     }
 
-    /// Carries out writes. An early answer has no version, so it is only for commands that answer `OK`, of a client that
-    /// neither tracks keys nor counts replicas.
+    /// Submits writes. `ok_only` means that their replies are just `OK`. An asynchronous acknowledgement
+    /// carries no version, so it is used only then, and only if the client neither tracks keys nor uses
+    /// `WAIT`.
     pub(super) async fn write<W: Encode + Sync>(
         &mut self,
         writes: &[W],
-        answer_ok: bool,
+        ok_only: bool,
     ) -> Vec<Result<WriteOk>> {
-        let may_be_early = answer_ok && self.session.tracking.is_none() && !self.session.counts_replicas;
-        let weakest = if may_be_early { Replication::Async } else { Replication::SemiSync };
+        let allows_async_ack = ok_only && self.session.tracking.is_none() && !self.session.uses_wait;
+        let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
         let written = self.node.write_replicated(writes, weakest, self.deadline()).await;
-        self.session.wrote_early |=
-            may_be_early && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
+        self.session.has_async_write |=
+            allows_async_ack && written.iter().flatten().any(|ok| ok.reply == Reply::Done);
         written
     }
 
-    /// Keeps the replies to those of the remaining `steps` that were executed, so that they are not executed again when
-    /// the pipeline resumes. Each step comes with its index in the batch.
-    pub(super) fn keep_executed(
+    /// Saves the replies of those remaining `steps` that were already executed, so that they are not executed
+    /// again when the pipeline resumes. Each step is paired with its index in the batch.
+    pub(super) fn save_executed_replies(
         &mut self,
         steps: impl Iterator<Item = (usize, (Option<usize>, Step))>,
         mut written: std::vec::IntoIter<Result<WriteOk>>,
     ) {
         for (index, (row, step)) in steps {
-            let Step::Write(count, shape) = step else { continue };
+            let Step::Write(count, builder) = step else { continue };
             let results: Vec<_> = written.by_ref().take(count).collect();
-            if !results.iter().all(was_full) {
-                let reply = of_write(&self.context, results.into_iter(), shape);
-                self.shared.metrics.called(row, &reply, self.began.elapsed());
+            if !results.iter().all(hit_reply_limit) {
+                let reply = write_reply(&self.context, results.into_iter(), builder);
+                self.shared.metrics.record_call(row, &reply, self.started_at.elapsed());
                 self.session.executed_ahead.insert(self.session.commands + index as u64, reply);
             }
         }
     }
 
-    /// Returns the key and the value that a frame sets. Returns `None` for another command, and for a `SET`
-    /// that must be refused.
-    fn plain_set<'f>(&self, known: &Known, frame: &'f Frame) -> Option<PlainSet<'f>> {
+    /// Returns the key and value of an option-less `SET`, or `None` for another command or a `SET` that must
+    /// be rejected.
+    fn simple_set<'f>(&self, entry: &CommandEntry, frame: &'f Frame) -> Option<SimpleSet<'f>> {
         let [name, key, value] = frame.as_slice() else { return None };
         if !name.eq_ignore_ascii_case(SET) || value.len() > self.context.value_bytes_max {
             return None;
         }
         let key = KeyRef::new(self.context.namespace, key).ok()?;
-        let is_here = self.session.face != Face::Cluster
-            || redirect::check(self.shared, self.node, self.session, known.spec, frame).is_ok();
-        (is_here && acl::may(&self.caller, Verb::Write, key)).then_some(PlainSet { key, value })
+        let is_served_here = self.session.listener_kind != ListenerKind::Cluster
+            || redirect::check(self.shared, self.node, self.session, entry.spec, frame).is_ok();
+        (is_served_here && acl::is_key_allowed(&self.caller, Verb::Write, key)).then_some(SimpleSet { key, value })
     }
 }

@@ -1,4 +1,4 @@
-//! `bit`: operations on numbers of 32 bits.
+//! The `bit` library: bitwise operations on 32-bit integers.
 
 use mlua::{Error, Lua, Table};
 
@@ -38,19 +38,19 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
 
 /// Returns the lowest 32 bits of a number, which is rounded first.
 fn bits(call: &LuaCall, at: usize) -> mlua::Result<u32> {
-    // The sum has the integer in the lowest bits of its fraction.
+    // Adding 2^52 + 2^51 moves the integer into the low bits of the mantissa.
     const ALIGN: f64 = 6_755_399_441_055_744.0;
     Ok((call.number(at)? + ALIGN).to_bits() as u32)
 }
 
-/// Combines all arguments. The last ones come first, which shows in errors only.
+/// Folds all arguments, last to first. The order only affects which error is reported.
 fn fold(call: &LuaCall, apply: fn(u32, u32) -> u32) -> mlua::Result<i32> {
     let first = bits(call, 1)?;
     let all = (2..=call.count()).rev().try_fold(first, |all, at| Ok::<_, Error>(apply(all, bits(call, at)?)));
     Ok(all?.cast_signed())
 }
 
-/// Returns the last digits of a number in base 16. A negative count of digits asks for upper case.
+/// Formats the low digits of a number in hexadecimal. A negative digit count selects upper case.
 fn tohex(call: &LuaCall) -> mlua::Result<String> {
     let number = bits(call, 1)?;
     let count = if call.count() < 2 { 8 } else { bits(call, 2)?.cast_signed() };

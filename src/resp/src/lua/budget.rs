@@ -5,7 +5,7 @@ use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 use quorate_common::limits::SCRIPT_TIME_MAX;
 use quorate_redis::protocol::Value;
 
-/// The most bytes that the text of a number takes in a reply.
+/// The maximum length of a number in a reply, in bytes.
 const NUMBER_BYTES_MAX: usize = 24;
 
 /// A limit that ends a script and, within `MULTI`, the whole transaction.

@@ -1,26 +1,25 @@
-//! What the libraries share: how a function takes its arguments, how it fails, and what bounds its work and its
-//! output.
+//! Helpers shared by the Lua libraries: argument conversion, errors, and limits on time and output size.
 //!
-//! Arguments are converted, and refused in the same words, as by the functions `luaL_check…` of Lua 5.1.
+//! Arguments are converted like Lua 5.1's `luaL_check…` functions do, with the same error messages.
 
 use std::ffi::CStr;
 use std::fmt::{self, Display};
 
 use mlua::{BorrowedBytes, Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
-use super::spend;
+use super::check_deadline;
 
-/// The steps that a function takes between two calls of [`spend`].
+/// The number of work steps between two calls of [`check_deadline`].
 const STEPS_MAX: u64 = 1000;
-/// The longest text that a function builds outside of Lua, where the memory limit of Lua does not count.
+/// The longest string that a function may build outside Lua, where Lua's memory limit does not apply.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
-/// The most bytes of caught errors that may wait for the garbage collector.
+/// The maximum total size of caught errors that await garbage collection.
 const CAUGHT_ERROR_BYTES_MAX: usize = 16 << 20;
 
-/// The most values that a function returns. Lua has room for 8,000 on its stack.
+/// The maximum number of values that a function returns. Lua's stack has 8,000 slots.
 pub(super) const RESULTS_MAX: usize = 7_000;
 
-/// Returns a function for scripts.
+/// Wraps `body` as a Lua function.
 ///
 /// # Errors
 /// Fails if Lua is out of memory.
@@ -28,15 +27,15 @@ pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
     body: impl Fn(&LuaCall) -> mlua::Result<R> + 'static,
 ) -> mlua::Result<Function> {
-    lua.create_function(move |lua, args| body(&LuaCall { lua, args, caller: 1 }))
+    lua.create_function(move |lua, args| body(&LuaCall { lua, args, caller_level: 1 }))
 }
 
-/// A call of a function by a script.
+/// A script's call of a library function.
 pub(super) struct LuaCall<'a> {
     pub(super) lua: &'a Lua,
     pub(super) args: MultiValue,
-    /// How far up the stack the function is that errors name as their place.
-    pub(super) caller: usize,
+    /// The stack level whose source location errors report.
+    pub(super) caller_level: usize,
 }
 
 impl<'a> LuaCall<'a> {
@@ -45,7 +44,7 @@ impl<'a> LuaCall<'a> {
         self.args.len()
     }
 
-    /// Returns an argument, or `nil` if it is not there. The first one has the number 1.
+    /// Returns the argument at the 1-based index `at`, or `nil` if it is missing.
     pub(super) fn value(&self, at: usize) -> &Value {
         self.args.get(at - 1).unwrap_or(&Value::Nil)
     }
@@ -58,16 +57,16 @@ impl<'a> LuaCall<'a> {
         match self.value(at) {
             Value::String(text) => Ok(text.clone()),
             number @ (Value::Integer(_) | Value::Number(_)) => {
-                self.lua.coerce_string(number.clone())?.ok_or_else(|| self.refuse_type(at, "string"))
+                self.lua.coerce_string(number.clone())?.ok_or_else(|| self.type_error(at, "string"))
             }
-            _ => Err(self.refuse_type(at, "string")),
+            _ => Err(self.type_error(at, "string")),
         }
     }
 
-    /// Returns the bytes of what [`LuaCall::string`] returns.
+    /// Like [`LuaCall::string`], but returns the bytes.
     ///
     /// # Errors
-    /// Fails as that does.
+    /// Fails if the argument is neither a string nor a number.
     pub(super) fn bytes(&self, at: usize) -> mlua::Result<BorrowedBytes> {
         match self.value(at) {
             // The usual case, without another reference to the string.
@@ -76,12 +75,12 @@ impl<'a> LuaCall<'a> {
         }
     }
 
-    /// Returns a number, or the number that a string stands for.
+    /// Returns a number argument, converting a numeric string.
     ///
     /// # Errors
     /// Fails if the argument is neither.
     pub(super) fn number(&self, at: usize) -> mlua::Result<f64> {
-        number(self.lua, self.value(at))?.ok_or_else(|| self.refuse_type(at, "number"))
+        number(self.lua, self.value(at))?.ok_or_else(|| self.type_error(at, "number"))
     }
 
     /// Returns a number without its fraction.
@@ -100,17 +99,17 @@ impl<'a> LuaCall<'a> {
         if self.value(at).is_nil() { Ok(default) } else { self.integer(at) }
     }
 
-    /// Returns the error of a function, with the place in the script that called it.
-    pub(super) fn fail(&self, why: impl Display) -> Error {
-        let place = self.lua.inspect_stack(self.caller, |frame| {
+    /// Returns an error prefixed with the source location of the call.
+    pub(super) fn error(&self, reason: impl Display) -> Error {
+        let location = self.lua.inspect_stack(self.caller_level, |frame| {
             let (source, line) = (frame.source().short_src?, frame.current_line()?);
             Some(format!("{source}:{line}: "))
         });
-        Error::RuntimeError(format!("{}{why}", place.flatten().unwrap_or_default()))
+        Error::RuntimeError(format!("{}{reason}", location.flatten().unwrap_or_default()))
     }
 
-    /// Returns the error for an argument of the wrong kind.
-    pub(super) fn refuse(&self, at: usize, why: impl Display) -> Error {
+    /// Returns Lua's `bad argument` error.
+    pub(super) fn argument_error(&self, at: usize, reason: impl Display) -> Error {
         let names = self.lua.inspect_stack(0, |frame| {
             let names = frame.names();
             (names.name.map(|name| name.into_owned()), names.name_what == Some("method"))
@@ -119,44 +118,45 @@ impl<'a> LuaCall<'a> {
         let name = name.as_deref().unwrap_or("?");
         // In `text:find(…)`, the first argument is `text`.
         match at.saturating_sub(is_method.into()) {
-            0 if is_method => self.fail(format_args!("calling '{name}' on bad self ({why})")),
-            at => self.fail(format_args!("bad argument #{at} to '{name}' ({why})")),
+            0 if is_method => self.error(format_args!("calling '{name}' on bad self ({reason})")),
+            at => self.error(format_args!("bad argument #{at} to '{name}' ({reason})")),
         }
     }
 
     /// Returns the error for an argument that is not of the `expected` type.
-    pub(super) fn refuse_type(&self, at: usize, expected: &str) -> Error {
+    pub(super) fn type_error(&self, at: usize, expected: &str) -> Error {
         let given = if at > self.count() { "no value" } else { type_name(self.value(at)) };
-        self.refuse(at, format_args!("{expected} expected, got {given}"))
+        self.argument_error(at, format_args!("{expected} expected, got {given}"))
     }
 
     /// Returns a counter for the work of this call.
-    pub(super) fn steps(&self) -> Steps<'a> {
-        Steps { lua: self.lua, taken: 0 }
+    pub(super) fn steps(&self) -> WorkCounter<'a> {
+        WorkCounter { lua: self.lua, taken: 0 }
     }
 
-    /// Returns an empty text. `held` is how many bytes the callers of this function have built already.
-    pub(super) fn output(&self, held: usize) -> LuaOutput<'_> {
-        let bytes_max = OUTPUT_BYTES_MAX.saturating_sub(held);
+    /// Returns an empty output buffer. `used_bytes` is what enclosing calls have already built, and counts
+    /// towards the limit.
+    pub(super) fn output(&self, used_bytes: usize) -> LuaOutput<'_> {
+        let bytes_max = OUTPUT_BYTES_MAX.saturating_sub(used_bytes);
         LuaOutput { call: self, bytes: Vec::new(), bytes_max, steps: self.steps() }
     }
 }
 
-/// Returns the number that a value is or stands for, if any.
+/// Returns a number, or the numeric value of a string, if any.
 pub(super) fn number(lua: &Lua, value: &Value) -> mlua::Result<Option<f64>> {
     match value {
         Value::Integer(number) => Ok(Some(*number as f64)),
         Value::Number(number) => Ok(Some(*number)),
         Value::String(_) => {
             // The string may have millions of digits.
-            spend(lua)?;
+            check_deadline(lua)?;
             lua.coerce_number(value.clone())
         }
         _ => Ok(None),
     }
 }
 
-/// Returns a text up to its first zero byte, where a string ends for C.
+/// Truncates at the first NUL byte, like a C string.
 pub(super) fn until_nul(text: &[u8]) -> &[u8] {
     CStr::from_bytes_until_nul(text).map_or(text, CStr::to_bytes)
 }
@@ -175,18 +175,19 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The work of a function that Lua does not see, in steps of about a byte.
-pub(super) struct Steps<'a> {
+/// Counts work that Lua's instruction hook does not see, in steps of about one byte, and checks the time
+/// limit periodically.
+pub(super) struct WorkCounter<'a> {
     lua: &'a Lua,
     taken: u64,
 }
 
-impl Steps<'_> {
+impl WorkCounter<'_> {
     /// Counts work.
     ///
     /// # Errors
-    /// Fails if the time of the script is over.
-    pub(super) fn take(&mut self, steps: usize) -> mlua::Result<()> {
+    /// Fails if the script has exceeded its time limit.
+    pub(super) fn charge(&mut self, steps: usize) -> mlua::Result<()> {
         self.taken += steps as u64;
         if self.taken < STEPS_MAX { Ok(()) } else { self.check_time() }
     }
@@ -194,34 +195,34 @@ impl Steps<'_> {
     /// Checks the time limit now, after work of unknown size.
     ///
     /// # Errors
-    /// Fails if the time of the script is over.
+    /// Fails if the script has exceeded its time limit.
     pub(super) fn check_time(&mut self) -> mlua::Result<()> {
         self.taken = 0;
-        spend(self.lua)
+        check_deadline(self.lua)
     }
 }
 
-/// A text that a function builds.
+/// A size-limited buffer for the string that a function builds.
 pub(super) struct LuaOutput<'a> {
     call: &'a LuaCall<'a>,
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// Counts the bytes, and other work for the text.
-    pub(super) steps: Steps<'a>,
+    /// Counts the work of building the string.
+    pub(super) steps: WorkCounter<'a>,
 }
 
 impl LuaOutput<'_> {
     /// Appends bytes.
     ///
     /// # Errors
-    /// Fails if the text gets too long, or if the time of the script is over.
+    /// Fails if the string gets too long, or if the script has exceeded its time limit.
     pub(super) fn add(&mut self, bytes: &[u8]) -> mlua::Result<()> {
         if bytes.len() > self.bytes_max - self.bytes.len() {
-            return Err(self.call.fail(format_args!("result is longer than {OUTPUT_BYTES_MAX} bytes")));
+            return Err(self.call.error(format_args!("result is longer than {OUTPUT_BYTES_MAX} bytes")));
         }
         self.bytes.extend_from_slice(bytes);
-        // Copying is quick.
-        self.steps.take(1 + bytes.len() / 16)
+        // Copying is cheap, so 16 bytes count as one step.
+        self.steps.charge(1 + bytes.len() / 16)
     }
 
     /// Returns the number of bytes.
@@ -238,11 +239,11 @@ impl LuaOutput<'_> {
     }
 }
 
-/// The value that a script raised in a function that Rust called for it. Lua has it as application data while
-/// the error goes through Rust: Lua frees errors late, and Rust can hold few Lua values.
+/// The value raised by a Lua callback that Rust invoked. It is stored as Lua application data while the error
+/// unwinds through Rust, because Lua frees errors late and Rust can reference few Lua values.
 struct Raised(Value);
 
-/// The error that stands for [`Raised`].
+/// The marker error for a [`Raised`] value.
 #[derive(Debug)]
 struct RaisedByScript;
 
@@ -254,7 +255,7 @@ impl Display for RaisedByScript {
 
 impl std::error::Error for RaisedByScript {}
 
-/// Returns the error by which a function raises again what a script raised.
+/// Returns an error that re-raises a value raised by the script.
 pub(super) fn raise(lua: &Lua, value: Value) -> Error {
     match value {
         Value::Error(error) => *error,
@@ -265,12 +266,12 @@ pub(super) fn raise(lua: &Lua, value: Value) -> Error {
     }
 }
 
-/// Returns what a script has to see of a value that it caught. Errors of Rust functions are objects of
-/// `mlua`, but scripts expect text, or the value that they raised themselves.
+/// Converts a caught error to the value that the script should see. Errors from Rust functions are `mlua`
+/// objects, but scripts expect a string or the value that they raised.
 ///
 /// # Errors
 /// Fails if Lua is out of memory.
-pub(crate) fn raised(lua: &Lua, value: Value) -> mlua::Result<Value> {
+pub(crate) fn caught_value(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let Value::Error(error) = value else { return Ok(value) };
     let (mut cause, mut traceback_bytes) = (&*error, 0);
     while let Error::CallbackError { cause: inner, traceback } = cause {

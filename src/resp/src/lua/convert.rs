@@ -1,7 +1,7 @@
-//! How answers become Lua values and back, by the rules of Redis.
+//! Conversion between RESP replies and Lua values, following Redis's rules.
 //!
-//! Lua shares strings and tables, so a small Lua value can stand for a huge reply. Every conversion therefore charges
-//! each element to a byte budget before it copies the element, and checks the time limit.
+//! Lua shares strings and tables, so a small Lua value can expand to a huge reply. Every conversion therefore
+//! charges each element to a byte budget before copying it, and checks the time limit.
 //!
 //! Rust can reference only about 8,000 Lua values at once, so elements are converted one at a time.
 
@@ -10,19 +10,19 @@ use mlua::{Lua, Table, Value as LuaValue};
 use quorate_state::budget::ReplyBudget;
 
 use super::budget::payload_bytes;
-use super::{significant, spend};
+use super::{format_significant, check_deadline};
 use quorate_common::limits::SCRIPT_DEPTH_MAX;
 use quorate_redis::protocol::encode::{RespVersion, double};
 use quorate_redis::protocol::Value;
 
-/// The significant digits with which a number survives the conversion to text and back.
+/// The number of significant digits needed for a double to round-trip through text.
 const EXACT_DIGITS: usize = 17;
 
-/// Returns the words of a command that a script calls.
+/// Converts the arguments of `redis.call` into a command.
 ///
 /// # Errors
-/// The answer to a call that is none.
-pub(crate) fn words(values: impl Iterator<Item = mlua::Result<LuaValue>>) -> Result<Vec<Bytes>, Value> {
+/// The error reply for missing, invalid or oversized arguments.
+pub(crate) fn command_args(values: impl Iterator<Item = mlua::Result<LuaValue>>) -> Result<Vec<Bytes>, Value> {
     let mut budget = ReplyBudget::default();
     let mut charge = |bytes| {
         budget.charge(bytes).map_err(|too_large| {
@@ -44,11 +44,11 @@ pub(crate) fn words(values: impl Iterator<Item = mlua::Result<LuaValue>>) -> Res
             LuaValue::Integer(number) if number.unsigned_abs() < 10_u64.pow(EXACT_DIGITS as u32) => {
                 number.to_string()
             }
-            LuaValue::Integer(number) => significant(number as f64, EXACT_DIGITS),
+            LuaValue::Integer(number) => format_significant(number as f64, EXACT_DIGITS),
             LuaValue::Number(number) if number.is_nan() => {
                 if number.is_sign_negative() { "-nan" } else { "nan" }.to_owned()
             }
-            LuaValue::Number(number) => significant(number, EXACT_DIGITS),
+            LuaValue::Number(number) => format_significant(number, EXACT_DIGITS),
             _ => return Err(Value::err("Lua redis lib command arguments must be strings or integers")),
         };
         charge(number.len())?;
@@ -64,13 +64,13 @@ pub(crate) fn words(values: impl Iterator<Item = mlua::Result<LuaValue>>) -> Res
 pub(crate) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
     let list = lua.create_table_with_capacity(strings.len(), 0)?;
     for (at, string) in strings.iter().enumerate() {
-        spend(lua)?;
+        check_deadline(lua)?;
         list.raw_set(at + 1, lua.create_string(string)?)?;
     }
     Ok(list)
 }
 
-/// Returns an answer as a script gets it.
+/// Converts a command's reply to a Lua value.
 pub(crate) fn to_lua(lua: &Lua, value: &Value, protocol: RespVersion) -> mlua::Result<LuaValue> {
     ReplyToLua { lua, is_resp3: protocol == RespVersion::Resp3, budget: ReplyBudget::default() }.value(value)
 }
@@ -85,7 +85,7 @@ struct ReplyToLua<'a> {
 impl ReplyToLua<'_> {
     fn value(&mut self, value: &Value) -> mlua::Result<LuaValue> {
         let (lua, is_resp3) = (self.lua, self.is_resp3);
-        spend(lua)?;
+        check_deadline(lua)?;
         self.budget.charge(payload_bytes(value)).map_err(mlua::Error::external)?;
         let tagged = |name: &str, value: LuaValue| {
             let table = lua.create_table()?;
@@ -145,7 +145,7 @@ impl ReplyToLua<'_> {
     }
 }
 
-/// Returns the answer that the result of a script stands for.
+/// Converts a script's return value to a reply.
 ///
 /// # Errors
 /// If the time limit passes, or with an external `ReplyTooLarge` if the reply exceeds `budget`.
@@ -161,7 +161,7 @@ struct ResultToReply<'a> {
 
 impl ResultToReply<'_> {
     fn charge(&mut self, bytes: usize) -> mlua::Result<()> {
-        spend(self.lua)?;
+        check_deadline(self.lua)?;
         self.budget.charge(bytes).map_err(mlua::Error::external)
     }
 
@@ -176,9 +176,9 @@ impl ResultToReply<'_> {
             LuaValue::Table(table) => return self.table(table, depth),
             LuaValue::Boolean(true) => Value::Int(1),
             LuaValue::Integer(number) => Value::Int(*number),
-            // As in C, the part behind the point is cut off, and what does not fit becomes the smallest number.
+            // As in C, the fraction is truncated, and an out-of-range number becomes `i64::MIN`.
             LuaValue::Number(number) => match number.trunc() {
-                whole if (-(2f64.powi(63))..2f64.powi(63)).contains(&whole) => Value::Int(whole as i64),
+                integer if (-(2f64.powi(63))..2f64.powi(63)).contains(&integer) => Value::Int(integer as i64),
                 _ => Value::Int(i64::MIN),
             },
             _ => Value::Null,

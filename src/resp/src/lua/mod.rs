@@ -1,4 +1,4 @@
-//! The libraries that scripts have, as in Redis 7.0.
+//! The Lua libraries available to scripts, as in Redis 7.0.
 
 pub(crate) mod budget;
 mod convert;
@@ -20,21 +20,22 @@ use tokio::time::Instant;
 use budget::LimitExceeded;
 use vm::ScriptDeadline;
 
-pub(crate) use calls::raised;
-pub(crate) use json::significant;
+pub(crate) use calls::caught_value;
+pub(crate) use json::format_significant;
 
-/// Checks the time limit. Rust code calls this while it works, because Lua counts no instructions meanwhile.
+/// Checks the script's time limit. Long-running Rust code must call this, because Lua's instruction hook does
+/// not fire meanwhile.
 ///
 /// # Errors
 /// Fails if the script has taken too long.
-pub(crate) fn spend(lua: &Lua) -> mlua::Result<()> {
+pub(crate) fn check_deadline(lua: &Lua) -> mlua::Result<()> {
     match lua.app_data_ref::<ScriptDeadline>() {
         Some(deadline) if Instant::now() >= deadline.0 => Err(mlua::Error::runtime(LimitExceeded::Time)),
         _ => Ok(()),
     }
 }
 
-/// Restores what one script may change for the next.
+/// Resets the state that one script could leave behind for the next.
 pub(crate) fn reset(lua: &Lua) {
     lua.remove_app_data::<json::JsonSettings>();
 }

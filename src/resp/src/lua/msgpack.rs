@@ -1,13 +1,13 @@
-//! `cmsgpack`: MessagePack, with the results and the errors of Redis (its `lua_cmsgpack.c`). The format is at
-//! <https://github.com/msgpack/msgpack/blob/master/spec.md>.
+//! The `cmsgpack` library: MessagePack, with the same results and errors as in Redis (`lua_cmsgpack.c`). The
+//! format is specified at <https://github.com/msgpack/msgpack/blob/master/spec.md>.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::calls::{LuaCall, LuaOutput, RESULTS_MAX, Steps, function, to_integer};
+use super::calls::{LuaCall, LuaOutput, RESULTS_MAX, WorkCounter, function, to_integer};
 
-/// The levels of tables that are packed. `nil` takes the place of deeper ones, as in Redis.
+/// The maximum nesting depth when packing. As in Redis, deeper tables become `nil`.
 const PACK_DEPTH_MAX: usize = 16;
-/// The levels of tables that are unpacked. Redis ends at about 4,000, where the stack of Lua is full.
+/// The maximum nesting depth when unpacking. In Redis, Lua's stack overflows at about 4,000.
 const UNPACK_DEPTH_MAX: usize = 3_000;
 
 /// Returns the library `cmsgpack`.
@@ -30,7 +30,7 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
 
 fn pack(call: &LuaCall) -> mlua::Result<LuaString> {
     if call.count() == 0 {
-        return Err(call.refuse(0, "MessagePack pack needs input."));
+        return Err(call.argument_error(0, "MessagePack pack needs input."));
     }
     let mut output = call.output(0);
     call.args.iter().try_for_each(|value| pack_value(&mut output, value, 0))?;
@@ -57,7 +57,7 @@ fn pack_value(output: &mut LuaOutput, value: &Value, depth: usize) -> mlua::Resu
     }
 }
 
-/// Writes a code, and a number behind it in this many bytes.
+/// Writes a type code followed by `number` in `size` big-endian bytes.
 fn pack_head(output: &mut LuaOutput, code: u8, size: usize, number: i64) -> mlua::Result<()> {
     output.add(&[code])?;
     output.add(&number.to_be_bytes()[8 - size..])
@@ -77,7 +77,7 @@ fn pack_integer(output: &mut LuaOutput, number: i64) -> mlua::Result<()> {
     }
 }
 
-/// Writes a number in the shortest form that does not change it.
+/// Writes a number in the shortest lossless encoding.
 fn pack_number(output: &mut LuaOutput, number: f64) -> mlua::Result<()> {
     let (integer, short) = (to_integer(number), number as f32);
     if integer as f64 == number {
@@ -91,11 +91,11 @@ fn pack_number(output: &mut LuaOutput, number: f64) -> mlua::Result<()> {
 
 /// Writes a table as an array if its keys are the numbers from 1 to its length, and as a map otherwise.
 fn pack_table(output: &mut LuaOutput, table: &Table, depth: usize) -> mlua::Result<()> {
-    // Iterating takes long, even without items, over a table that once had millions.
+    // Iterating over a table that once had millions of items is slow even if it is now empty.
     output.steps.check_time()?;
     let (mut count, mut greatest) = (0, Some(0));
     for pair in table.pairs::<Value, Value>() {
-        output.steps.take(1)?;
+        output.steps.charge(1)?;
         count += 1;
         greatest = match pair?.0 {
             Value::Integer(key @ 1..=0x7fff_ffff) => greatest.map(|greatest| key.max(greatest)),
@@ -115,7 +115,7 @@ fn pack_table(output: &mut LuaOutput, table: &Table, depth: usize) -> mlua::Resu
     Ok(())
 }
 
-/// Writes the length of an array or a map, into the code if that has room for it.
+/// Writes the length of an array or map, inside the type code if it fits.
 fn pack_length(output: &mut LuaOutput, length: i64, short: u8, long: u8) -> mlua::Result<()> {
     match length {
         ..=15 => output.add(&[short | length as u8]),
@@ -124,30 +124,30 @@ fn pack_length(output: &mut LuaOutput, length: i64, short: u8, long: u8) -> mlua
     }
 }
 
-/// Returns up to `limit` values from `offset` on, behind the offset of the next one, which is -1 at the end.
-/// If both are 0, returns all values and no offset.
+/// Returns the offset of the next value (-1 at the end), followed by up to `limit` values starting at
+/// `offset`. If both are 0, returns all values and no offset.
 fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let text = call.bytes(1)?;
     let (Ok(start), Ok(count_max)) = (usize::try_from(offset), usize::try_from(limit)) else {
-        // Redis has the length where it says limit.
+        // Redis prints the input length where its message says "limit".
         let (offset, length) = (offset as i32, text.len());
-        let why = format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
-        return Err(call.fail(why));
+        let reason = format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
+        return Err(call.error(reason));
     };
     let Some(rest) = text.get(start..) else {
-        let why = format!("Start offset {} greater than input length {}.", offset as i32, text.len());
-        return Err(call.fail(why));
+        let reason = format!("Start offset {} greater than input length {}.", offset as i32, text.len());
+        return Err(call.error(reason));
     };
-    let is_whole = offset == 0 && limit == 0;
+    let unpacks_all = offset == 0 && limit == 0;
     let (mut input, mut values) = (PackedInput { call, rest, steps: call.steps() }, Vec::new());
-    while !input.rest.is_empty() && (is_whole || values.len() < count_max) {
+    while !input.rest.is_empty() && (unpacks_all || values.len() < count_max) {
         if values.len() >= RESULTS_MAX {
             let advice = "too many return values at once; use unpack_one or unpack_limit instead.";
-            return Err(call.fail(format_args!("stack overflow ({advice})")));
+            return Err(call.error(format_args!("stack overflow ({advice})")));
         }
         values.push(input.value()?);
     }
-    if !is_whole {
+    if !unpacks_all {
         let next = if input.rest.is_empty() { -1 } else { (text.len() - input.rest.len()) as i64 };
         values.insert(0, Value::Integer(next));
     }
@@ -158,14 +158,14 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
 struct PackedInput<'a> {
     call: &'a LuaCall<'a>,
     rest: &'a [u8],
-    steps: Steps<'a>,
+    steps: WorkCounter<'a>,
 }
 
-/// The front of a packed value.
-enum Head {
-    /// The whole of it.
+/// The header of a packed value.
+enum Header {
+    /// A complete scalar value.
     Value(Value),
-    /// A table with this many values. Those of a map are its keys, too.
+    /// A table with this many values. For a map, the count includes the keys.
     Table { is_map: bool, values: u64 },
 }
 
@@ -174,29 +174,29 @@ impl<'a> PackedInput<'a> {
     fn value(&mut self) -> mlua::Result<Value> {
         let mut open = Vec::new();
         loop {
-            let value = match self.head()? {
-                Head::Value(value) => value,
-                Head::Table { values: 0, .. } => Value::Table(self.call.lua.create_table()?),
-                Head::Table { is_map, values } if open.len() < UNPACK_DEPTH_MAX => {
+            let value = match self.header()? {
+                Header::Value(value) => value,
+                Header::Table { values: 0, .. } => Value::Table(self.call.lua.create_table()?),
+                Header::Table { is_map, values } if open.len() < UNPACK_DEPTH_MAX => {
                     let key = (!is_map).then_some(Value::Integer(1));
                     open.push(UnfinishedTable { table: self.call.lua.create_table()?, is_map, values, key });
                     continue;
                 }
-                Head::Table { .. } => {
-                    return Err(self.call.fail("stack overflow (in function mp_decode_to_lua_array)"));
+                Header::Table { .. } => {
+                    return Err(self.call.error("stack overflow (in function mp_decode_to_lua_array)"));
                 }
             };
-            if let Some(whole) = settle(&mut open, value)? {
-                return Ok(whole);
+            if let Some(complete) = add_and_close(&mut open, value)? {
+                return Ok(complete);
             }
         }
     }
 
-    fn head(&mut self) -> mlua::Result<Head> {
+    fn header(&mut self) -> mlua::Result<Header> {
         let code = self.unsigned(1)? as u8;
         let table =
-            |is_map, length| Ok(Head::Table { is_map, values: if is_map { 2 * length } else { length } });
-        Ok(Head::Value(match code {
+            |is_map, length| Ok(Header::Table { is_map, values: if is_map { 2 * length } else { length } });
+        Ok(Header::Value(match code {
             ..=0x7f => Value::Integer(code.into()),
             0x80..=0x8f => return table(true, u64::from(code & 0xf)),
             0x90..=0x9f => return table(false, u64::from(code & 0xf)),
@@ -206,7 +206,7 @@ impl<'a> PackedInput<'a> {
             0xc3 => Value::Boolean(true),
             0xca => Value::Number(f32::from_bits(self.unsigned(4)? as u32).into()),
             0xcb => Value::Number(f64::from_bits(self.unsigned(8)?)),
-            // As in Redis, the greatest numbers come out negative.
+            // As in Redis, numbers above `i64::MAX` become negative.
             0xcc..=0xcf => Value::Integer(self.unsigned(1 << (code - 0xcc))?.cast_signed()),
             0xd0..=0xd3 => self.signed(1 << (code - 0xd0))?,
             0xd9..=0xdb => {
@@ -216,15 +216,15 @@ impl<'a> PackedInput<'a> {
             0xdc..=0xdd => return table(false, self.unsigned(2 << (code - 0xdc))?),
             0xde..=0xdf => return table(true, self.unsigned(2 << (code - 0xde))?),
             0xe0.. => Value::Integer(code.cast_signed().into()),
-            _ => return Err(self.call.fail("Bad data format in input.")),
+            _ => return Err(self.call.error("Bad data format in input.")),
         }))
     }
 
     fn bytes(&mut self, count: u64) -> mlua::Result<&'a [u8]> {
         let parts = usize::try_from(count).ok().and_then(|count| self.rest.split_at_checked(count));
-        let (bytes, rest) = parts.ok_or_else(|| self.call.fail("Missing bytes in input."))?;
+        let (bytes, rest) = parts.ok_or_else(|| self.call.error("Missing bytes in input."))?;
         self.rest = rest;
-        self.steps.take(1 + bytes.len() / 16)?;
+        self.steps.charge(1 + bytes.len() / 16)?;
         Ok(bytes)
     }
 
@@ -247,7 +247,7 @@ impl<'a> PackedInput<'a> {
 struct UnfinishedTable {
     table: Table,
     is_map: bool,
-    /// How many values are still to come.
+    /// The number of values not yet unpacked.
     values: u64,
     /// The key of the next value. A map unpacks it first.
     key: Option<Value>,
@@ -272,9 +272,9 @@ impl UnfinishedTable {
     }
 }
 
-/// Adds a value to the innermost table, which may complete this and others. Returns the outermost value if
-/// nothing is open any more.
-fn settle(open: &mut Vec<UnfinishedTable>, mut value: Value) -> mlua::Result<Option<Value>> {
+/// Adds a value to the innermost table, which may complete it and its parents. Returns the outermost value
+/// once no table is open.
+fn add_and_close(open: &mut Vec<UnfinishedTable>, mut value: Value) -> mlua::Result<Option<Value>> {
     while let Some(mut innermost) = open.pop() {
         innermost.add(value)?;
         if innermost.values > 0 {

@@ -1,25 +1,26 @@
-//! `string.find`, `match`, `gmatch` and `gsub`, with the results and the errors of Lua 5.1 (its `lstrlib.c`).
+//! `string.find`, `match`, `gmatch` and `gsub`, with the same results and errors as in Lua 5.1 (`lstrlib.c`).
 //!
-//! Lua runs its own versions as one instruction, however long they take, so nothing could stop them. These
-//! count their steps. A match keeps the places to which it may have to go back in a list, not on the stack of
-//! the thread, which a long pattern could exhaust.
+//! Lua's own versions run as one instruction, so the time limit could not interrupt them. These versions
+//! count their steps. Backtracking points are kept on the heap, because a long pattern could overflow the
+//! thread's stack.
 
 use std::cell::Cell;
 
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
-use super::calls::{LuaCall, LuaOutput, Steps, function, raise, type_name, until_nul};
-use super::spend;
+use super::calls::{LuaCall, LuaOutput, WorkCounter, function, raise, type_name, until_nul};
+use super::check_deadline;
 
-/// The most parts of a text that a pattern captures.
+/// The maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
-/// The most places to which a match may have to go back. Lua 5.1 has no limit, and crashes at some 100,000.
-const RETRIES_MAX: usize = 10_000;
-/// The characters that make a pattern more than plain text.
+/// The maximum number of backtracking points. Lua 5.1 has no limit, and crashes at about 100,000.
+const BACKTRACK_POINTS_MAX: usize = 10_000;
+/// The characters with a special meaning in patterns.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
-/// Makes the function `gmatch` out of one that finds the next match. The iterator is a Lua function because
-/// Rust can hold few Lua values at once, and scripts leave many iterators to the garbage collector.
+/// Builds `gmatch` from a function that finds the next match. The iterator is a Lua function because Rust can
+/// reference only a few thousand Lua values at once, and scripts leave many iterators to the garbage
+/// collector.
 const GMATCH: &str = "
 local step = ...
 return function(text, pattern)
@@ -31,7 +32,7 @@ return function(text, pattern)
   return function() return pass(step(text, pattern, at)) end
 end";
 
-/// Returns one value of a function, because `pcall` has no room on the stack for many.
+/// Truncates a function's results to one, because many would overflow the stack of `pcall`.
 const CALL: &str = "return function(call, ...) return (call(...)) end";
 /// Looks up a key in a table whose metamethods may run code of the script.
 const INDEX: &str = "return function(table, key) return table[key] end";
@@ -43,7 +44,7 @@ const INDEX: &str = "return function(table, key) return table[key] end";
 pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.set("find", function(lua, |call| search(call, true))?)?;
     string.set("match", function(lua, |call| search(call, false))?)?;
-    let step = lua.create_function(|lua, args| next_match(&LuaCall { lua, args, caller: 2 }))?;
+    let step = lua.create_function(|lua, args| next_match(&LuaCall { lua, args, caller_level: 2 }))?;
     let iterate: Function = lua.load(GMATCH).set_name("=gmatch").call(step)?;
     let gmatch = function(lua, move |call| iterate.call::<Function>((call.string(1)?, call.string(2)?)))?;
     string.set("gmatch", &gmatch)?;
@@ -51,7 +52,7 @@ pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.set("gfind", gmatch)?;
     let call = lua.load(CALL).set_name("=gsub").eval()?;
     let index = lua.load(INDEX).set_name("=gsub").eval()?;
-    let callbacks = Callbacks { pcall: lua.globals().get("pcall")?, call, index, held: Cell::new(0) };
+    let callbacks = Callbacks { pcall: lua.globals().get("pcall")?, call, index, pending_bytes: Cell::new(0) };
     string.set("gsub", function(lua, move |call| gsub(call, &callbacks))?)
 }
 
@@ -60,8 +61,8 @@ fn search(call: &LuaCall, is_find: bool) -> mlua::Result<MultiValue> {
     let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
     let start = start(call.integer_or(3, 1)?, text.len());
     let (is_exact, mut steps) = (!matches!(call.value(4), Value::Nil | Value::Boolean(false)), call.steps());
-    if is_find && (is_exact || is_plain(&mut steps, until_nul(&pattern))?) {
-        let found = find_plain(&mut steps, &text, &pattern, start)?;
+    if is_find && (is_exact || is_literal(&mut steps, until_nul(&pattern))?) {
+        let found = find_literal(&mut steps, &text, &pattern, start)?;
         return Ok(found.map_or_else(|| vec![Value::Nil], |at| positions(at, at + pattern.len())).into());
     }
     let (pattern, is_anchored) = anchored(&pattern);
@@ -79,7 +80,7 @@ fn search(call: &LuaCall, is_find: bool) -> mlua::Result<MultiValue> {
     Ok(vec![Value::Nil].into())
 }
 
-/// Returns where a search begins. Scripts count from 1, or from -1 at the end.
+/// Converts a Lua start index (1-based, or negative from the end) to a byte offset.
 fn start(init: i64, length: usize) -> usize {
     match usize::try_from(init) {
         Ok(init) => init.saturating_sub(1).min(length),
@@ -87,39 +88,39 @@ fn start(init: i64, length: usize) -> usize {
     }
 }
 
-/// Returns the two numbers that tell a script where a part of the text is.
+/// Converts a byte range to Lua's 1-based inclusive indexes.
 fn positions(start: usize, end: usize) -> Vec<Value> {
     vec![Value::Integer(start as i64 + 1), Value::Integer(end as i64)]
 }
 
-/// Returns a pattern without the `^` in front, and whether that was there.
+/// Strips a leading `^` from a pattern, and returns whether it had one.
 fn anchored(pattern: &[u8]) -> (&[u8], bool) {
     let pattern = until_nul(pattern);
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
-/// Returns whether a pattern stands for itself.
-fn is_plain(steps: &mut Steps, pattern: &[u8]) -> mlua::Result<bool> {
-    for part in pattern.chunks(1000) {
-        steps.take(part.len())?;
-        if part.iter().any(|byte| SPECIALS.contains(byte)) {
+/// Returns whether a pattern has no special characters.
+fn is_literal(steps: &mut WorkCounter, pattern: &[u8]) -> mlua::Result<bool> {
+    for chunk in pattern.chunks(1000) {
+        steps.charge(chunk.len())?;
+        if chunk.iter().any(|byte| SPECIALS.contains(byte)) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn find_plain(steps: &mut Steps, text: &[u8], plain: &[u8], start: usize) -> mlua::Result<Option<usize>> {
-    let Some(first) = plain.first() else { return Ok(Some(start)) };
+fn find_literal(steps: &mut WorkCounter, text: &[u8], needle: &[u8], start: usize) -> mlua::Result<Option<usize>> {
+    let Some(first) = needle.first() else { return Ok(Some(start)) };
     let mut at = start;
-    while at + plain.len() <= text.len() {
+    while at + needle.len() <= text.len() {
         let ahead = text[at..].iter().take(1000).position(|byte| byte == first);
         let passed = ahead.unwrap_or(1000);
         at += passed;
-        steps.take(1 + passed)?;
+        steps.charge(1 + passed)?;
         if ahead.is_some() {
-            steps.take(plain.len() / 16)?;
-            if text[at..].starts_with(plain) {
+            steps.charge(needle.len() / 16)?;
+            if text[at..].starts_with(needle) {
                 return Ok(Some(at));
             }
             at += 1;
@@ -142,14 +143,14 @@ fn next_match(call: &LuaCall) -> mlua::Result<MultiValue> {
     Ok(vec![Value::Integer(start)].into())
 }
 
-/// What `gsub` needs in order to call functions of the script.
+/// The state that `gsub` needs to call the script's functions.
 struct Callbacks {
-    /// Lua's `pcall`. It keeps the value that a function raises, which `mlua` turns into text.
+    /// Lua's `pcall`. It preserves the value that a function raises, which `mlua` would convert to a string.
     pcall: Function,
     call: Function,
     index: Function,
-    /// The bytes in the unfinished results of the calls of `gsub` that are under way.
-    held: Cell<usize>,
+    /// The total size of the unfinished results of the enclosing `gsub` calls.
+    pending_bytes: Cell<usize>,
 }
 
 /// `string.gsub`. Returns the new text, and the number of matches that were replaced.
@@ -157,11 +158,11 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
     let (text, pattern) = (call.bytes(1)?, call.bytes(2)?);
     let count_max = call.integer_or(4, text.len() as i64 + 1)? as i32;
     if !matches!(type_name(call.value(3)), "number" | "string" | "table" | "function") {
-        return Err(call.refuse(3, "string/function/table expected"));
+        return Err(call.argument_error(3, "string/function/table expected"));
     }
     let (pattern, is_anchored) = anchored(&pattern);
     let mut matcher = Matcher::new(call, &text, pattern);
-    let mut output = call.output(callbacks.held.get());
+    let mut output = call.output(callbacks.pending_bytes.get());
     let (mut at, mut copied, mut count) = (0, 0, 0);
     while count < count_max {
         let end = matcher.end_of_match(at)?;
@@ -180,7 +181,7 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
     Ok((output.finish()?, count))
 }
 
-/// A part of the text that a pattern captures.
+/// A captured substring.
 #[derive(Clone, Copy)]
 struct Capture {
     start: usize,
@@ -189,53 +190,53 @@ struct Capture {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    /// The match has not come to the closing parenthesis.
+    /// The closing parenthesis has not been reached yet.
     Open,
-    /// `()`, which captures where it is.
+    /// `()`, a position capture.
     Position,
     EndsAt(usize),
 }
 
-/// A place in the text and one in the pattern, from which a match goes on.
-type Place = (usize, usize);
+/// A pair of offsets: into the text and the pattern for a match state, or start and end for a complete match.
+type Offsets = (usize, usize);
 
-/// What to do when the rest of the pattern does not match.
-enum Retry {
-    /// Forget the last capture.
+/// A backtracking point: what to do when the rest of the pattern fails to match.
+enum Backtrack {
+    /// Discard the last capture.
     Uncapture,
-    /// Open a capture again.
+    /// Reopen a capture.
     Reopen(usize),
-    /// Go on from here.
-    From(Place),
-    /// Let the item before `rest` take one byte less, but not less than up to `least`.
+    /// Resume from this state.
+    From(Offsets),
+    /// Make the greedy item before `rest` match one byte less, down to offset `least`.
     Shorter { least: usize, at: usize, rest: usize },
-    /// Let an item take one byte more.
+    /// Make a lazy item match one more byte.
     Longer { at: usize, item: usize, end: usize },
 }
 
-/// Matches one pattern at places of one text.
+/// A backtracking matcher for one pattern and one text.
 struct Matcher<'a> {
     call: &'a LuaCall<'a>,
     text: &'a [u8],
     pattern: &'a [u8],
     captures: Vec<Capture>,
-    retries: Vec<Retry>,
-    steps: Steps<'a>,
+    backtrack_stack: Vec<Backtrack>,
+    steps: WorkCounter<'a>,
 }
 
 impl<'a> Matcher<'a> {
     fn new(call: &'a LuaCall<'a>, text: &'a [u8], pattern: &'a [u8]) -> Self {
-        Self { call, text, pattern, captures: Vec::new(), retries: Vec::new(), steps: call.steps() }
+        Self { call, text, pattern, captures: Vec::new(), backtrack_stack: Vec::new(), steps: call.steps() }
     }
 
-    /// Returns where the match ends that begins at `start`, if there is one.
+    /// Matches at offset `start`, and returns the end of the match.
     fn end_of_match(&mut self, start: usize) -> mlua::Result<Option<usize>> {
         self.captures.clear();
-        self.retries.clear();
-        let mut place = Some((start, 0));
-        while let Some((at, item)) = place {
-            self.steps.take(1)?;
-            place = match &self.pattern[item..] {
+        self.backtrack_stack.clear();
+        let mut state = Some((start, 0));
+        while let Some((at, item)) = state {
+            self.steps.charge(1)?;
+            state = match &self.pattern[item..] {
                 [] => return Ok(Some(at)),
                 [b'$'] if at == self.text.len() => return Ok(Some(at)),
                 [b'$'] => None,
@@ -245,74 +246,74 @@ impl<'a> Matcher<'a> {
                 [b'%', b'b', ends @ ..] => self.balanced(at, ends)?.map(|end| (end, item + 4)),
                 [b'%', b'f', ..] => self.frontier(at, item + 2)?,
                 [b'%', digit @ b'0'..=b'9', ..] => {
-                    self.captured_again(at, *digit)?.map(|end| (end, item + 2))
+                    self.back_reference(at, *digit)?.map(|end| (end, item + 2))
                 }
                 _ => self.repeated(at, item)?,
             };
-            if place.is_none() {
-                place = self.retry()?;
+            if state.is_none() {
+                state = self.backtrack()?;
             }
         }
         Ok(None)
     }
 
-    /// Returns the place of the last choice, with the next possibility.
-    fn retry(&mut self) -> mlua::Result<Option<Place>> {
-        while let Some(retry) = self.retries.pop() {
-            match retry {
-                Retry::Uncapture => drop(self.captures.pop()),
-                Retry::Reopen(level) => self.captures[level].extent = Extent::Open,
-                Retry::From(place) => return Ok(Some(place)),
-                Retry::Shorter { least, at, rest } => {
+    /// Backtracks to the most recent choice with an untried alternative, and returns its state.
+    fn backtrack(&mut self) -> mlua::Result<Option<Offsets>> {
+        while let Some(point) = self.backtrack_stack.pop() {
+            match point {
+                Backtrack::Uncapture => drop(self.captures.pop()),
+                Backtrack::Reopen(level) => self.captures[level].extent = Extent::Open,
+                Backtrack::From(state) => return Ok(Some(state)),
+                Backtrack::Shorter { least, at, rest } => {
                     if at - 1 > least {
-                        self.retries.push(Retry::Shorter { least, at: at - 1, rest });
+                        self.backtrack_stack.push(Backtrack::Shorter { least, at: at - 1, rest });
                     }
                     return Ok(Some((at - 1, rest)));
                 }
-                Retry::Longer { at, item, end } if self.fits(at, item, end)? => {
-                    self.retries.push(Retry::Longer { at: at + 1, item, end });
+                Backtrack::Longer { at, item, end } if self.item_matches(at, item, end)? => {
+                    self.backtrack_stack.push(Backtrack::Longer { at: at + 1, item, end });
                     return Ok(Some((at + 1, end + 1)));
                 }
-                Retry::Longer { .. } => {}
+                Backtrack::Longer { .. } => {}
             }
         }
         Ok(None)
     }
 
-    fn remember(&mut self, retry: Retry) -> mlua::Result<()> {
-        if self.retries.len() >= RETRIES_MAX {
-            return Err(self.call.fail("pattern too complex"));
+    fn push_backtrack(&mut self, point: Backtrack) -> mlua::Result<()> {
+        if self.backtrack_stack.len() >= BACKTRACK_POINTS_MAX {
+            return Err(self.call.error("pattern too complex"));
         }
-        self.retries.push(retry);
+        self.backtrack_stack.push(point);
         Ok(())
     }
 
-    fn capture(&mut self, at: usize, extent: Extent, rest: usize) -> mlua::Result<Option<Place>> {
+    fn capture(&mut self, at: usize, extent: Extent, rest: usize) -> mlua::Result<Option<Offsets>> {
         if self.captures.len() >= CAPTURES_MAX {
-            return Err(self.call.fail("too many captures"));
+            return Err(self.call.error("too many captures"));
         }
         self.captures.push(Capture { start: at, extent });
-        self.remember(Retry::Uncapture)?;
+        self.push_backtrack(Backtrack::Uncapture)?;
         Ok(Some((at, rest)))
     }
 
-    fn close(&mut self, at: usize, rest: usize) -> mlua::Result<Option<Place>> {
+    fn close(&mut self, at: usize, rest: usize) -> mlua::Result<Option<Offsets>> {
         let level = self.captures.iter().rposition(|capture| capture.extent == Extent::Open);
-        let level = level.ok_or_else(|| self.call.fail("invalid pattern capture"))?;
+        let level = level.ok_or_else(|| self.call.error("invalid pattern capture"))?;
         self.captures[level].extent = Extent::EndsAt(at);
-        self.remember(Retry::Reopen(level))?;
+        self.push_backtrack(Backtrack::Reopen(level))?;
         Ok(Some((at, rest)))
     }
 
-    /// `%bxy`: a text from `x` to the `y` that belongs to it.
+    /// `%bxy`: a balanced substring from `x` to the matching `y`.
     fn balanced(&mut self, at: usize, ends: &[u8]) -> mlua::Result<Option<usize>> {
-        let [open, close, ..] = ends else { return Err(self.call.fail("unbalanced pattern")) };
+        let [open, close, ..] = ends else { return Err(self.call.error("unbalanced pattern")) };
         if self.text.get(at) != Some(open) {
             return Ok(None);
         }
         let mut depth = 1;
         for (end, byte) in self.text.iter().enumerate().skip(at + 1) {
-            self.steps.take(1)?;
+            self.steps.charge(1)?;
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
@@ -325,41 +326,41 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f[set]`: a place between a byte that is not in the set and one that is. A zero byte stands for both
-    /// ends of the text.
-    fn frontier(&mut self, at: usize, item: usize) -> mlua::Result<Option<Place>> {
+    /// `%f[set]`: the frontier between a byte outside the set and one inside it. Both ends of the text count
+    /// as NUL.
+    fn frontier(&mut self, at: usize, item: usize) -> mlua::Result<Option<Offsets>> {
         if self.pattern.get(item) != Some(&b'[') {
-            return Err(self.call.fail("missing '[' after '%f' in pattern"));
+            return Err(self.call.error("missing '[' after '%f' in pattern"));
         }
         let end = self.end_of_item(item)?;
-        self.steps.take(end - item)?;
+        self.steps.charge(end - item)?;
         let set = &self.pattern[item + 1..end - 1];
         let before = at.checked_sub(1).map_or(0, |before| self.text[before]);
         let after = self.text.get(at).copied().unwrap_or(0);
         Ok((!is_in_set(before, set) && is_in_set(after, set)).then_some((at, end)))
     }
 
-    /// `%1`: the text of a capture once more.
-    fn captured_again(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
+    /// `%1`: a back-reference to a capture.
+    fn back_reference(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
         let capture = digit.checked_sub(b'1').and_then(|level| self.captures.get(usize::from(level)));
         match capture {
-            None | Some(Capture { extent: Extent::Open, .. }) => Err(self.call.fail("invalid capture index")),
+            None | Some(Capture { extent: Extent::Open, .. }) => Err(self.call.error("invalid capture index")),
             Some(Capture { extent: Extent::Position, .. }) => Ok(None),
             Some(Capture { start, extent: Extent::EndsAt(end) }) => {
                 let captured = &self.text[*start..*end];
-                self.steps.take(captured.len() / 16)?;
+                self.steps.charge(captured.len() / 16)?;
                 Ok(self.text[at..].starts_with(captured).then_some(at + captured.len()))
             }
         }
     }
 
-    /// Matches an item that stands for one byte, and the sign behind it that says how often.
-    fn repeated(&mut self, at: usize, item: usize) -> mlua::Result<Option<Place>> {
+    /// Matches a single-byte item and its optional quantifier.
+    fn repeated(&mut self, at: usize, item: usize) -> mlua::Result<Option<Offsets>> {
         let end = self.end_of_item(item)?;
-        let fits = self.fits(at, item, end)?;
+        let fits = self.item_matches(at, item, end)?;
         match self.pattern.get(end) {
             Some(b'?') if fits => {
-                self.remember(Retry::From((at, end + 1)))?;
+                self.push_backtrack(Backtrack::From((at, end + 1)))?;
                 Ok(Some((at + 1, end + 1)))
             }
             Some(b'?') => Ok(Some((at, end + 1))),
@@ -367,27 +368,27 @@ impl<'a> Matcher<'a> {
             Some(b'+') => Ok(None),
             Some(b'*') => self.longest(at, item, end),
             Some(b'-') => {
-                self.remember(Retry::Longer { at, item, end })?;
+                self.push_backtrack(Backtrack::Longer { at, item, end })?;
                 Ok(Some((at, end + 1)))
             }
             _ => Ok(fits.then_some((at + 1, end))),
         }
     }
 
-    fn longest(&mut self, least: usize, item: usize, end: usize) -> mlua::Result<Option<Place>> {
+    fn longest(&mut self, least: usize, item: usize, end: usize) -> mlua::Result<Option<Offsets>> {
         let mut at = least;
-        while self.fits(at, item, end)? {
+        while self.item_matches(at, item, end)? {
             at += 1;
         }
         if at > least {
-            self.remember(Retry::Shorter { least, at, rest: end + 1 })?;
+            self.push_backtrack(Backtrack::Shorter { least, at, rest: end + 1 })?;
         }
         Ok(Some((at, end + 1)))
     }
 
-    /// Returns whether the byte at `at` is one that the item stands for.
-    fn fits(&mut self, at: usize, item: usize, end: usize) -> mlua::Result<bool> {
-        self.steps.take(end - item)?;
+    /// Returns whether the item matches the byte at `at`.
+    fn item_matches(&mut self, at: usize, item: usize, end: usize) -> mlua::Result<bool> {
+        self.steps.charge(end - item)?;
         let Some(byte) = self.text.get(at) else { return Ok(false) };
         Ok(match &self.pattern[item..end] {
             [b'.'] => true,
@@ -397,10 +398,10 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    /// Returns where an item that stands for one byte ends.
+    /// Returns the end of a single-byte item in the pattern.
     fn end_of_item(&self, item: usize) -> mlua::Result<usize> {
         match self.pattern[item..] {
-            [b'%'] => Err(self.call.fail("malformed pattern (ends with '%')")),
+            [b'%'] => Err(self.call.error("malformed pattern (ends with '%')")),
             [b'%', ..] => Ok(item + 2),
             [b'[', ..] => self.end_of_set(item + 1),
             _ => Ok(item + 1),
@@ -408,11 +409,11 @@ impl<'a> Matcher<'a> {
     }
 
     fn end_of_set(&self, start: usize) -> mlua::Result<usize> {
-        // A `]` in front belongs to the set.
+        // A leading `]` is a member of the set.
         let mut at = start + usize::from(self.pattern.get(start) == Some(&b'^'));
         loop {
             at += match self.pattern.get(at) {
-                None => return Err(self.call.fail("malformed pattern (missing ']')")),
+                None => return Err(self.call.error("malformed pattern (missing ']')")),
                 Some(b'%') => 2,
                 Some(_) => 1,
             };
@@ -422,57 +423,57 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Returns the captures as values for the script. Without captures, `whole` is the only one.
-    fn values(&self, whole: Option<Place>) -> mlua::Result<Vec<Value>> {
-        let count = self.captures.len().max(whole.is_some().into());
-        (0..count).map(|level| self.value(level, whole.unwrap_or_default())).collect()
+    /// Returns the captures as Lua values. Without captures, returns `full_match` if given.
+    fn values(&self, full_match: Option<Offsets>) -> mlua::Result<Vec<Value>> {
+        let count = self.captures.len().max(full_match.is_some().into());
+        (0..count).map(|level| self.value(level, full_match.unwrap_or_default())).collect()
     }
 
-    fn value(&self, level: usize, whole: Place) -> mlua::Result<Value> {
+    fn value(&self, level: usize, full_match: Offsets) -> mlua::Result<Value> {
         let (start, end) = match self.captures.get(level) {
             Some(Capture { start, extent: Extent::EndsAt(end) }) => (*start, *end),
             Some(Capture { start, extent: Extent::Position }) => {
                 return Ok(Value::Integer(*start as i64 + 1));
             }
-            Some(Capture { extent: Extent::Open, .. }) => return Err(self.call.fail("unfinished capture")),
-            None if level == 0 => whole,
-            None => return Err(self.call.fail("invalid capture index")),
+            Some(Capture { extent: Extent::Open, .. }) => return Err(self.call.error("unfinished capture")),
+            None if level == 0 => full_match,
+            None => return Err(self.call.error("invalid capture index")),
         };
         self.call.lua.create_string(&self.text[start..end]).map(Value::String)
     }
 
-    /// Writes what `gsub` puts in the place of a match.
-    fn replace(&self, whole: Place, output: &mut LuaOutput, callbacks: &Callbacks) -> mlua::Result<()> {
+    /// Writes the `gsub` replacement for a match.
+    fn replace(&self, full_match: Offsets, output: &mut LuaOutput, callbacks: &Callbacks) -> mlua::Result<()> {
         let value = match self.call.value(3) {
-            Value::Table(table) if table.metatable().is_none() => table.raw_get(self.value(0, whole)?)?,
+            Value::Table(table) if table.metatable().is_none() => table.raw_get(self.value(0, full_match)?)?,
             table @ Value::Table(_) => {
-                let args = vec![table.clone(), self.value(0, whole)?];
+                let args = vec![table.clone(), self.value(0, full_match)?];
                 callbacks.call(self.call.lua, &callbacks.index, args, output.len())?
             }
             Value::Function(function) => {
-                callbacks.call(self.call.lua, function, self.values(Some(whole))?, output.len())?
+                callbacks.call(self.call.lua, function, self.values(Some(full_match))?, output.len())?
             }
-            _ => return self.expand(whole, output),
+            _ => return self.expand(full_match, output),
         };
         match value {
-            Value::Nil | Value::Boolean(false) => output.add(&self.text[whole.0..whole.1]),
+            Value::Nil | Value::Boolean(false) => output.add(&self.text[full_match.0..full_match.1]),
             value => self.write(&value, output),
         }
     }
 
-    /// Writes the text that replaces a match, with its captures in the place of `%1` and so on.
-    fn expand(&self, whole: Place, output: &mut LuaOutput) -> mlua::Result<()> {
+    /// Writes the replacement string, substituting captures for `%1` and so on.
+    fn expand(&self, full_match: Offsets, output: &mut LuaOutput) -> mlua::Result<()> {
         let template = self.call.bytes(3)?;
         let mut rest = &template[..];
         while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
             output.add(&rest[..at])?;
             match rest.get(at + 1) {
-                Some(b'0') => output.add(&self.text[whole.0..whole.1])?,
+                Some(b'0') => output.add(&self.text[full_match.0..full_match.1])?,
                 Some(digit @ b'1'..=b'9') => {
-                    let value = self.value(usize::from(digit - b'1'), whole)?;
+                    let value = self.value(usize::from(digit - b'1'), full_match)?;
                     self.write(&value, output)?;
                 }
-                // Lua takes the zero byte behind its string for the character behind a last `%`.
+                // After a trailing `%`, Lua reads the string's NUL terminator.
                 other => output.add(&[other.copied().unwrap_or(0)])?,
             }
             rest = rest.get(at + 2..).unwrap_or_default();
@@ -484,7 +485,7 @@ impl<'a> Matcher<'a> {
     fn write(&self, value: &Value, output: &mut LuaOutput) -> mlua::Result<()> {
         match self.call.lua.coerce_string(value.clone())? {
             Some(text) => output.add(&text.as_bytes()),
-            None => Err(self.call.fail(format_args!("invalid replacement value (a {})", type_name(value)))),
+            None => Err(self.call.error(format_args!("invalid replacement value (a {})", type_name(value)))),
         }
     }
 }
@@ -499,12 +500,12 @@ impl Callbacks {
         output_bytes: usize,
     ) -> mlua::Result<Value> {
         // The arguments may be long captures, and the function may be one that counts no instructions.
-        spend(lua)?;
+        check_deadline(lua)?;
         let args =
             [&self.call, function].map(|function| Value::Function(function.clone())).into_iter().chain(args);
-        let held = self.held.replace(self.held.get() + output_bytes);
+        let pending_bytes = self.pending_bytes.replace(self.pending_bytes.get() + output_bytes);
         let result = self.pcall.call::<(bool, Value)>(args.collect::<MultiValue>());
-        self.held.set(held);
+        self.pending_bytes.set(pending_bytes);
         match result? {
             (true, value) => Ok(value),
             (false, value) => Err(raise(lua, value)),
@@ -528,8 +529,8 @@ fn is_in_set(byte: u8, set: &[u8]) -> bool {
     }
 }
 
-/// Returns whether a byte is in the class that a letter stands for. The letter in upper case stands for all
-/// other bytes, and any other character for itself.
+/// Returns whether a byte is in a character class such as `%a`. An upper-case letter is the complement, and
+/// any other character matches itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

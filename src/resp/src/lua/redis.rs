@@ -1,19 +1,19 @@
-//! `redis`: what scripts have besides `redis.call` and `redis.pcall`, which the sandbox adds.
+//! The `redis` library, except for `redis.call` and `redis.pcall`, which the sandbox adds.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
 use crate::scripting::sha1_hex;
-use crate::scripting::overlay::Workspace;
+use crate::scripting::overlay::Overlay;
 use quorate_common::limits::SCRIPT_LOG_BYTES_MAX;
 use quorate_redis::protocol::encode::RespVersion;
 use crate::server::connection::REDIS_VERSION;
 
-/// [`REDIS_VERSION`] as a number with a byte for each part.
+/// [`REDIS_VERSION`] as a number with one byte per component.
 const REDIS_VERSION_NUMBER: i64 = 0x0007_000f;
 
 /// The levels of `redis.log`, by their numbers.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
-/// The constants of `redis.set_repl`, which has no effect here: what a script changes is always replicated.
+/// The constants of `redis.set_repl`, which has no effect: a script's writes are always replicated.
 const REPLICATION: [(&str, i64); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
@@ -42,7 +42,7 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     Ok(redis)
 }
 
-/// Makes the table that stands for an error or a status.
+/// Builds an error or status reply table.
 fn reply(lua: &Lua, field: &str, text: Value) -> mlua::Result<Table> {
     let reply = lua.create_table()?;
     match text {
@@ -52,7 +52,7 @@ fn reply(lua: &Lua, field: &str, text: Value) -> mlua::Result<Table> {
     Ok(reply)
 }
 
-/// Makes an error. As in Redis, one word becomes the text behind the code `ERR`.
+/// `redis.error_reply`. As in Redis, a message without a space gets the prefix `ERR`.
 fn error_reply(lua: &Lua, text: Value) -> mlua::Result<Table> {
     let Value::String(text) = text else { return reply(lua, "err", text) };
     let bytes = text.as_bytes();
@@ -85,17 +85,17 @@ fn set_protocol(lua: &Lua, version: i64) -> mlua::Result<()> {
         3 => RespVersion::Resp3,
         _ => return Err(mlua::Error::runtime("RESP version must be 2 or 3.")),
     };
-    if let Some(mut workspace) = lua.app_data_mut::<Workspace>() {
-        workspace.protocol = protocol;
+    if let Some(mut overlay) = lua.app_data_mut::<Overlay>() {
+        overlay.protocol = protocol;
     }
     Ok(())
 }
 
-/// Returns whether the client of the script may use a command with these arguments.
-fn may_call(lua: &Lua, words: MultiValue) -> mlua::Result<bool> {
-    let words = super::convert::words(words.into_iter().map(Ok))
+/// `redis.acl_check_cmd`: returns whether the script's client may run this command.
+fn may_call(lua: &Lua, args: MultiValue) -> mlua::Result<bool> {
+    let args = super::convert::command_args(args.into_iter().map(Ok))
         .map_err(|_| mlua::Error::runtime("wrong arguments"))?;
-    let workspace = lua.app_data_ref::<Workspace>();
-    let may = workspace.and_then(|workspace| workspace.may_call(&words));
-    may.ok_or_else(|| mlua::Error::runtime("Invalid command passed to redis.acl_check_cmd()"))
+    let overlay = lua.app_data_ref::<Overlay>();
+    let is_allowed = overlay.and_then(|overlay| overlay.may_call(&args));
+    is_allowed.ok_or_else(|| mlua::Error::runtime("Invalid command passed to redis.acl_check_cmd()"))
 }

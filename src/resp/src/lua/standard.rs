@@ -49,7 +49,7 @@ fn from_codes(call: &LuaCall) -> mlua::Result<LuaString> {
     let mut bytes = Vec::with_capacity(call.count());
     for at in 1..=call.count() {
         let code = call.integer(at)? as i32;
-        bytes.push(u8::try_from(code).map_err(|_| call.refuse(at, "invalid value"))?);
+        bytes.push(u8::try_from(code).map_err(|_| call.argument_error(at, "invalid value"))?);
     }
     call.lua.create_string(bytes)
 }
@@ -70,21 +70,21 @@ fn format(call: &LuaCall, original: &Function) -> mlua::Result<Value> {
     // Called through `pcall`, the C version knows neither its name nor the line of the script.
     let message = result.to_string()?;
     Err(match bad_argument(&message) {
-        Some((at, why)) => call.refuse(at, why),
-        None => call.fail(message),
+        Some((at, reason)) => call.argument_error(at, reason),
+        None => call.error(message),
     })
 }
 
 /// Returns the position and the reason in an error such as `bad argument #2 to '?' (no value)`.
 fn bad_argument(message: &str) -> Option<(usize, &str)> {
-    let (at, why) = message.strip_prefix("bad argument #")?.split_once(" to '?' (")?;
-    Some((at.parse().ok()?, why.strip_suffix(')')?))
+    let (at, reason) = message.strip_prefix("bad argument #")?.split_once(" to '?' (")?;
+    Some((at.parse().ok()?, reason.strip_suffix(')')?))
 }
 
 /// `table.concat`.
 fn concat(call: &LuaCall) -> mlua::Result<LuaString> {
     let separator = if call.value(2).is_nil() { None } else { Some(call.bytes(2)?) };
-    let Value::Table(list) = call.value(1) else { return Err(call.refuse_type(1, "table")) };
+    let Value::Table(list) = call.value(1) else { return Err(call.type_error(1, "table")) };
     let first = call.integer_or(3, 1)? as i32;
     let last = call.integer_or(4, list.raw_len() as i64)? as i32;
     let mut output = call.output(0);
@@ -94,7 +94,7 @@ fn concat(call: &LuaCall) -> mlua::Result<LuaString> {
             other => {
                 let kind = type_name(&other);
                 let invalid =
-                    || call.fail(format!("invalid value ({kind}) at index {at} in table for 'concat'"));
+                    || call.error(format!("invalid value ({kind}) at index {at} in table for 'concat'"));
                 call.lua.coerce_string(other)?.ok_or_else(invalid)?
             }
         };

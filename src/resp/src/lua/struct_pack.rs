@@ -1,17 +1,17 @@
-//! `struct`: numbers and strings in the layout of C, with the results and the errors of Redis (its
-//! `lua_struct.c`).
+//! The `struct` library: packs numbers and strings in C layout, with the same results and errors as in Redis
+//! (`lua_struct.c`).
 //!
-//! A format is a list of letters: `b h l i` for signed integers, `B H L T I` for unsigned ones, `f d` for
-//! decimal numbers, `s` for a string that ends with a zero byte, `c4` for 4 bytes and `x` for padding. `<`
-//! and `>` choose the byte order, and `!` the alignment.
+//! A format is a sequence of letters: `b h l i` for signed integers, `B H L T I` for unsigned ones, `f d` for
+//! floats, `s` for a NUL-terminated string, `c4` for 4 bytes and `x` for padding. `<` and `>` select the byte
+//! order, and `!` the alignment.
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::calls::{LuaCall, LuaOutput, RESULTS_MAX, function, number, to_integer, until_nul};
 
-/// The most bytes of an integer.
+/// The maximum size of an integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
-/// The alignment that `!` alone asks for.
+/// The alignment selected by `!` without a number.
 const ALIGNMENT: usize = 8;
 
 /// Returns the library `struct`.
@@ -27,14 +27,14 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
 }
 
 fn pack(lua: &Lua, args: MultiValue) -> mlua::Result<LuaString> {
-    let mut call = LuaCall { lua, args, caller: 1 };
+    let mut call = LuaCall { lua, args, caller_level: 1 };
     let format = call.bytes(1)?;
-    // Redis has `nil` behind the arguments, which shows in the error for one that is missing.
+    // Redis pushes a `nil` after the arguments, which affects the error for a missing one.
     call.args.push_back(Value::Nil);
     let (mut layout, mut output, mut next) = (Layout::new(&call, &format), call.output(0), 2);
     while let Some(item) = layout.next(output.len())? {
         output.add(&[0; INTEGER_BYTES_MAX][..item.padding])?;
-        if item.put(&call, next, &mut output)? {
+        if item.pack(&call, next, &mut output)? {
             next += 1;
         }
     }
@@ -45,20 +45,20 @@ fn unpack(call: &LuaCall) -> mlua::Result<MultiValue> {
     let (format, data) = (call.bytes(1)?, call.bytes(2)?);
     let offset = call.integer_or(3, 1)?;
     if offset == 0 {
-        return Err(call.refuse(3, "offset must be 1 or greater"));
+        return Err(call.argument_error(3, "offset must be 1 or greater"));
     }
-    // As in C, a negative offset is beyond every end.
+    // As in C, a negative offset wraps around and is out of range.
     let mut at = offset.wrapping_sub(1) as usize;
     let (mut layout, mut steps, mut values) = (Layout::new(call, &format), call.steps(), Vec::new());
     while let Some(item) = layout.next(at)? {
-        steps.take(1)?;
+        steps.charge(1)?;
         at = at.saturating_add(item.padding);
         let rest = data.get(at..).filter(|rest| item.size <= rest.len());
-        let rest = rest.ok_or_else(|| call.refuse(2, "data string too short"))?;
+        let rest = rest.ok_or_else(|| call.argument_error(2, "data string too short"))?;
         if values.len() >= RESULTS_MAX {
-            return Err(call.fail("stack overflow (too many results)"));
+            return Err(call.error("stack overflow (too many results)"));
         }
-        at += item.take(call, rest, &mut values)?;
+        at += item.unpack(call, rest, &mut values)?;
     }
     values.push(Value::Integer(at as i64 + 1));
     Ok(values.into())
@@ -68,17 +68,17 @@ fn size(call: &LuaCall) -> mlua::Result<i64> {
     let format = call.bytes(1)?;
     let (mut layout, mut steps, mut at) = (Layout::new(call, &format), call.steps(), 0_usize);
     while let Some(item) = layout.next(at)? {
-        steps.take(1)?;
+        steps.charge(1)?;
         match item.letter {
-            b's' => return Err(call.refuse(1, "option 's' has no fixed size")),
-            b'c' if item.size == 0 => return Err(call.refuse(1, "option 'c0' has no fixed size")),
+            b's' => return Err(call.argument_error(1, "option 's' has no fixed size")),
+            b'c' if item.size == 0 => return Err(call.argument_error(1, "option 'c0' has no fixed size")),
             _ => at = at.saturating_add(item.padding + item.size),
         }
     }
     Ok(at as i64)
 }
 
-/// Reads a format.
+/// The parser of a format string.
 struct Layout<'a> {
     call: &'a LuaCall<'a>,
     rest: &'a [u8],
@@ -91,7 +91,7 @@ impl<'a> Layout<'a> {
         Self { call, rest: until_nul(format), alignment: 1, is_big_endian: false }
     }
 
-    /// Returns the next item, which is to stand behind `at` bytes.
+    /// Returns the next item, to be placed at offset `at`.
     fn next(&mut self, at: usize) -> mlua::Result<Option<FormatItem>> {
         let Some((letter, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
@@ -109,13 +109,14 @@ impl<'a> Layout<'a> {
             b'>' => self.is_big_endian = true,
             b'!' => self.alignment = self.new_alignment()?,
             b' ' | b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => {}
-            _ => return Err(refuse_letter(self.call, *letter)),
+            _ => return Err(invalid_option(self.call, *letter)),
         }
         let padding = if *letter == b'c' { 0 } else { self.padding(at, size) };
         Ok(Some(FormatItem { letter: *letter, size, padding, is_big_endian: self.is_big_endian }))
     }
 
-    /// Returns the bytes that are missing for the alignment. Like Redis, it is wrong for odd sizes.
+    /// Returns the padding needed for alignment. Reproduces Redis's bug for sizes that are not a power of
+    /// two.
     fn padding(&self, at: usize, size: usize) -> usize {
         match size.min(self.alignment) {
             0 => 0,
@@ -126,48 +127,48 @@ impl<'a> Layout<'a> {
     fn integer_size(&mut self) -> mlua::Result<usize> {
         let size = self.number(4)?;
         if size > INTEGER_BYTES_MAX {
-            let why = format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
-            return Err(self.call.fail(why));
+            let reason = format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
+            return Err(self.call.error(reason));
         }
         Ok(size)
     }
 
     fn new_alignment(&mut self) -> mlua::Result<usize> {
         let alignment = self.number(ALIGNMENT)?;
-        let why = || self.call.fail(format_args!("alignment {alignment} is not a power of 2"));
-        if alignment.is_power_of_two() { Ok(alignment) } else { Err(why()) }
+        let reason = || self.call.error(format_args!("alignment {alignment} is not a power of 2"));
+        if alignment.is_power_of_two() { Ok(alignment) } else { Err(reason()) }
     }
 
-    /// Reads a number, if the format goes on with one.
+    /// Parses an optional number from the format.
     fn number(&mut self, default: usize) -> mlua::Result<usize> {
         let mut number: Option<i32> = None;
         while let Some((digit @ b'0'..=b'9', rest)) = self.rest.split_first() {
             let longer =
                 number.unwrap_or(0).checked_mul(10).and_then(|tens| tens.checked_add((digit - b'0').into()));
-            number = Some(longer.ok_or_else(|| self.call.fail("integral size overflow"))?);
+            number = Some(longer.ok_or_else(|| self.call.error("integral size overflow"))?);
             self.rest = rest;
         }
         Ok(number.map_or(default, |number| number as usize))
     }
 }
 
-fn refuse_letter(call: &LuaCall, letter: u8) -> mlua::Error {
-    call.refuse(1, format_args!("invalid format option '{}'", char::from(letter)))
+fn invalid_option(call: &LuaCall, letter: u8) -> mlua::Error {
+    call.argument_error(1, format_args!("invalid format option '{}'", char::from(letter)))
 }
 
-/// One part of a format.
+/// One item of a format.
 struct FormatItem {
     letter: u8,
-    /// The number of bytes, or 0 if the value tells it.
+    /// The size in bytes, or 0 if it depends on the value.
     size: usize,
-    /// The zero bytes in front.
+    /// The number of padding bytes before the item.
     padding: usize,
     is_big_endian: bool,
 }
 
 impl FormatItem {
-    /// Writes the argument `at`. Returns whether the item takes one.
-    fn put(&self, call: &LuaCall, at: usize, output: &mut LuaOutput) -> mlua::Result<bool> {
+    /// Packs argument `at`. Returns whether the item consumed it.
+    fn pack(&self, call: &LuaCall, at: usize, output: &mut LuaOutput) -> mlua::Result<bool> {
         match self.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let mut bytes = [0; INTEGER_BYTES_MAX];
@@ -183,12 +184,12 @@ impl FormatItem {
             b'c' => {
                 let text = call.bytes(at)?;
                 let size = if self.size == 0 { text.len() } else { self.size };
-                // Redis names the argument behind it.
-                output.add(text.get(..size).ok_or_else(|| call.refuse(at + 1, "string too short"))?)?;
+                // Redis reports the index of the next argument.
+                output.add(text.get(..size).ok_or_else(|| call.argument_error(at + 1, "string too short"))?)?;
             }
             b'x' => return output.add(&[0]).map(|()| false),
             b' ' | b'<' | b'>' | b'!' => return Ok(false),
-            letter => return Err(refuse_letter(call, letter)),
+            letter => return Err(invalid_option(call, letter)),
         }
         Ok(true)
     }
@@ -200,8 +201,9 @@ impl FormatItem {
         output.add(little_endian)
     }
 
-    /// Reads a value from the front of `data`, which has at least `size` bytes. Returns how many it took.
-    fn take(&self, call: &LuaCall, data: &[u8], values: &mut Vec<Value>) -> mlua::Result<usize> {
+    /// Unpacks a value from the start of `data`, which has at least `size` bytes. Returns the number of bytes
+    /// consumed.
+    fn unpack(&self, call: &LuaCall, data: &[u8], values: &mut Vec<Value>) -> mlua::Result<usize> {
         let string = |text: &[u8]| call.lua.create_string(text).map(Value::String);
         match self.letter {
             b'b' | b'h' | b'l' | b'i' => values.push(Value::Number(self.signed(data) as f64)),
@@ -210,18 +212,18 @@ impl FormatItem {
             b'd' => values.push(Value::Number(f64::from_bits(self.unsigned(data)))),
             b's' => {
                 let end = data.iter().position(|byte| *byte == 0);
-                let end = end.ok_or_else(|| call.fail("unfinished string in data"))?;
+                let end = end.ok_or_else(|| call.error("unfinished string in data"))?;
                 values.push(string(&data[..end])?);
                 return Ok(end + 1);
             }
             b'c' => {
                 let size = if self.size == 0 { take_size(call, values)? } else { self.size };
-                let text = data.get(..size).ok_or_else(|| call.refuse(2, "data string too short"))?;
+                let text = data.get(..size).ok_or_else(|| call.argument_error(2, "data string too short"))?;
                 values.push(string(text)?);
                 return Ok(size);
             }
             b'x' | b' ' | b'<' | b'>' | b'!' => {}
-            letter => return Err(refuse_letter(call, letter)),
+            letter => return Err(invalid_option(call, letter)),
         }
         Ok(self.size)
     }
@@ -233,19 +235,19 @@ impl FormatItem {
         if self.is_big_endian { bytes.fold(0, append) } else { bytes.rev().fold(0, append) }
     }
 
-    /// Returns an integer with its sign, which is in the highest bit.
+    /// Returns a sign-extended integer.
     fn signed(&self, data: &[u8]) -> i64 {
         let number = self.unsigned(data);
-        // For more than 8 bytes, the shift begins again at 0, as in C on x86-64.
+        // For more than 8 bytes the shift count wraps, as in C on x86-64.
         let sign = u64::MAX.wrapping_shl((8 * self.size as u32).wrapping_sub(1));
         (if number & sign == 0 { number } else { number | sign }).cast_signed()
     }
 }
 
-/// Takes the last value off, which tells the size of the string behind it.
+/// Pops the previous value, which is the size of a `c0` string.
 fn take_size(call: &LuaCall, values: &mut Vec<Value>) -> mlua::Result<usize> {
     let size = values.pop().map(|value| number(call.lua, &value)).transpose()?.flatten();
-    let size = size.ok_or_else(|| call.fail("format 'c0' needs a previous size"))?;
+    let size = size.ok_or_else(|| call.error("format 'c0' needs a previous size"))?;
     Ok(to_unsigned(size) as usize)
 }
 

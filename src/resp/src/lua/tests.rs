@@ -1,16 +1,16 @@
-//! Every expression in the transcripts gives here what it gave in Redis 7.0.15.
+//! Replays Lua expressions recorded with Redis 7.0.15 and checks that the results match.
 //!
-//! To record one, `SCRIPT FLUSH` and then `EVAL` the script that [`answer`] puts together.
+//! To record one, run `SCRIPT FLUSH` and then `EVAL` the script that [`evaluate`] builds.
 
 use mlua::{Function, Lua, LuaString, Table};
 
 use super::{bits, calls, json, msgpack, struct_pack, patterns};
 
-/// Shows the result of an expression.
+/// Lua code that formats the result of an expression.
 const SHOW: &str = include_str!("tests/transcripts/show.lua");
 
-/// Returns a machine with the libraries, whose `pcall` gives errors to scripts as text.
-fn machine() -> mlua::Result<Lua> {
+/// Returns a Lua VM with the libraries, whose `pcall` returns errors as strings.
+fn new_vm() -> mlua::Result<Lua> {
     let lua = Lua::new();
     let globals = lua.globals();
     patterns::install(&lua, &globals.get::<Table>("string")?)?;
@@ -25,69 +25,69 @@ fn machine() -> mlua::Result<Lua> {
         end
         return function(...) return pass(pcall(...)) end";
     let pcall: Function =
-        lua.load(pcall).call((globals.get::<Function>("pcall")?, lua.create_function(calls::raised)?))?;
+        lua.load(pcall).call((globals.get::<Function>("pcall")?, lua.create_function(calls::caught_value)?))?;
     globals.set("pcall", pcall)?;
     Ok(lua)
 }
 
-/// Returns what an expression gives, as the transcripts show it.
-fn answer(expression: &str) -> mlua::Result<String> {
+/// Evaluates an expression and formats the result as in the transcripts.
+fn evaluate(expression: &str) -> mlua::Result<String> {
     let script = format!("local function run() return {expression} end\n{SHOW}");
-    let lua = machine()?;
+    let lua = new_vm()?;
     let shown: LuaString = lua.load(script).set_name("=user_script").eval()?;
     Ok(shown.to_string_lossy())
 }
 
-/// Plays a transcript: lines that begin with `> ` are expressions, the lines behind them the results.
-fn play(transcript: &str) {
+/// Replays a transcript. A line that starts with `> ` is an expression, and the next line is its result.
+fn replay(transcript: &str) {
     let lines = transcript.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for exchange in lines.chunks(2) {
         let [expression, expected] = exchange else { panic!("no result: {exchange:?}") };
         let expression = expression.strip_prefix("> ").expect("an expression begins with `> `");
-        let answer = answer(expression).unwrap_or_else(|error| format!("failed: {error}"));
-        if answer != *expected {
-            wrong.push(format!("{expression}\nRedis: {expected}\nhere:  {answer}"));
+        let actual = evaluate(expression).unwrap_or_else(|error| format!("failed: {error}"));
+        if actual != *expected {
+            mismatches.push(format!("{expression}\nRedis: {expected}\nhere:  {actual}"));
         }
     }
     assert!(lines.len() > 100, "only {} lines", lines.len());
-    assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), lines.len() / 2, wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {} differ:\n{}", mismatches.len(), lines.len() / 2, mismatches.join("\n"));
 }
 
 #[test]
-fn patterns_answer_as_redis() {
-    play(include_str!("tests/transcripts/patterns.txt"));
+fn patterns_match_redis() {
+    replay(include_str!("tests/transcripts/patterns.txt"));
 }
 
 #[test]
-fn random_patterns_answer_as_redis() {
-    play(include_str!("tests/transcripts/random_patterns.txt"));
+fn random_patterns_match_redis() {
+    replay(include_str!("tests/transcripts/random_patterns.txt"));
 }
 
 #[test]
-fn bit_answers_as_redis() {
-    play(include_str!("tests/transcripts/bit.txt"));
+fn bit_matches_redis() {
+    replay(include_str!("tests/transcripts/bit.txt"));
 }
 
 #[test]
-fn cjson_answers_as_redis() {
-    play(include_str!("tests/transcripts/cjson.txt"));
+fn cjson_matches_redis() {
+    replay(include_str!("tests/transcripts/cjson.txt"));
 }
 
 #[test]
-fn cmsgpack_answers_as_redis() {
-    play(include_str!("tests/transcripts/cmsgpack.txt"));
+fn cmsgpack_matches_redis() {
+    replay(include_str!("tests/transcripts/cmsgpack.txt"));
 }
 
 #[test]
-fn struct_answers_as_redis() {
-    play(include_str!("tests/transcripts/struct.txt"));
+fn struct_matches_redis() {
+    replay(include_str!("tests/transcripts/struct.txt"));
 }
 
-/// Lua's memory limit does not see what Rust builds.
+/// Lua's memory limit does not cover strings built in Rust.
 #[test]
-fn results_have_a_limit() -> mlua::Result<()> {
-    let lua = machine()?;
+fn result_size_is_limited() -> mlua::Result<()> {
+    let lua = new_vm()?;
     lua.globals().set("text", lua.create_string(vec![b'a'; 40_000_000])?)?;
     for expression in [
         "string.gsub('ab', '.', function() return text end)",
@@ -97,15 +97,15 @@ fn results_have_a_limit() -> mlua::Result<()> {
         "struct.pack('ss', text, text)",
     ] {
         let script = format!("return select(2, pcall(function() return {expression} end))");
-        let answer: LuaString = lua.load(script).eval()?;
-        assert!(answer.to_string_lossy().contains("result is longer than"), "{expression}");
+        let actual: LuaString = lua.load(script).eval()?;
+        assert!(actual.to_string_lossy().contains("result is longer than"), "{expression}");
     }
     Ok(())
 }
 
 #[test]
-fn settings_end_with_their_application_data() -> mlua::Result<()> {
-    let lua = machine()?;
+fn removing_app_data_resets_cjson_settings() -> mlua::Result<()> {
+    let lua = new_vm()?;
     let depth = || lua.load("return cjson.encode_max_depth()").eval::<i64>();
     lua.load("cjson.encode_max_depth(5)").exec()?;
     assert_eq!(depth()?, 5);
@@ -114,10 +114,10 @@ fn settings_end_with_their_application_data() -> mlua::Result<()> {
     Ok(())
 }
 
-/// Rust can hold only some thousand Lua values at once.
+/// Rust can reference only a few thousand Lua values at once.
 #[test]
-fn nothing_in_rust_waits_for_the_garbage_collector() -> mlua::Result<()> {
-    let lua = machine()?;
+fn garbage_holds_no_rust_references() -> mlua::Result<()> {
+    let lua = new_vm()?;
     lua.gc_stop();
     lua.load("for _ = 1, 10000 do string.gmatch('a', 'a')() end").exec()?;
     lua.load("for _ = 1, 10000 do pcall(string.gsub, 'a', 'a', function() error({}) end) end").exec()

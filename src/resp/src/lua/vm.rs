@@ -1,7 +1,8 @@
-//! The Lua machine that runs scripts. Each thread has one, with the libraries that Redis gives to scripts.
+//! The sandboxed Lua VM that runs scripts. Each worker thread has one, with the libraries that Redis
+//! provides.
 //!
-//! Guarantees: a script that takes too long, too much memory or too much stack ends with an error, whatever it
-//! does. It reaches the cluster by `redis.call` alone, and leaves nothing behind for the next script.
+//! A script that exceeds its time, memory or stack limit always ends with an error. It can reach the cluster
+//! only through `redis.call`, and leaves no state behind for the next script.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,33 +12,34 @@ use quorate_state::budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 
 use super::budget::LimitExceeded;
-use crate::scripting::overlay::Workspace;
+use crate::scripting::overlay::Overlay;
 use crate::scripting::{Script, ScriptCall};
 use super::convert;
 use crate::lua;
 use quorate_common::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX, SCRIPTS_COMPILED_MAX};
 use quorate_redis::protocol::Value;
 
-/// The part of the environment that is written in Lua.
+/// The part of the sandbox that is written in Lua.
 const SANDBOX: &str = include_str!("sandbox.lua");
-/// The name of a script in the messages of its errors, as in Redis.
+/// The chunk name of a script in error messages, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
-/// The instructions between two looks at the clock. One of them may work on all memory that a script has.
-const LOOK_EVERY: u32 = 50;
-/// The most values that `unpack` returns, as in Redis.
+/// The number of Lua instructions between checks of the time limit. It is small because one instruction may
+/// process all of a script's memory.
+const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
+/// The maximum number of values that `unpack` returns, as in Redis.
 const UNPACKED_MAX: i64 = 8_000;
-/// The longest way that `table.insert` moves the values of a list.
+/// The maximum number of elements that `table.insert` may shift.
 const LIST_MAX: i64 = 10_000_000;
 
-/// The time at which the running script must stop. Lua has it as application data.
+/// The deadline of the running script, stored as Lua application data.
 pub(crate) struct ScriptDeadline(pub(super) Instant);
 
-/// A Lua machine.
-struct Machine {
+/// A sandboxed Lua VM with its cache of compiled scripts.
+struct Vm {
     lua: Lua,
     /// Compiles a text in pieces, so that the time limit can interrupt the compiler.
     compile: Function,
-    /// Calls a script in an environment of its own.
+    /// Calls a script in a fresh environment.
     run: Function,
     /// The scripts that were compiled here, by their SHA-1. They are in Lua's registry, because Rust can reference only
     /// about 8,000 Lua values directly.
@@ -45,7 +47,7 @@ struct Machine {
 }
 
 thread_local! {
-    static MACHINE: Cell<Option<Machine>> = const { Cell::new(None) };
+    static VM: Cell<Option<Vm>> = const { Cell::new(None) };
 }
 
 /// The reason why a script did not return. Its writes and messages must be rolled back.
@@ -65,69 +67,69 @@ impl From<mlua::Error> for ScriptFailure {
     }
 }
 
-/// Runs a script on this thread, within the time limit of the workspace. Its reply must fit into `budget`.
+/// Runs a script on this thread, within the overlay's time limit. Its reply must fit in `budget`.
 pub(crate) fn run(
     call: &ScriptCall,
-    workspace: Workspace,
+    overlay: Overlay,
     budget: ReplyBudget,
-) -> (Workspace, Result<Value, ScriptFailure>) {
-    let mut machine = match Machine::take(workspace.time_limit()) {
-        Ok(machine) => machine,
-        Err(error) => return (workspace, Err(ScriptFailure::Error(error))),
+) -> (Overlay, Result<Value, ScriptFailure>) {
+    let mut vm = match Vm::take(overlay.time_limit()) {
+        Ok(vm) => vm,
+        Err(error) => return (overlay, Err(ScriptFailure::Error(error))),
     };
-    machine.lua.set_app_data(workspace);
-    let result = machine.compiled(&call.script).and_then(|function| machine.call(function, call, budget));
-    let workspace = machine.lua.remove_app_data::<Workspace>().expect("the workspace was set above");
-    (workspace, machine.finish(result))
+    vm.lua.set_app_data(overlay);
+    let result = vm.compiled(&call.script).and_then(|function| vm.call(function, call, budget));
+    let overlay = vm.lua.remove_app_data::<Overlay>().expect("the overlay was set above");
+    (overlay, vm.finish(result))
 }
 
-/// Checks that a script can be compiled.
+/// Checks that a script compiles.
 ///
 /// # Errors
-/// The answer that says why not.
+/// The error reply with the compiler's message.
 pub(crate) fn check(script: &Script) -> Result<(), Value> {
-    let mut machine = Machine::take(Instant::now() + SCRIPT_TIME_MAX)?;
-    let result = machine.compiled(script).map(drop);
-    machine.finish(result).map_err(|failure| match failure {
+    let mut vm = Vm::take(Instant::now() + SCRIPT_TIME_MAX)?;
+    let result = vm.compiled(script).map(drop);
+    vm.finish(result).map_err(|failure| match failure {
         ScriptFailure::Error(error) => error,
         ScriptFailure::Limit(limit) => compile_error(limit),
     })
 }
 
-fn compile_error(why: impl std::fmt::Display) -> Value {
-    Value::err(format_args!("Error compiling script (new function): {why}"))
+fn compile_error(reason: impl std::fmt::Display) -> Value {
+    Value::err(format_args!("Error compiling script (new function): {reason}"))
 }
 
-impl Machine {
+impl Vm {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
-        let triggers = HookTriggers::new().every_nth_instruction(LOOK_EVERY);
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_TIME_CHECK);
         lua.set_global_hook(triggers, |lua, _| {
-            lua::spend(lua)?;
+            lua::check_deadline(lua)?;
             Ok(VmState::Continue)
         })?;
         let (compile, run) = lua.load(SANDBOX).set_name("@sandbox").call(host(&lua)?)?;
         Ok(Self { lua, compile, run, compiled: BTreeMap::new() })
     }
 
-    /// Takes the machine of this thread for one script. Only [`Self::finish`] puts it back, so a panic discards it.
+    /// Takes this thread's VM for one script. Only [`Self::finish`] puts it back, so a panic discards it.
     fn take(time_limit: Instant) -> Result<Self, Value> {
-        let machine = MACHINE.take().map_or_else(Self::new, Ok);
-        let machine = machine.map_err(|error| Value::err(format_args!("no script can run: {error}")))?;
-        machine.lua.set_app_data(ScriptDeadline(time_limit));
-        lua::reset(&machine.lua);
-        Ok(machine)
+        let vm = VM.take().map_or_else(Self::new, Ok);
+        let vm = vm.map_err(|error| Value::err(format_args!("failed to create the Lua VM: {error}")))?;
+        vm.lua.set_app_data(ScriptDeadline(time_limit));
+        lua::reset(&vm.lua);
+        Ok(vm)
     }
 
-    /// Returns the result of a script, unless its time limit has passed. Keeps the machine for the next script.
+    /// Returns a script's result, unless its time limit has passed. Keeps the VM for the next script.
     fn finish<T>(self, result: Result<T, ScriptFailure>) -> Result<T, ScriptFailure> {
-        if lua::spend(&self.lua).is_err() {
+        if lua::check_deadline(&self.lua).is_err() {
             return Err(ScriptFailure::Limit(LimitExceeded::Time));
         }
-        // Dropping the machine releases the memory of a large script.
+        // Dropping the VM releases the memory of a large script.
         if self.lua.used_memory() <= SCRIPT_SPARE_BYTES_MAX {
-            MACHINE.set(Some(self));
+            VM.set(Some(self));
         }
         result
     }
@@ -137,11 +139,11 @@ impl Machine {
             return Ok(self.lua.registry_value(key)?);
         }
         let code = self.lua.create_string(&script.code)?;
-        let (function, why): (Option<Function>, Option<LuaString>) =
+        let (function, reason): (Option<Function>, Option<LuaString>) =
             self.compile.call((code, SCRIPT_NAME))?;
         let Some(function) = function else {
-            let why = why.map(|why| why.to_string_lossy()).unwrap_or_default();
-            return Err(ScriptFailure::Error(compile_error(why)));
+            let reason = reason.map(|reason| reason.to_string_lossy()).unwrap_or_default();
+            return Err(ScriptFailure::Error(compile_error(reason)));
         };
         if self.compiled.len() >= SCRIPTS_COMPILED_MAX {
             self.compiled.clear();
@@ -165,13 +167,13 @@ impl Machine {
             return Ok(convert::from_lua(&self.lua, &result, budget)?);
         }
         let mlua::Value::Table(failure) = result else {
-            // Lua has no memory left to say more.
+            // Lua ran out of memory before it could build the error table.
             return Err(ScriptFailure::Error(Value::err(result.to_string()?)));
         };
         let (text, line): (LuaString, Option<i64>) = (failure.get("err")?, failure.get("line")?);
         let text = text.to_string_lossy();
-        let place = line.map_or(String::new(), |line| format!(", on {SCRIPT_NAME}:{line}."));
-        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {}{place}", call.script.sha))))
+        let location = line.map_or(String::new(), |line| format!(", on {SCRIPT_NAME}:{line}."));
+        Err(ScriptFailure::Error(Value::Error(format!("{text} script: {}{location}", call.script.sha))))
     }
 }
 
@@ -179,9 +181,9 @@ impl Machine {
 fn host(lua: &Lua) -> mlua::Result<Table> {
     let host = lua.create_table()?;
     host.set("call", lua.create_function(call)?)?;
-    host.set("failed", lua.create_function(failed)?)?;
-    host.set("raised", lua.create_function(lua::raised)?)?;
-    host.set("check_time", lua.create_function(|lua, ()| lua::spend(lua))?)?;
+    host.set("failed", lua.create_function(error_handler)?)?;
+    host.set("raised", lua.create_function(lua::caught_value)?)?;
+    host.set("check_time", lua.create_function(|lua, ()| lua::check_deadline(lua))?)?;
     host.set("list_max", LIST_MAX)?;
     host.set("results_max", UNPACKED_MAX)?;
     host.set("libraries", lua::libraries(lua)?)?;
@@ -191,23 +193,23 @@ fn host(lua: &Lua) -> mlua::Result<Table> {
 /// Executes a command of a script, given as an array of `count` arguments. Returns the reply, and whether it is an
 /// error.
 fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Value, bool)> {
-    let Some(mut workspace) = lua.app_data_mut::<Workspace>() else {
+    let Some(mut overlay) = lua.app_data_mut::<Overlay>() else {
         return Err(mlua::Error::runtime("no script is running"));
     };
-    let answer = match convert::words((1..=count).map(|at| arguments.raw_get(at))) {
-        Ok(words) => workspace.call(&words),
-        Err(refused) => refused,
+    let reply = match convert::command_args((1..=count).map(|at| arguments.raw_get(at))) {
+        Ok(args) => overlay.call(&args),
+        Err(error) => error,
     };
-    let protocol = workspace.protocol;
-    drop(workspace);
-    let is_error = matches!(answer, Value::Error(_));
-    Ok((convert::to_lua(lua, &answer, protocol)?, is_error))
+    let protocol = overlay.protocol;
+    drop(overlay);
+    let is_error = matches!(reply, Value::Error(_));
+    Ok((convert::to_lua(lua, &reply, protocol)?, is_error))
 }
 
-/// Makes a table of the error that ended a script: its text, and the line where it happened.
-fn failed(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
+/// The error handler: builds a table with the message and line number of the error that ended a script.
+fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
     let line = (1..20).find_map(|level| lua.inspect_stack(level, script_line).flatten());
-    let text = match &lua::raised(lua, error)? {
+    let text = match &lua::caught_value(lua, error)? {
         mlua::Value::Table(table) => {
             table.raw_get::<Option<LuaString>>("err")?.map(|text| text.to_string_lossy())
         }

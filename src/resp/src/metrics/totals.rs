@@ -1,10 +1,10 @@
-//! The counters that `INFO` shows, counted since the last `CONFIG RESETSTAT`. The counters themselves only
-//! grow, because users of `/metrics` rely on that.
+//! The counters shown by `INFO`, relative to the last `CONFIG RESETSTAT`. The underlying counters are never
+//! reset, because Prometheus requires them to be monotonic.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::{CommandRow, RespMetrics};
+use super::{CommandCounters, RespMetrics};
 use quorate_node::Node;
 use crate::command_table;
 
@@ -13,33 +13,33 @@ use crate::command_table;
 pub(crate) struct Totals {
     /// Counters by their names in `INFO`.
     pub(crate) stats: BTreeMap<&'static str, u64>,
-    /// The calls of each command, by its name. Commands that nobody called are left out.
-    pub(crate) commands: BTreeMap<&'static str, Calls>,
-    /// The number of error answers, by their first word.
+    /// Statistics by command name. Commands that were never called are omitted.
+    pub(crate) commands: BTreeMap<&'static str, CommandStats>,
+    /// The number of error replies by error code.
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
 /// The counters of one command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Calls {
-    /// How often the command was carried out.
+pub(crate) struct CommandStats {
+    /// How often the command was executed.
     pub(crate) calls: u64,
-    /// The total time of these calls, from the start of a command until its answer. If commands are carried
-    /// out together, each of them counts the time of all.
+    /// The total latency of these calls, from start to reply. In a batch, every command counts the latency of
+    /// the whole batch.
     pub(crate) total_us: u64,
-    /// How often the command was refused before it was carried out.
-    pub(crate) refused: u64,
-    /// How many of the `calls` were answered with an error.
+    /// How often the command was rejected before execution.
+    pub(crate) rejected: u64,
+    /// How many of the `calls` returned an error.
     pub(crate) failed: u64,
 }
 
-impl Calls {
-    fn of(row: &CommandRow) -> Self {
+impl CommandStats {
+    fn of(row: &CommandCounters) -> Self {
         let failed = row.failed.load(Relaxed);
         Self {
-            calls: row.done.load(Relaxed) + failed,
+            calls: row.succeeded.load(Relaxed) + failed,
             total_us: row.total_us.load(Relaxed),
-            refused: row.refused.load(Relaxed),
+            rejected: row.rejected.load(Relaxed),
             failed,
         }
     }
@@ -48,7 +48,7 @@ impl Calls {
         Self {
             calls: self.calls.saturating_sub(before.calls),
             total_us: self.total_us.saturating_sub(before.total_us),
-            refused: self.refused.saturating_sub(before.refused),
+            rejected: self.rejected.saturating_sub(before.rejected),
             failed: self.failed.saturating_sub(before.failed),
         }
     }
@@ -64,7 +64,7 @@ impl Totals {
         let earlier = |name: &str| before.commands.get(name).copied().unwrap_or_default();
         self.commands.iter_mut().for_each(|(name, calls)| *calls = calls.since(earlier(name)));
         self.errors.retain(|_, count| *count > 0);
-        self.commands.retain(|_, calls| *calls != Calls::default());
+        self.commands.retain(|_, calls| *calls != CommandStats::default());
         self
     }
 }
@@ -82,17 +82,17 @@ impl RespMetrics {
 
     fn totals(&self, node: &Node) -> Totals {
         let errors = self.errors.lock().clone();
-        let rows = self.rows.iter().map(Calls::of).enumerate();
+        let rows = self.rows.iter().map(CommandStats::of).enumerate();
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
-        let named = rows.filter(|(row, calls)| *row < command_table::rows() && *calls != Calls::default());
+        let named = rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
         let count = |counter: &AtomicU64| counter.load(Relaxed);
-        let [hits, misses] = node.looked_up();
+        let [hits, misses] = node.hits_and_misses();
         let stats = BTreeMap::from([
             ("total_connections_received", count(&self.accepted)),
             ("total_commands_processed", processed),
             ("total_net_input_bytes", count(&self.bytes_in)),
             ("total_net_output_bytes", count(&self.bytes_out)),
-            ("rejected_connections", count(&self.refused)),
+            ("rejected_connections", count(&self.rejected)),
             ("expired_keys", node.expired_keys()),
             ("evicted_keys", node.evicted_keys()),
             ("evicted_clients", node.evicted_clients()),

@@ -9,21 +9,21 @@ use quorate_state::budget::ReplyBudget;
 use tokio::time::Instant;
 
 use crate::lua::budget::{LimitExceeded, charge_reply};
-use super::scheduler::{JobAnswers, JobStep, ScriptJob, StepWork, timed_out};
+use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork, timed_out};
 use crate::lua::vm;
 use crate::lua::vm::ScriptFailure;
-use super::overlay::{Actor, Workspace};
+use super::overlay::{Actor, Overlay};
 use quorate_common::limits::{SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX};
 use quorate_redis::protocol::Value;
 
-/// Executes jobs in order, each on the changes of those before it. Returns the replies of each job.
+/// Executes jobs in order, each seeing the changes of the earlier ones. Returns the replies of each job.
 ///
 /// # Errors
 /// The reason why the batch must not be committed. Its commands may still succeed one at a time.
 pub(super) fn batch(
     jobs: &[Arc<ScriptJob>],
-    mut workspace: Workspace,
-) -> Result<(Workspace, Vec<JobAnswers>), Value> {
+    mut overlay: Overlay,
+) -> Result<(Overlay, Vec<JobReplies>), Value> {
     let mut all = Vec::with_capacity(jobs.len());
     let mut reply_bytes = 0;
     for job in jobs {
@@ -37,11 +37,11 @@ pub(super) fn batch(
             }
             let mut budget = ReplyBudget::default();
             let result;
-            (workspace, result) = within_limits(job, steps, workspace, &mut budget);
-            if let Some(failed) = workspace.failed() {
+            (overlay, result) = within_limits(job, steps, overlay, &mut budget);
+            if let Some(failed) = overlay.failed() {
                 return Err(failed.clone());
             }
-            if Instant::now() >= workspace.deadline() {
+            if Instant::now() >= overlay.deadline() {
                 return Err(timed_out());
             }
             reply_bytes += budget.used_bytes();
@@ -55,69 +55,69 @@ pub(super) fn batch(
         }
         all.push(aborted.map_or(Ok(replies), Err));
     }
-    Ok((workspace, all))
+    Ok((overlay, all))
 }
 
 /// Executes steps that share their limits. If they exceed one, all their changes are rolled back.
 fn within_limits(
     job: &ScriptJob,
     steps: &[JobStep],
-    mut workspace: Workspace,
+    mut overlay: Overlay,
     budget: &mut ReplyBudget,
-) -> (Workspace, Result<Vec<Value>, LimitExceeded>) {
-    let is_plain_command = !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
-    workspace.limit_time((!is_plain_command).then_some(SCRIPT_TIME_MAX));
-    let start = workspace.done();
+) -> (Overlay, Result<Vec<Value>, LimitExceeded>) {
+    let is_single_data_command = !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
+    overlay.limit_time((!is_single_data_command).then_some(SCRIPT_TIME_MAX));
+    let start = overlay.savepoint();
     let mut replies = Vec::with_capacity(steps.len());
     for step in steps {
         let mut result;
-        (workspace, result) = execute(&job.actor, step, workspace, budget);
+        (overlay, result) = execute(&job.actor, step, overlay, budget);
         if let Ok(reply) = &result
             && let Err(too_large) = charge_reply(budget, reply)
         {
             result = Err(too_large.into());
         }
-        match workspace.check_time().and(result) {
+        match overlay.check_time().and(result) {
             Ok(reply) => replies.push(reply),
             Err(limit) => {
-                workspace.go_back(start);
-                return (workspace, Err(limit));
+                overlay.rollback(start);
+                return (overlay, Err(limit));
             }
         }
-        if workspace.failed().is_some() {
+        if overlay.failed().is_some() {
             break;
         }
     }
-    (workspace, Ok(replies))
+    (overlay, Ok(replies))
 }
 
 /// Executes one step. `budget` is what remains for its reply.
 fn execute(
     actor: &Actor,
     step: &JobStep,
-    mut workspace: Workspace,
+    mut overlay: Overlay,
     budget: &ReplyBudget,
-) -> (Workspace, Result<Value, LimitExceeded>) {
+) -> (Overlay, Result<Value, LimitExceeded>) {
     match &step.work {
-        StepWork::Ready(reply) => (workspace, Ok(reply.clone())),
+        StepWork::Ready(reply) => (overlay, Ok(reply.clone())),
         StepWork::Data(command, arguments) => {
-            workspace.begin(actor, step.context, false);
-            let reply = workspace.run(command, arguments).unwrap_or_else(|refused| refused);
-            (workspace, Ok(reply))
+            overlay.begin(actor, step.context, false);
+            let reply = overlay.run(command, arguments).unwrap_or_else(|error| error);
+            (overlay, Ok(reply))
         }
         StepWork::Script(call) => {
-            workspace.begin(actor, step.context, call.is_read_only);
-            let start = workspace.done();
-            let (mut workspace, result) = vm::run(call, workspace, budget.clone());
+            overlay.begin(actor, step.context, call.is_read_only);
+            let start = overlay.savepoint();
+            let (mut overlay, result) = vm::run(call, overlay, budget.clone());
             let result = match result {
                 Ok(reply) => Ok(reply),
                 Err(ScriptFailure::Limit(limit)) => Err(limit),
                 Err(ScriptFailure::Error(error)) => {
-                    workspace.go_back(start);
+                    overlay.rollback(start);
                     Ok(error)
                 }
             };
-            (workspace, result)
+            (overlay, result)
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Sends scripts on to the node that leads their first key. So all scripts that want a key wait in one queue, and
-//! mostly read what they need where it is led.
+//! Forwards scripts to the leader of their first key. All scripts for a key then share one queue, and most of
+//! their reads are local.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,43 +22,43 @@ use quorate_redis::protocol::encode;
 use quorate_redis::protocol::encode::RespVersion;
 use quorate_redis::plan::Context;
 use crate::command_table;
-use crate::command_table::What;
+use crate::command_table::CommandKind;
 use quorate_redis::protocol::Value;
 use crate::{RespShared, acl};
 use quorate_redis::errors;
 
-/// The first byte of an answer that says that the node does not know the script, or the token.
-const UNKNOWN: u8 = 0;
-/// The first byte before the answer of the script.
-const ANSWERED: u8 = 1;
+/// Response tag: the receiver does not know the script or the token, and executed nothing.
+const NOT_EXECUTED: u8 = 0;
+/// Response tag: the steps were executed, and their replies follow.
+const EXECUTED: u8 = 1;
 
-/// The tag of [`SentStep::Script`].
+/// The tag of [`ForwardedStep::Script`].
 const SCRIPT_STEP: u8 = 0;
-/// The tag of [`SentStep::Command`].
+/// The tag of [`ForwardedStep::Command`].
 const COMMAND_STEP: u8 = 1;
 
-/// Scripts of one client on their way to another node.
+/// A request to run one client's scripts on another node.
 #[derive(Debug, PartialEq, Eq)]
-struct SentScripts {
+struct ForwardRequest {
     /// The id of the client's token.
     grant: Option<String>,
     namespace: u16,
     protocol: RespVersion,
     timeout_ms: u64,
-    steps: Vec<SentStep>,
+    steps: Vec<ForwardedStep>,
 }
 
 /// One step of a job. The variant, never the content, decides how the receiver executes it.
 #[derive(Debug, PartialEq, Eq)]
-enum SentStep {
-    Script(SentScript),
+enum ForwardedStep {
+    Script(ForwardedScript),
     /// A command that consists of other commands: its name and its arguments.
     Command(Bytes, Vec<Bytes>),
 }
 
 /// A call of a script.
 #[derive(Debug, PartialEq, Eq)]
-struct SentScript {
+struct ForwardedScript {
     is_read_only: bool,
     sha: String,
     /// The text, if the other node did not know the script.
@@ -67,7 +67,8 @@ struct SentScript {
     arguments: Vec<Bytes>,
 }
 
-/// Lets the leader of the first key run scripts. Returns `None` if that is this node, or nobody that can be asked.
+/// Runs the steps on the leader of their first key. Returns `None` if they must run locally instead, for
+/// example because this node leads or the leader is unreachable.
 pub(super) async fn run(
     node: &Node,
     caller: &Result<Caller, Denied>,
@@ -91,26 +92,28 @@ pub(super) async fn run(
         StepWork::Data(command, _) => !command.spec.writes(),
         StepWork::Script(call) => call.is_read_only,
     });
+    // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
-        let sent = SentScripts {
+        let request = ForwardRequest {
             grant: grant.clone(),
             namespace: context.namespace,
             protocol,
             timeout_ms: deadline.saturating_duration_since(Instant::now()).as_millis() as u64,
-            steps: sent(steps, with_texts)?,
+            steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.send_script(leader, sent.encode(), deadline).await {
-            Ok(mut answer) if answer.first() == Some(&ANSWERED) => {
+        match node.send_script(leader, request.encode(), deadline).await {
+            Ok(mut response) if response.first() == Some(&EXECUTED) => {
                 // The steps were executed, so they must not run here again, whatever the response contains.
                 let damaged =
                     || Value::Error("UNKNOWN The leader's response could not be decoded".to_owned());
                 return Some(
-                    decode_replies(answer.split_off(1)).unwrap_or_else(|_| vec![damaged(); steps.len()]),
+                    decode_replies(response.split_off(1)).unwrap_or_else(|_| vec![damaged(); steps.len()]),
                 );
             }
             Ok(_) => {}
+            // The writes may have been applied, so running them locally could apply them twice.
             Err(error) if error.outcome == Some(Outcome::Unknown) && !is_read_only => {
-                return Some(vec![errors::answer(&error); steps.len()]);
+                return Some(vec![errors::to_reply(&error); steps.len()]);
             }
             Err(_) => return None,
         }
@@ -128,18 +131,18 @@ fn decode_replies(response: Bytes) -> Result<Vec<Value>, DecodeError> {
     Ok(replies)
 }
 
-/// Returns steps in the form in which they are sent, or `None` if one has its reply already. Each script's text is
-/// sent once.
-fn sent(steps: &[JobStep], with_texts: bool) -> Option<Vec<SentStep>> {
+/// Converts steps to their wire form, or returns `None` if one already has its reply. Each script's text is
+/// included at most once.
+fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedStep>> {
     let mut texts_sent = BTreeSet::new();
-    let mut sent = Vec::with_capacity(steps.len());
+    let mut forwarded = Vec::with_capacity(steps.len());
     for step in steps {
-        sent.push(match &step.work {
+        forwarded.push(match &step.work {
             StepWork::Ready(_) => return None,
             StepWork::Data(command, arguments) => {
-                SentStep::Command(Bytes::from_static(command.spec.name.as_bytes()), arguments.clone())
+                ForwardedStep::Command(Bytes::from_static(command.spec.name.as_bytes()), arguments.clone())
             }
-            StepWork::Script(call) => SentStep::Script(SentScript {
+            StepWork::Script(call) => ForwardedStep::Script(ForwardedScript {
                 is_read_only: call.is_read_only,
                 sha: call.script.sha.clone(),
                 text: (with_texts && texts_sent.insert(&call.script.sha)).then(|| call.script.text.clone()),
@@ -148,75 +151,75 @@ fn sent(steps: &[JobStep], with_texts: bool) -> Option<Vec<SentStep>> {
             }),
         });
     }
-    Some(sent)
+    Some(forwarded)
 }
 
-/// Runs scripts that another node sent. Returns the answers for that node.
+/// Executes scripts forwarded by another node, and returns the encoded response.
 pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
-    let unknown = || Bytes::from_static(&[UNKNOWN]);
-    let (Some(node), Ok(sent)) = (shared.node(), SentScripts::decode(message)) else { return unknown() };
-    let Some(caller) = caller(node, sent.grant.as_deref()) else { return unknown() };
+    let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
+    let (Some(node), Ok(request)) = (shared.node(), ForwardRequest::decode(message)) else { return not_executed() };
+    let Some(caller) = caller(node, request.grant.as_deref()) else { return not_executed() };
     let context = Context {
-        namespace: sent.namespace,
+        namespace: request.namespace,
         databases: NUMBERED_NAMESPACES,
         value_bytes_max: shared.config.value_max,
         wall_ms: clock::wall_ms(),
-        chance: 0,
+        seed: 0,
     };
-    let mut steps = Vec::with_capacity(sent.steps.len());
-    for step in sent.steps {
+    let mut steps = Vec::with_capacity(request.steps.len());
+    for step in request.steps {
         let work = match step {
-            SentStep::Command(name, arguments) => match command_table::find(&name).map(|known| known.what) {
-                Some(What::Data(command)) if command.spec.takes(1 + arguments.len()) => {
+            ForwardedStep::Command(name, arguments) => match command_table::find(&name).map(|entry| entry.kind) {
+                Some(CommandKind::Data(command)) if command.spec.accepts_arity(1 + arguments.len()) => {
                     StepWork::Data(command, arguments)
                 }
-                _ => return unknown(),
+                _ => return not_executed(),
             },
-            SentStep::Script(call) => match call.script(&shared) {
+            ForwardedStep::Script(call) => match call.script(&shared) {
                 Ok(script) => {
-                    let SentScript { keys, arguments, is_read_only, .. } = call;
+                    let ForwardedScript { keys, arguments, is_read_only, .. } = call;
                     StepWork::Script(ScriptCall { script, keys, arguments, is_read_only })
                 }
-                Err(refused) if refused == no_script() => return unknown(),
-                Err(refused) => StepWork::Ready(refused),
+                Err(error) if error == no_script() => return not_executed(),
+                Err(error) => StepWork::Ready(error),
             },
         };
         steps.push(JobStep { context, work });
     }
-    let deadline = Instant::now() + Duration::from_millis(sent.timeout_ms);
+    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None };
     let job = ScriptJob { actor, steps, watched: Vec::new(), is_transaction: false, deadline };
-    let mut out = vec![ANSWERED];
+    let mut out = vec![EXECUTED];
     // The sender stops waiting at the deadline, so nothing is retried after it.
-    for answer in shared.scripts.run_each(node, job, Some(deadline)).await {
+    for reply in shared.scripts.run_each(node, job, Some(deadline)).await {
         let mut encoded = BytesMut::new();
-        encode::put(&mut encoded, &answer, sent.protocol);
+        encode::put(&mut encoded, &reply, request.protocol);
         put_bytes(&mut out, &encoded);
     }
     out.into()
 }
 
-/// Returns the client that another node names, or `None` if this node does not accept its token.
+/// Resolves a forwarded token id to a caller, or returns `None` if this node does not accept the token.
 fn caller(node: &Node, grant: Option<&str>) -> Option<Caller> {
-    let gate = node.gate();
-    let Some(id) = grant else { return (!gate.is_on()).then_some(Caller::Trusted) };
-    let grant = gate.granted(id)?;
-    gate.recheck(&grant, acl::now(clock::wall_ms())).ok()?;
+    let authenticator = node.authenticator();
+    let Some(id) = grant else { return (!authenticator.is_enabled()).then_some(Caller::Trusted) };
+    let grant = authenticator.grant_by_id(id)?;
+    authenticator.recheck(&grant, acl::now(clock::wall_ms())).ok()?;
     Some(Caller::Granted(grant))
 }
 
-impl SentScript {
+impl ForwardedScript {
     fn script(&self, shared: &RespShared) -> Result<Arc<Script>, Value> {
-        if let Some(known) = shared.scripts.known(&self.sha) {
-            return Ok(known);
+        if let Some(cached) = shared.scripts.cached(&self.sha) {
+            return Ok(cached);
         }
         let script = Arc::new(Script::parse(self.text.as_ref().ok_or_else(no_script)?)?);
-        shared.scripts.remember(&script);
+        shared.scripts.add_to_cache(&script);
         Ok(script)
     }
 }
 
-impl SentScripts {
+impl ForwardRequest {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         put_option(&mut out, self.grant.as_ref(), |out, id| put_bytes(out, id.as_bytes()));
@@ -230,14 +233,14 @@ impl SentScripts {
         put_varint(&mut out, self.steps.len() as u64);
         for step in &self.steps {
             match step {
-                SentStep::Script(script) => {
+                ForwardedStep::Script(script) => {
                     out.extend([SCRIPT_STEP, u8::from(script.is_read_only)]);
                     put_bytes(&mut out, script.sha.as_bytes());
                     put_option(&mut out, script.text.as_ref(), |out, text| put_bytes(out, text));
                     put_arguments(&mut out, &script.keys);
                     put_arguments(&mut out, &script.arguments);
                 }
-                SentStep::Command(name, arguments) => {
+                ForwardedStep::Command(name, arguments) => {
                     out.push(COMMAND_STEP);
                     put_bytes(&mut out, name);
                     put_arguments(&mut out, arguments);
@@ -250,24 +253,24 @@ impl SentScripts {
     fn decode(message: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(message);
         let text = |bytes: Bytes| {
-            String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Invalid("text of a sent script"))
+            String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Invalid("text of a forwarded script"))
         };
-        let words = |input: &mut Decoder| {
+        let decode_args = |input: &mut Decoder| {
             let count = input.count()?;
             (0..count).map(|_| input.bytes()).collect::<Result<Vec<_>, _>>()
         };
         let step = |input: &mut Decoder| match input.u8()? {
-            SCRIPT_STEP => Ok(SentStep::Script(SentScript {
+            SCRIPT_STEP => Ok(ForwardedStep::Script(ForwardedScript {
                 is_read_only: input.bool()?,
                 sha: text(input.bytes()?)?,
                 text: input.option(Decoder::bytes)?,
-                keys: words(input)?,
-                arguments: words(input)?,
+                keys: decode_args(input)?,
+                arguments: decode_args(input)?,
             })),
-            COMMAND_STEP => Ok(SentStep::Command(input.bytes()?, words(input)?)),
+            COMMAND_STEP => Ok(ForwardedStep::Command(input.bytes()?, decode_args(input)?)),
             other => Err(DecodeError::Unknown { what: "script step", value: other.into() }),
         };
-        let sent = Self {
+        let request = Self {
             grant: input.option(Decoder::bytes)?.map(text).transpose()?,
             namespace: input.varint()?.try_into().map_err(|_| DecodeError::Invalid("namespace"))?,
             protocol: if input.u8()? == 3 { RespVersion::Resp3 } else { RespVersion::Resp2 },
@@ -275,7 +278,7 @@ impl SentScripts {
             steps: (0..input.count()?).map(|_| step(&mut input)).collect::<Result<_, _>>()?,
         };
         input.finish()?;
-        Ok(sent)
+        Ok(request)
     }
 }
 
@@ -284,22 +287,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_arrives_as_it_was_sent() {
+    fn forward_request_round_trips() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
         for (grant, text) in [(None, None), (Some("root".to_owned()), Some(bytes("return 1")))] {
-            let script = SentScript {
+            let script = ForwardedScript {
                 is_read_only: true,
                 sha: "ab".to_owned(),
                 text,
                 keys: vec![bytes("k"), bytes("")],
                 arguments: vec![bytes("a")],
             };
-            let command = SentStep::Command(bytes("sort"), vec![bytes("k")]);
-            let (protocol, steps) = (RespVersion::Resp3, vec![SentStep::Script(script), command]);
-            let sent = SentScripts { grant, namespace: 7, protocol, timeout_ms: 5_000, steps };
-            assert_eq!(SentScripts::decode(sent.encode()).unwrap(), sent);
-            let cut = sent.encode();
-            assert!((0..cut.len()).all(|len| SentScripts::decode(cut.slice(..len)).is_err()));
+            let command = ForwardedStep::Command(bytes("sort"), vec![bytes("k")]);
+            let (protocol, steps) = (RespVersion::Resp3, vec![ForwardedStep::Script(script), command]);
+            let request = ForwardRequest { grant, namespace: 7, protocol, timeout_ms: 5_000, steps };
+            assert_eq!(ForwardRequest::decode(request.encode()).unwrap(), request);
+            let encoded = request.encode();
+            assert!((0..encoded.len()).all(|len| ForwardRequest::decode(encoded.slice(..len)).is_err()));
         }
     }
 }

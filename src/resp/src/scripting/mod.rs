@@ -1,21 +1,13 @@
-//! Scripts: `EVAL`, `EVALSHA`, `SCRIPT`, and transactions that hold them.
+//! Lua scripting: `EVAL`, `EVALSHA`, `SCRIPT`, and transactions that contain scripts.
 //!
-//! A script runs at the node that leads its first key, on copies of the entries it names or asks for (`workspace`).
-//! Then everything takes effect as one transaction, on the condition that nobody has changed what the script read.
-//! Otherwise the script runs again. Scripts with the same first key run one after the other and take effect together
-//! (`jobs`), so that many clients may use one key.
+//! Scripts use optimistic concurrency control. A script runs on the leader of its first key, against an
+//! overlay with copies of the keys that it declares or accesses. Its writes are then committed as one
+//! transaction, on the condition that nothing it read has changed. On a conflict, the script runs again.
+//! Scripts with the same first key are queued and committed in batches, so that a hot key does not cause
+//! repeated conflicts.
 //!
-//! Guarantees: a script takes effect as a whole, once, or not at all. One that ends with an error changes nothing,
-//! unless it returns the error as its answer.
-//!
-//! | Part | Files |
-//! |---|---|
-//! | Commands | `commands` |
-//! | Other nodes | `remote` |
-//! | Queues, attempts, threads | `jobs`, `threads` |
-//! | Limits on time and reply size | `execute`, `budget` |
-//! | What a script reads and writes | `workspace` |
-//! | Lua | `vm`, `sandbox.lua`, `convert`, `lua` |
+//! A script takes effect atomically and at most once. A script that raises an error changes nothing. One that
+//! returns an error as its reply keeps its writes.
 
 pub(crate) mod commands;
 mod execute;
@@ -32,13 +24,14 @@ use sha1::{Digest, Sha1};
 use quorate_redis::protocol::Value;
 use quorate_common::limits::SCRIPT_BYTES_MAX;
 
-pub(crate) use scheduler::Scripts;
+pub(crate) use scheduler::ScriptScheduler;
 pub(crate) use forward::serve;
 
 /// The flag of a script that only reads.
 const NO_WRITES: &str = "no-writes";
-/// Other flags that Redis knows. They ask for nothing that is not so here anyway.
-const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// Other shebang flags that Redis accepts. They request behaviour that Quorate has anyway, so they are
+/// ignored.
+const IGNORED_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A script that a client sent.
 #[derive(Debug)]
@@ -47,9 +40,9 @@ pub(crate) struct Script {
     pub(crate) sha: String,
     /// The text as the client sent it.
     text: Bytes,
-    /// The Lua code in it.
+    /// The Lua code, without the shebang.
     pub(crate) code: Bytes,
-    /// Whether the script says of itself that it only reads.
+    /// Whether the script declares the `no-writes` flag.
     is_read_only: bool,
 }
 
@@ -64,13 +57,13 @@ pub(crate) struct ScriptCall {
 }
 
 impl Script {
-    /// Reads a script, which may begin with a line such as `#!lua flags=no-writes`.
+    /// Parses a script, which may start with a shebang such as `#!lua flags=no-writes`.
     ///
     /// # Errors
-    /// The answer to a script that Redis would refuse too.
+    /// The error reply for an oversized script or an invalid shebang.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Value> {
         if text.len() > SCRIPT_BYTES_MAX {
-            return Err(Value::err(format_args!("scripts are at most {SCRIPT_BYTES_MAX} bytes long")));
+            return Err(Value::err(format_args!("script exceeds the size limit of {SCRIPT_BYTES_MAX} bytes")));
         }
         let (sha, mut is_read_only) = (sha1_hex(text), false);
         // Copied, because the argument shares the buffer it was read into.
@@ -79,7 +72,7 @@ impl Script {
         if text.starts_with(b"#!") {
             let end = text.iter().position(|&byte| byte == b'\n');
             let end = end.ok_or_else(|| Value::err("Invalid script shebang"))?;
-            // The line end stays, so that errors name the right line.
+            // Keeps the newline, so that errors report correct line numbers.
             code = text.slice(end..);
             is_read_only =
                 flags(&String::from_utf8_lossy(&text[2..end]))?.iter().any(|flag| flag == NO_WRITES);
@@ -88,20 +81,20 @@ impl Script {
     }
 }
 
-/// Returns the flags in the first line of a script.
+/// Parses the flags of a shebang line.
 fn flags(line: &str) -> Result<Vec<String>, Value> {
-    let mut words = line.split_ascii_whitespace();
-    let engine = words.next().unwrap_or_default();
+    let mut tokens = line.split_ascii_whitespace();
+    let engine = tokens.next().unwrap_or_default();
     if engine != "lua" {
         return Err(Value::err(format_args!("Unexpected engine in script shebang: {engine}")));
     }
     let mut all = Vec::new();
-    for word in words {
-        let Some(flags) = word.strip_prefix("flags=") else {
-            return Err(Value::err(format_args!("Unknown lua shebang option: {word}")));
+    for option in tokens {
+        let Some(flags) = option.strip_prefix("flags=") else {
+            return Err(Value::err(format_args!("Unknown lua shebang option: {option}")));
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
-            if flag != NO_WRITES && !FLAGS.contains(&flag) {
+            if flag != NO_WRITES && !IGNORED_FLAGS.contains(&flag) {
                 return Err(Value::err(format_args!("Unexpected flag in script shebang: {flag}")));
             }
             all.push(flag.to_owned());
@@ -122,19 +115,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_may_say_what_a_script_does() {
+    fn shebang_flags_are_parsed() {
         let is_read_only = |text: &str| Script::parse(text.as_bytes()).map(|script| script.is_read_only);
         assert_eq!(is_read_only("return 1"), Ok(false));
         assert_eq!(is_read_only("#!lua\nreturn 1"), Ok(false));
         assert_eq!(is_read_only("#!lua flags=allow-oom,no-writes\nreturn 1"), Ok(true));
-        for refused in ["#!lua", "#!python\n", "#!lua name=x\n", "#!lua flags=quick\n"] {
-            assert!(is_read_only(refused).is_err(), "{refused}");
+        for invalid in ["#!lua", "#!python\n", "#!lua name=x\n", "#!lua flags=quick\n"] {
+            assert!(is_read_only(invalid).is_err(), "{invalid}");
         }
         assert_eq!(Script::parse(b"#!lua\nreturn 1").unwrap().code, "\nreturn 1");
     }
 
     #[test]
-    fn scripts_have_the_names_that_redis_gives_them() {
+    fn script_sha1_matches_redis() {
         assert_eq!(sha1_hex(b"return 1"), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
     }
 }

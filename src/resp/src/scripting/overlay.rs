@@ -1,7 +1,8 @@
-//! What a script sees and changes while it runs: copies of the entries it has asked for.
+//! The transaction overlay of a running script: private copies of the keys that it has accessed, with its
+//! buffered writes.
 //!
-//! Nothing is changed in the cluster before [`Workspace::commit`]. That succeeds only if everything that was read is
-//! still so. Then all of it took effect at that moment.
+//! Nothing changes in the cluster until [`Overlay::commit`], which succeeds only if every key that was read
+//! is unchanged. The script then takes effect atomically at that moment.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use quorate_state::budget::ReplyBudget;
 use quorate_state::command::{Access, Command, Condition, Rejection, Reply, Txn};
 use quorate_base::key::Key;
-use quorate_state::map::{Entry, Trial, ValuePart};
+use quorate_state::map::{Entry, DryRun, ValuePart};
 use quorate_base::slot::Slot;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -24,15 +25,15 @@ use quorate_common::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_WRIT
 use quorate_node::{ChannelMessage, Node, Read};
 use quorate_util::random;
 use quorate_redis::commands;
-use quorate_redis::commands::collections::refusal_in_script;
+use quorate_redis::commands::collections::script_rejection;
 use quorate_redis::commands::spec::{DataCommand, Spec};
 use quorate_redis::protocol::encode::RespVersion;
-use quorate_redis::plan::{Applied, Context, Found, Plan, TakePlan};
+use quorate_redis::plan::{Applied, Context, ReadResult, Plan, PopPlan};
 use quorate_common::Few;
 use crate::server;
-use crate::server::{Server, connection};
+use crate::server::{ServerCommand, connection};
 use crate::command_table;
-use crate::command_table::{Known, What};
+use crate::command_table::{CommandEntry, CommandKind};
 use quorate_redis::protocol::Value;
 use quorate_redis::errors;
 use crate::acl;
@@ -40,7 +41,7 @@ use crate::acl;
 /// The error for a write by a read-only script.
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 
-/// The client for which commands are carried out.
+/// The client on whose behalf commands are executed.
 #[derive(Debug, Clone)]
 pub(super) struct Actor {
     pub(super) caller: Result<Caller, Denied>,
@@ -48,59 +49,59 @@ pub(super) struct Actor {
     pub(super) slot: Option<Slot>,
 }
 
-/// A state of a workspace to which it can be rolled back.
+/// A point to which an overlay can be rolled back.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Savepoint {
     commands: usize,
     messages: usize,
 }
 
-/// Entries that were read, and what commands made of them.
-pub(crate) struct Workspace {
+/// The read set and buffered writes of one attempt of a script or transaction.
+pub(crate) struct Overlay {
     node: Node,
     runtime: Handle,
     deadline: Instant,
     /// When the current script or transaction must stop. It is never after `deadline`.
     time_limit: Instant,
     consistency: Consistency,
-    trial: Trial,
-    /// What goes out once everything has taken effect.
+    scratch: DryRun,
+    /// Pub/sub messages, published only after the commit.
     messages: Vec<ChannelMessage>,
     /// Limits the memory of buffered writes and messages. A rollback refunds nothing.
     write_budget: ReplyBudget,
-    /// The conditions that hold as long as nobody changes what was read.
-    read: Vec<(Key, Condition)>,
-    /// How many times entries were read.
-    looks: usize,
+    /// The read set: for each key read, the condition that it is unchanged.
+    read_set: Vec<(Key, Condition)>,
+    /// The number of read requests made so far.
+    read_requests: usize,
     /// The reason why nothing may be committed. A script cannot clear it by catching the error.
     failed: Option<Value>,
     actor: Actor,
     context: Context,
     is_read_only: bool,
-    /// The version by whose rules the script gets answers.
+    /// The RESP version whose conversion rules apply to the replies that the script sees.
     pub(crate) protocol: RespVersion,
 }
 
-impl Workspace {
-    /// Creates an empty workspace. Entries are read with this consistency.
+impl Overlay {
+    /// Creates an empty overlay that reads keys with the given consistency.
     pub(super) fn new(
         node: Node,
         (actor, context): (Actor, Context),
         consistency: Consistency,
         deadline: Instant,
     ) -> Self {
-        let trial = Trial::new(clock::wall_ms(), &node.lifetimes());
+        let scratch = DryRun::new(clock::wall_ms(), &node.ttl_policies());
         Self {
             node,
-            trial,
+            scratch,
             runtime: Handle::current(),
             deadline,
             time_limit: deadline,
             consistency,
             messages: Vec::new(),
             write_budget: ReplyBudget::new(SCRIPT_WRITE_BYTES_MAX),
-            read: Vec::new(),
-            looks: 0,
+            read_set: Vec::new(),
+            read_requests: 0,
             failed: None,
             actor,
             context,
@@ -109,10 +110,10 @@ impl Workspace {
         }
     }
 
-    /// Carries out what follows for another client, or in another context.
+    /// Sets the client and context for the following commands.
     pub(super) fn begin(&mut self, actor: &Actor, context: Context, is_read_only: bool) {
         self.actor = actor.clone();
-        self.context = Context { wall_ms: self.trial.time_ms(), ..context };
+        self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
         self.is_read_only = is_read_only;
         self.protocol = RespVersion::default();
     }
@@ -137,18 +138,18 @@ impl Workspace {
         if Instant::now() < self.time_limit { Ok(()) } else { Err(LimitExceeded::Time) }
     }
 
-    /// Returns the current state, for [`Self::go_back`].
-    pub(super) fn done(&self) -> Savepoint {
-        Savepoint { commands: self.trial.done(), messages: self.messages.len() }
+    /// Returns a savepoint for [`Self::go_back`].
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint { commands: self.scratch.savepoint(), messages: self.messages.len() }
     }
 
     /// Rolls back the writes since a savepoint, and discards the messages that were published since.
-    pub(super) fn go_back(&mut self, savepoint: Savepoint) {
-        self.trial.go_back(savepoint.commands);
+    pub(super) fn rollback(&mut self, savepoint: Savepoint) {
+        self.scratch.roll_back_to(savepoint.commands);
         self.messages.truncate(savepoint.messages);
     }
 
-    /// Sends the messages that were published.
+    /// Publishes the buffered messages.
     pub(super) async fn publish(self) {
         if let (false, Some(redis)) = (self.messages.is_empty(), self.node.redis()) {
             redis.publish(self.messages).await;
@@ -157,7 +158,7 @@ impl Workspace {
 
     /// Returns the keys that were read.
     pub(super) fn into_keys(self) -> Vec<Key> {
-        self.read.into_iter().map(|(key, _)| key).collect()
+        self.read_set.into_iter().map(|(key, _)| key).collect()
     }
 
     /// Returns the reason why nothing may be committed, if there is one.
@@ -165,45 +166,45 @@ impl Workspace {
         self.failed.as_ref()
     }
 
-    /// Reads those of these keys that were not read yet.
+    /// Loads the keys that are not in the overlay yet.
     ///
     /// # Errors
-    /// The answer that tells the client why not.
+    /// The error reply if a read fails or the overlay exceeds its limits.
     pub(super) async fn load(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<(), Value> {
-        let mut keys: Vec<Key> = keys.into_iter().filter(|key| !self.trial.has(key)).collect();
+        let mut keys: Vec<Key> = keys.into_iter().filter(|key| !self.scratch.has(key)).collect();
         keys.sort_unstable();
         keys.dedup();
         if keys.is_empty() {
             return Ok(());
         }
-        if self.read.len() + keys.len() > SCRIPT_KEYS_MAX || self.trial.bytes() > SCRIPT_DATA_BYTES_MAX {
-            return Err(Value::err("the script reads and writes more than fits into one transaction"));
+        if self.read_set.len() + keys.len() > SCRIPT_KEYS_MAX || self.scratch.bytes() > SCRIPT_DATA_BYTES_MAX {
+            return Err(Value::err("the script accesses too many keys or too much data for one transaction"));
         }
-        let (consistency, max_staleness, part) = (self.consistency, None, ValuePart::Whole);
+        let (consistency, max_staleness, part) = (self.consistency, None, ValuePart::Full);
         let reads =
             keys.iter().map(|key| Read { key: key.clone(), consistency, max_staleness, part: part.clone() });
-        let found = self.node.read_together(reads.collect(), self.deadline).await;
-        self.looks += 1;
+        let found = self.node.read_consistent(reads.collect(), self.deadline).await;
+        self.read_requests += 1;
         for (key, found) in keys.into_iter().zip(found) {
-            let found = found.map_err(|error| errors::answer(&error))?;
-            self.read.push((key.clone(), found.unchanged()));
-            // A local answer has the time of the last log entry, which may be a second ago.
+            let found = found.map_err(|error| errors::to_reply(&error))?;
+            self.read_set.push((key.clone(), found.unchanged()));
+            // A stale read reports the time of the last log entry, which may be a second old.
             let now_ms = found.time_ms.max(self.node.time_of(found.group));
             let before_ms = found
                 .entry
                 .as_ref()
                 .and_then(|entry| entry.deadline)
-                .map_or(now_ms, |due| due.saturating_sub(1));
-            self.trial.add(&key, found.entry, now_ms.min(before_ms).max(found.time_ms));
+                .map_or(now_ms, |deadline| deadline.saturating_sub(1));
+            self.scratch.add(&key, found.entry, now_ms.min(before_ms).max(found.time_ms));
         }
         Ok(())
     }
 
-    /// Carries out a command of a script.
-    pub(crate) fn call(&mut self, words: &[bytes::Bytes]) -> Value {
+    /// Executes a command for `redis.call`.
+    pub(crate) fn call(&mut self, args: &[bytes::Bytes]) -> Value {
         // Lua would convert a panic into an error that the script can catch, and then commit half of a command.
-        match catch_unwind(AssertUnwindSafe(|| self.called(words))) {
-            Ok(result) => result.unwrap_or_else(|refused| refused),
+        match catch_unwind(AssertUnwindSafe(|| self.dispatch(args))) {
+            Ok(result) => result.unwrap_or_else(|error| error),
             Err(_) => self.fail(panicked()),
         }
     }
@@ -229,18 +230,18 @@ impl Workspace {
         if self.is_read_only && command.uses().any(|(_, access)| access != Access::Reads) {
             return Err(Value::err(READ_ONLY));
         }
-        let bytes_before = self.trial.bytes();
-        let reply = self.trial.run(command);
+        let bytes_before = self.scratch.bytes();
+        let reply = self.scratch.run(command);
         // A short command such as `SETRANGE` can create a large value. The decoded value of a `RESTORE` is kept for the
         // commit even if it replaces one of the same size.
-        let mut growth = self.trial.bytes().saturating_sub(bytes_before) as usize;
+        let mut growth = self.scratch.bytes().saturating_sub(bytes_before) as usize;
         if let Command::Set(_) = command {
             growth = growth.max(command.bytes());
         }
         if growth > prepaid_bytes {
             self.charge_write(growth - prepaid_bytes)?;
         }
-        Ok(Applied { reply, time_ms: self.trial.time_ms() })
+        Ok(Applied { reply, time_ms: self.scratch.time_ms() })
     }
 
     /// Charges the arguments of a write, which are kept for the commit. Returns their bytes.
@@ -252,174 +253,174 @@ impl Workspace {
         Ok(self.write_budget.used_bytes() - used_before)
     }
 
-    fn called(&mut self, words: &[bytes::Bytes]) -> Result<Value, Value> {
-        let known = self.admit(words)?;
-        match known.what {
-            What::Data(command) => self.run(command, &words[1..]),
-            What::Server(Server::Echo) => Ok(connection::echo(&words[1..])),
-            What::Server(Server::Ping) => Ok(connection::ping(&words[1..])),
-            What::Server(Server::Time) => Ok(server::time(self.context.wall_ms)),
-            What::Server(Server::Publish) => {
-                let called = (known.what, known.spec);
+    fn dispatch(&mut self, args: &[bytes::Bytes]) -> Result<Value, Value> {
+        let entry = self.admit(args)?;
+        match entry.kind {
+            CommandKind::Data(command) => self.run(command, &args[1..]),
+            CommandKind::Server(ServerCommand::Echo) => Ok(connection::echo(&args[1..])),
+            CommandKind::Server(ServerCommand::Ping) => Ok(connection::ping(&args[1..])),
+            CommandKind::Server(ServerCommand::Time) => Ok(server::time(self.context.wall_ms)),
+            CommandKind::Server(ServerCommand::Publish) => {
+                let command = (entry.kind, entry.spec);
                 acl::check_command(
-                    self.node.gate(),
+                    self.node.authenticator(),
                     &self.actor.caller,
-                    called,
+                    command,
                     &self.context,
-                    &words[1..],
+                    &args[1..],
                 )?;
-                self.charge_arguments(words)?;
-                self.messages.push((words[1].clone(), words[2].clone()));
+                self.charge_arguments(args)?;
+                self.messages.push((args[1].clone(), args[2].clone()));
                 Ok(Value::Int(0))
             }
-            What::Server(Server::Select) => {
-                self.context.namespace = connection::chosen(&self.context, &words[1..])?;
+            CommandKind::Server(ServerCommand::Select) => {
+                self.context.namespace = connection::parse_select(&self.context, &args[1..])?;
                 Ok(Value::OK)
             }
-            What::Server(_) => Err(Value::err("This Redis command is not allowed from script")),
+            CommandKind::Server(_) => Err(Value::err("This Redis command is not allowed from script")),
         }
     }
 
-    fn admit(&self, words: &[bytes::Bytes]) -> Result<&'static Known, Value> {
-        let known = command_table::find(&words[0]);
+    fn admit(&self, args: &[bytes::Bytes]) -> Result<&'static CommandEntry, Value> {
+        let entry = command_table::find(&args[0]);
         let unknown = || Value::err("Unknown Redis command called from script");
-        let known = known.ok_or_else(unknown)?;
-        let called = match (known.spec.resolve(&words[1..]), known.what) {
-            (Some(called), _) => called,
+        let entry = entry.ok_or_else(unknown)?;
+        let resolved = match (entry.spec.resolve(&args[1..]), entry.kind) {
+            (Some(resolved), _) => resolved,
             // Redis has subcommands that Quorate lacks, such as `CLUSTER RESET`, and forbids them in scripts.
-            (None, What::Server(_)) => known.spec,
-            (None, What::Data(_)) => return Err(unknown()),
+            (None, CommandKind::Server(_)) => entry.spec,
+            (None, CommandKind::Data(_)) => return Err(unknown()),
         };
-        if !called.takes(words.len()) {
+        if !resolved.accepts_arity(args.len()) {
             return Err(Value::err("Wrong number of args calling Redis command from script"));
         }
         // Redis checks the arguments of XREADGROUP only after it has checked for a write.
-        let is_refused_write = self.is_read_only && known.spec.name == "xreadgroup";
-        if !is_refused_write && let Some(refusal) = refusal_in_script(known.spec, &words[0], &words[1..]) {
+        let is_forbidden_write = self.is_read_only && entry.spec.name == "xreadgroup";
+        if !is_forbidden_write && let Some(refusal) = script_rejection(entry.spec, &args[0], &args[1..]) {
             return Err(refusal);
         }
         // A read-only script may be executed twice after a lost response, so it must not publish either.
-        if self.is_read_only && (known.spec.writes() || matches!(known.what, What::Server(Server::Publish))) {
+        if self.is_read_only && (entry.spec.writes() || matches!(entry.kind, CommandKind::Server(ServerCommand::Publish))) {
             return Err(Value::err(READ_ONLY));
         }
-        Ok(known)
+        Ok(entry)
     }
 
     /// Returns whether the client may call a command, or `None` if there is no such command.
-    pub(crate) fn may_call(&self, words: &[bytes::Bytes]) -> Option<bool> {
-        let known = command_table::find(&words[0])?;
-        let gate = self.node.gate();
-        let called = (known.what, known.spec);
-        let may = acl::check_command(gate, &self.actor.caller, called, &self.context, &words[1..]);
-        Some(match known.what {
-            What::Data(command) => may.is_ok() && self.plan(command, &words[1..]).is_ok(),
-            What::Server(_) => may.is_ok(),
+    pub(crate) fn may_call(&self, args: &[bytes::Bytes]) -> Option<bool> {
+        let entry = command_table::find(&args[0])?;
+        let authenticator = self.node.authenticator();
+        let command = (entry.kind, entry.spec);
+        let may = acl::check_command(authenticator, &self.actor.caller, command, &self.context, &args[1..]);
+        Some(match entry.kind {
+            CommandKind::Data(command) => may.is_ok() && self.plan(command, &args[1..]).is_ok(),
+            CommandKind::Server(_) => may.is_ok(),
         })
     }
 
     fn plan(&self, command: &DataCommand, arguments: &[bytes::Bytes]) -> Result<Plan, Value> {
-        let context = Context { chance: random::bits64(), ..self.context };
+        let context = Context { seed: random::bits64(), ..self.context };
         let plan = command.plan(&context, arguments)?;
-        acl::check_plan(self.node.gate(), &self.actor.caller, &command.spec, &self.context, &plan)?;
+        acl::check_plan(self.node.authenticator(), &self.actor.caller, &command.spec, &self.context, &plan)?;
         Ok(plan)
     }
 
-    /// Carries out a command about data.
+    /// Executes a data command against the overlay.
     ///
     /// # Errors
-    /// The answer to a command that was not carried out.
+    /// The error reply if the command was not executed.
     pub(super) fn run(&mut self, command: &DataCommand, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
         self.check_time().map_err(Value::err)?;
         let plan = self.plan(command, arguments)?;
-        let time_ms = self.trial.time_ms();
+        let time_ms = self.scratch.time_ms();
         match plan {
-            Plan::Now(value) => Ok(value),
-            Plan::Read { keys, part, shape } => {
-                self.need(keys.iter())?;
+            Plan::Immediate(value) => Ok(value),
+            Plan::Read { keys, part, builder } => {
+                self.ensure_loaded(keys.iter())?;
                 let mut budget = ReplyBudget::default();
                 let mut found = Few::new();
                 for key in &keys {
                     self.check_time().map_err(Value::err)?;
-                    let entry = self.trial.entry(key, &part);
-                    budget.charge(entry.as_ref().map_or(0, Entry::plain_bytes)).map_err(Value::err)?;
-                    found.push(Found { entry, time_ms });
+                    let entry = self.scratch.entry(key, &part);
+                    budget.charge(entry.as_ref().map_or(0, Entry::uncompressed_bytes)).map_err(Value::err)?;
+                    found.push(ReadResult { entry, time_ms });
                 }
-                Ok(shape.answer(&self.context, found))
+                Ok(builder.build(&self.context, found))
             }
-            Plan::Write { commands, shape } => {
-                self.need(commands.iter().flat_map(Command::keys))?;
+            Plan::Write { commands, builder } => {
+                self.ensure_loaded(commands.iter().flat_map(Command::keys))?;
                 let prepaid_bytes = self.charge_arguments(arguments)?;
                 let mut applied = Few::new();
                 for command in &commands {
                     applied.push(self.apply(command, prepaid_bytes)?);
                 }
-                Ok(shape.answer(&self.context, applied))
+                Ok(builder.build(&self.context, applied))
             }
-            Plan::Take(takes, nothing) => {
+            Plan::Pop(pops, empty_reply) => {
                 let prepaid_bytes = self.charge_arguments(arguments)?;
-                for TakePlan { command, shape } in takes {
-                    self.need(command.keys())?;
+                for PopPlan { command, builder } in pops {
+                    self.ensure_loaded(command.keys())?;
                     let applied = Few::from([self.apply(&command, prepaid_bytes)?]);
-                    match shape.answer(&self.context, applied) {
-                        answer if answer.is_null() => {}
-                        answer => return Ok(answer),
+                    match builder.build(&self.context, applied) {
+                        reply if reply.is_null() => {}
+                        reply => return Ok(reply),
                     }
                 }
-                Ok(nothing)
+                Ok(empty_reply)
             }
             Plan::Steps(steps) => {
-                let done = self.done();
-                let answer = steps.run(&mut |name, arguments| self.step(name, &arguments));
-                if answer.is_err() {
-                    self.go_back(done);
+                let savepoint = self.savepoint();
+                let reply = steps.run(&mut |name, arguments| self.step(name, &arguments));
+                if reply.is_err() {
+                    self.rollback(savepoint);
                 }
-                answer
+                reply
             }
-            Plan::Keyspace(_) => Err(about_all_keys(&command.spec)),
+            Plan::Keyspace(_) => Err(keyspace_command_error(&command.spec)),
         }
     }
 
-    /// Carries out a step of a command.
+    /// Executes one step of a multi-step command.
     fn step(&mut self, name: &str, arguments: &[bytes::Bytes]) -> Result<Value, Value> {
-        let command = commands::find_step(name).ok_or_else(|| Value::err("a step that does not exist"))?;
+        let command = commands::find_step(name).ok_or_else(|| Value::err("internal error: unknown command step"))?;
         match self.run(command, arguments)? {
             failed @ Value::Error(_) => Err(failed),
-            answer => Ok(answer),
+            reply => Ok(reply),
         }
     }
 
-    /// Reads what a command needs, while the thread waits.
-    fn need<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) -> Result<(), Value> {
+    /// Loads the keys that a command needs, blocking the worker thread.
+    fn ensure_loaded<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) -> Result<(), Value> {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
-        let missing: Vec<Key> = keys.filter(|key| !self.trial.has(key)).cloned().collect();
+        let missing: Vec<Key> = keys.filter(|key| !self.scratch.has(key)).cloned().collect();
         if missing.is_empty() {
             return Ok(());
         }
         if let Some(slot) = self.actor.slot
             && missing.iter().any(|key| key.slot() != slot)
         {
-            let refused = "Script attempted to access a non local key in a cluster node";
-            return Err(Value::err(refused));
+            let error = "Script attempted to access a non local key in a cluster node";
+            return Err(Value::err(error));
         }
         let loaded = self.runtime.clone().block_on(self.load(missing));
         loaded.map_err(|failed| self.fail(failed))
     }
 
-    /// Lets everything take effect, if all that was read is still so. Returns whether it was. `watched` are further
-    /// conditions.
+    /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
+    /// hold. Returns `false` on a conflict.
     ///
     /// # Errors
-    /// Fails as a write does.
+    /// Fails like any write.
     pub(super) async fn commit(&self, watched: &[(Key, Condition)]) -> Result<bool> {
-        let commands = self.trial.commands();
-        let watched: Vec<_> = self.read.iter().chain(watched).cloned().collect();
+        let commands = self.scratch.commands();
+        let watched: Vec<_> = self.read_set.iter().chain(watched).cloned().collect();
         if commands.is_empty() {
-            // What was read in one look was so at one moment.
-            let is_sure =
-                self.consistency != Consistency::Local && self.looks == 1 && watched.len() == self.read.len();
-            return if watched.is_empty() || is_sure {
+            // A single read that is not stale is already a consistent snapshot, so it needs no validation.
+            let is_consistent =
+                self.consistency != Consistency::Local && self.read_requests == 1 && watched.len() == self.read_set.len();
+            return if watched.is_empty() || is_consistent {
                 Ok(true)
             } else {
                 self.node.are_unchanged(&watched, self.deadline).await
@@ -430,12 +431,12 @@ impl Workspace {
             Reply::Many(_) => Ok(true),
             Reply::Rejected(Rejection::VersionMismatch { .. }) => Ok(false),
             Reply::Rejected(rejection) => Err(Error::not_applied(ErrorKind::TooLarge, rejection.to_string())),
-            _ => Err(Error::unknown(ErrorKind::Internal, "the transaction was answered by something else")),
+            _ => Err(Error::unknown(ErrorKind::Internal, "unexpected reply type for the script's transaction")),
         }
     }
 }
 
-fn about_all_keys(spec: &Spec) -> Value {
+fn keyspace_command_error(spec: &Spec) -> Value {
     let name = spec.name.to_ascii_uppercase();
-    Value::err(format_args!("{name} is not supported within scripts: it is about the keys of all groups"))
+    Value::err(format_args!("{name} is not supported within scripts: it operates on the keys of all groups"))
 }

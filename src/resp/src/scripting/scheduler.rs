@@ -1,5 +1,5 @@
-//! Carries out scripts: lets those with the same first key run one after the other, and tries again what met a change
-//! by others.
+//! The script scheduler. It queues jobs by their first key, executes each queue in batches, and retries a
+//! batch that conflicts with another writer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -13,14 +13,14 @@ use quorate_base::key::Key;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::thread_pool::{Threads, WorkerError};
-use super::overlay::{Actor, Workspace};
+use super::thread_pool::{WorkerPool, WorkerError};
+use super::overlay::{Actor, Overlay};
 use super::{Script, ScriptCall, execute};
 use crate::lua::vm;
 use quorate_common::config::Consistency;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_util::outcome::Outcome;
-use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPTS_TOGETHER_MAX, SCRIPTS_WAITING_MAX};
+use quorate_common::limits::{REQUEST_TIMEOUT_DEFAULT, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPTS_KNOWN_BYTES_MAX, SCRIPT_BATCH_MAX, SCRIPTS_WAITING_MAX};
 use quorate_node::Node;
 use quorate_redis::commands::spec::DataCommand;
 use quorate_redis::errors;
@@ -28,7 +28,7 @@ use quorate_redis::plan::Context;
 use crate::command_table;
 use quorate_redis::protocol::Value;
 
-/// One of the commands that a job carries out.
+/// One command of a job.
 #[derive(Clone)]
 pub(super) struct JobStep {
     /// The context in which the command is planned.
@@ -36,87 +36,87 @@ pub(super) struct JobStep {
     pub(super) work: StepWork,
 }
 
-/// What a command comes to.
+/// The work that a step performs.
 #[derive(Clone)]
 pub(super) enum StepWork {
-    /// Nothing: this is the answer.
+    /// None: the reply is already known.
     Ready(Value),
-    /// A command about data, with its arguments.
+    /// A data command with its arguments.
     Data(&'static DataCommand, Vec<Bytes>),
     /// A script.
     Script(ScriptCall),
 }
 
-/// Commands of one client that take effect together.
+/// Commands of one client that are committed atomically.
 pub(super) struct ScriptJob {
     pub(super) actor: Actor,
     pub(super) steps: Vec<JobStep>,
-    /// The conditions of the keys that the client watches. If one does not hold, nothing is carried out.
+    /// The conditions of the client's `WATCH`ed keys. If one fails, nothing is applied.
     pub(super) watched: Vec<(Key, Condition)>,
     /// Whether the steps are those of one `MULTI`, and share its limits.
     pub(super) is_transaction: bool,
     pub(super) deadline: Instant,
 }
 
-/// The answer to each step, or the answer that stands for all of them.
-pub(super) type JobAnswers = Result<Vec<Value>, Value>;
+/// One reply per step, or a single reply for the whole job.
+pub(super) type JobReplies = Result<Vec<Value>, Value>;
 
-/// A job, and where its client waits.
-struct Waiting {
+/// A job and the channel for its result.
+struct QueuedJob {
     job: Arc<ScriptJob>,
-    answer: oneshot::Sender<JobAnswers>,
+    reply_tx: oneshot::Sender<JobReplies>,
 }
 
-/// Runs the scripts of a node's clients.
+/// The script scheduler and script cache of a node.
 #[derive(Default)]
-pub(crate) struct Scripts {
-    threads: Threads,
-    known: Mutex<KnownScripts>,
-    /// For each key on which jobs are carried out now, the jobs that wait for it.
-    queues: Mutex<BTreeMap<Key, VecDeque<Waiting>>>,
+pub(crate) struct ScriptScheduler {
+    threads: WorkerPool,
+    cache: Mutex<ScriptCache>,
+    /// The jobs waiting for each key that currently has a running batch.
+    queues: Mutex<BTreeMap<Key, VecDeque<QueuedJob>>>,
 }
 
-impl std::fmt::Debug for Scripts {
+impl std::fmt::Debug for ScriptScheduler {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Scripts")
+        f.write_str("ScriptScheduler")
     }
 }
 
-/// The scripts that this node has run, by their SHA-1.
+/// The scripts that this node has run or loaded, by SHA-1.
 #[derive(Debug, Default)]
-struct KnownScripts {
+struct ScriptCache {
     scripts: BTreeMap<String, Arc<Script>>,
     bytes: usize,
 }
 
-impl Scripts {
+impl ScriptScheduler {
     /// Returns a script that this node has run or loaded.
-    pub(super) fn known(&self, sha: &str) -> Option<Arc<Script>> {
-        self.known.lock().scripts.get(sha).cloned()
+    pub(super) fn cached(&self, sha: &str) -> Option<Arc<Script>> {
+        self.cache.lock().scripts.get(sha).cloned()
     }
 
-    /// Remembers a script. Forgets all others if they take too much room: clients send them again.
-    pub(super) fn remember(&self, script: &Arc<Script>) {
-        let mut known = self.known.lock();
-        if known.bytes + script.code.len() > SCRIPTS_KNOWN_BYTES_MAX {
-            *known = KnownScripts::default();
+    /// Caches a script. A full cache is cleared first; clients resend scripts after `NOSCRIPT`.
+    pub(super) fn add_to_cache(&self, script: &Arc<Script>) {
+        let mut cache = self.cache.lock();
+        if cache.bytes + script.code.len() > SCRIPTS_KNOWN_BYTES_MAX {
+            *cache = ScriptCache::default();
         }
-        if known.scripts.insert(script.sha.clone(), script.clone()).is_none() {
-            known.bytes += script.code.len();
+        if cache.scripts.insert(script.sha.clone(), script.clone()).is_none() {
+            cache.bytes += script.code.len();
         }
     }
 
     /// Returns the number of scripts that this node has run or loaded.
     pub(crate) fn count(&self) -> usize {
-        self.known.lock().scripts.len()
+        self.cache.lock().scripts.len()
     }
 
-    /// Forgets all scripts.
-    pub(super) fn forget(&self) {
-        *self.known.lock() = KnownScripts::default();
+    /// Clears the script cache.
+    pub(super) fn clear_cache(&self) {
+        *self.cache.lock() = ScriptCache::default();
     }
 
-    /// Checks on a thread of its own whether a script can be compiled.
+    /// Checks on a worker thread that a script compiles.
     pub(super) async fn check(&self, node: &Node, script: Arc<Script>) -> Result<(), Value> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         self.on_worker(node, deadline, move || vm::check(&script)).await
@@ -140,18 +140,18 @@ impl Scripts {
         }
     }
 
-    /// Carries out a job.
-    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobAnswers {
+    /// Executes a job and waits for its result.
+    pub(super) async fn run(self: &Arc<Self>, node: &Node, job: Arc<ScriptJob>) -> JobReplies {
         let first = job.keys().next();
-        let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { job, answer };
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let queued = QueuedJob { job, reply_tx };
         match first {
-            None => drop(tokio::spawn(self.clone().carry_out(node.clone(), vec![waiting]))),
-            Some(key) => self.enqueue(node, key, waiting)?,
+            None => drop(tokio::spawn(self.clone().execute_batch(node.clone(), vec![queued]))),
+            Some(key) => self.enqueue(node, key, queued)?,
         }
         let lost =
             || Value::Error("UNKNOWN The script may have taken effect: its task was interrupted".to_owned());
-        answered.await.unwrap_or_else(|_| Err(lost()))
+        reply_rx.await.unwrap_or_else(|_| Err(lost()))
     }
 
     /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each command
@@ -166,14 +166,15 @@ impl Scripts {
         retry_deadline: Option<Instant>,
     ) -> Vec<Value> {
         let job = Arc::new(job);
-        let refused = match self.run(node, job.clone()).await {
-            Ok(answers) => return answers,
-            Err(refused) => refused,
+        let error = match self.run(node, job.clone()).await {
+            Ok(replies) => return replies,
+            Err(error) => error,
         };
-        if job.steps.len() < 2 || errors::is_unknown(&refused) {
-            return vec![refused; job.steps.len()];
+        if job.steps.len() < 2 || errors::is_unknown(&error) {
+            return vec![error; job.steps.len()];
         }
-        // Together they may be too much, or one of them asks for a group that does not answer.
+        // The batch may have exceeded a limit, or one command may need an unavailable group. The outcome is
+        // known to be "not applied", so retrying separately is safe.
         let mut replies = Vec::with_capacity(job.steps.len());
         let mut reply_bytes = 0;
         for step in &job.steps {
@@ -185,7 +186,7 @@ impl Scripts {
                 deadline: retry_deadline.unwrap_or_else(|| Instant::now() + REQUEST_TIMEOUT_DEFAULT),
             };
             let result = self.run(node, Arc::new(single)).await;
-            let reply = result.map_or_else(|refused| refused, |mut all| all.remove(0));
+            let reply = result.map_or_else(|error| error, |mut all| all.remove(0));
             reply_bytes += reply.bytes();
             replies.push(reply);
             if reply_bytes > SCRIPT_BATCH_REPLY_BYTES_MAX {
@@ -195,49 +196,49 @@ impl Scripts {
         replies
     }
 
-    /// Lets a job wait for its first key, or begins with it if none is carried out on that key.
-    fn enqueue(self: &Arc<Self>, node: &Node, key: Key, waiting: Waiting) -> Result<(), Value> {
+    /// Queues a job behind its first key, or starts it if no job is running on that key.
+    fn enqueue(self: &Arc<Self>, node: &Node, key: Key, queued: QueuedJob) -> Result<(), Value> {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.get_mut(&key) else {
             queues.insert(key.clone(), VecDeque::new());
-            drop(tokio::spawn(self.clone().serve(node.clone(), key, waiting)));
+            drop(tokio::spawn(self.clone().serve(node.clone(), key, queued)));
             return Ok(());
         };
         if queue.len() >= SCRIPTS_WAITING_MAX {
-            return Err(Value::Error("BUSY too many scripts wait for this key; try again".to_owned()));
+            return Err(Value::Error("BUSY too many scripts are queued for this key; try again".to_owned()));
         }
-        queue.push_back(waiting);
+        queue.push_back(queued);
         Ok(())
     }
 
-    /// Carries out the jobs on a key until none waits.
-    async fn serve(self: Arc<Self>, node: Node, key: Key, first: Waiting) {
+    /// Executes the jobs of a key until its queue is empty.
+    async fn serve(self: Arc<Self>, node: Node, key: Key, first: QueuedJob) {
         let mut next = vec![first];
         while !next.is_empty() {
             // After a panic the queue must still be served, or the key would be blocked forever.
-            drop(AssertUnwindSafe(self.clone().carry_out(node.clone(), next)).catch_unwind().await);
-            next = self.next(&key);
+            drop(AssertUnwindSafe(self.clone().execute_batch(node.clone(), next)).catch_unwind().await);
+            next = self.next_batch(&key);
         }
     }
 
-    /// Takes the jobs that are carried out together next. If there are none, the key is free.
-    fn next(&self, key: &Key) -> Vec<Waiting> {
+    /// Takes the next batch from a key's queue. If the queue is empty, removes it.
+    fn next_batch(&self, key: &Key) -> Vec<QueuedJob> {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.get_mut(key) else { return Vec::new() };
-        // Whether watched keys are unchanged is known only of a job that is alone.
-        let together =
-            queue.iter().take(SCRIPTS_TOGETHER_MAX).take_while(|next| next.job.watched.is_empty()).count();
-        let next: Vec<_> = queue.drain(..together.max(1).min(queue.len())).collect();
+        // A job with watched keys runs alone, so that a failed condition can be attributed to it.
+        let batch_len =
+            queue.iter().take(SCRIPT_BATCH_MAX).take_while(|next| next.job.watched.is_empty()).count();
+        let next: Vec<_> = queue.drain(..batch_len.max(1).min(queue.len())).collect();
         if next.is_empty() {
             queues.remove(key);
         }
         next
     }
 
-    /// Carries out jobs together. If that fails, each gets its chance alone.
-    async fn carry_out(self: Arc<Self>, node: Node, waiting: Vec<Waiting>) {
-        let (jobs, clients): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.job, one.answer)).unzip();
-        let failed = match self.attempts(&node, &jobs).await {
+    /// Executes jobs as one batch. If that fails and a retry is safe, retries each job separately.
+    async fn execute_batch(self: Arc<Self>, node: Node, queued: Vec<QueuedJob>) {
+        let (jobs, clients): (Vec<_>, Vec<_>) = queued.into_iter().map(|one| (one.job, one.reply_tx)).unzip();
+        let failed = match self.execute_with_retries(&node, &jobs).await {
             Ok(results) => {
                 clients.into_iter().zip(results).for_each(|(client, result)| drop(client.send(result)));
                 return;
@@ -245,73 +246,76 @@ impl Scripts {
             Err(failed) => failed,
         };
         if failed.is_final || jobs.len() < 2 {
-            clients.into_iter().for_each(|client| drop(client.send(Err(failed.answer.clone()))));
+            clients.into_iter().for_each(|client| drop(client.send(Err(failed.reply.clone()))));
             return;
         }
         for (job, client) in jobs.into_iter().zip(clients) {
-            let results = self.attempts(&node, &[job]).await;
-            drop(client.send(results.map_or_else(|failed| Err(failed.answer), |mut all| all.remove(0))));
+            let results = self.execute_with_retries(&node, &[job]).await;
+            drop(client.send(results.map_or_else(|failed| Err(failed.reply), |mut all| all.remove(0))));
         }
     }
 
-    /// Tries until nobody changes what the jobs read.
-    async fn attempts(&self, node: &Node, jobs: &[Arc<ScriptJob>]) -> Result<Vec<JobAnswers>, Failed> {
-        // This node's own copies are mostly current. What they lead to counts only if they are.
+    /// Executes and commits the jobs, retrying after each conflict until the deadline.
+    async fn execute_with_retries(&self, node: &Node, jobs: &[Arc<ScriptJob>]) -> Result<Vec<JobReplies>, BatchFailure> {
+        // The first attempt uses stale reads, which are usually current. This is safe because the commit
+        // validates every version that was read.
         let mut consistency = Consistency::Local;
         let deadline = jobs.iter().map(|job| job.deadline).min().unwrap_or_else(Instant::now);
         let mut keys: Vec<Key> = jobs.iter().flat_map(|job| job.keys()).collect();
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
-        let not_committed = |answer| Failed { answer, is_final: false };
+        let not_committed = |reply| BatchFailure { reply, is_final: false };
         if Instant::now() >= deadline {
             return Err(not_committed(timed_out()));
         }
         loop {
-            let who = (jobs[0].actor.clone(), jobs[0].steps[0].context);
-            let mut workspace = Workspace::new(node.clone(), who, consistency, deadline);
-            workspace.load(keys).await.map_err(not_committed)?;
+            let identity = (jobs[0].actor.clone(), jobs[0].steps[0].context);
+            let mut overlay = Overlay::new(node.clone(), identity, consistency, deadline);
+            overlay.load(keys).await.map_err(not_committed)?;
             let batch = jobs.to_vec();
-            let executed = self.on_worker(node, deadline, move || execute::batch(&batch, workspace)).await;
-            let (workspace, results) = executed.map_err(not_committed)?;
-            if workspace.commit(watched).await? {
-                workspace.publish().await;
+            let executed = self.on_worker(node, deadline, move || execute::batch(&batch, overlay)).await;
+            let (overlay, results) = executed.map_err(not_committed)?;
+            if overlay.commit(watched).await? {
+                overlay.publish().await;
                 return Ok(results);
             }
+            // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction
+            // aborts. Otherwise it is retried.
             if !watched.is_empty() && !node.are_unchanged(watched, deadline).await.unwrap_or(true) {
-                return Err(Failed { answer: Value::NullArray, is_final: true });
+                return Err(BatchFailure { reply: Value::NullArray, is_final: true });
             }
             if Instant::now() >= deadline {
-                return Err(Failed::from(changed_all_the_time()));
+                return Err(BatchFailure::from(conflict_timeout()));
             }
             consistency = Consistency::Linearizable;
-            // What the scripts asked for one after the other is probably wanted again, and comes at once.
-            keys = workspace.into_keys();
+            // The next attempt will probably access the same keys, so prefetch them in one request.
+            keys = overlay.into_keys();
         }
     }
 }
 
-/// The reason why jobs have no answers of their own.
-struct Failed {
-    /// The answer to all of them.
-    answer: Value,
-    /// Whether trying again cannot help, or might do harm.
+/// A failure that affects a whole batch of jobs.
+struct BatchFailure {
+    /// The reply for every job.
+    reply: Value,
+    /// Whether a retry would be useless or unsafe.
     is_final: bool,
 }
 
-impl From<Error> for Failed {
+impl From<Error> for BatchFailure {
     fn from(error: Error) -> Self {
-        Self { answer: errors::answer(&error), is_final: error.outcome == Some(Outcome::Unknown) }
+        Self { reply: errors::to_reply(&error), is_final: error.outcome == Some(Outcome::Unknown) }
     }
 }
 
-fn changed_all_the_time() -> Error {
-    Error::not_applied(ErrorKind::Timeout, "others changed the script's keys until the deadline")
+fn conflict_timeout() -> Error {
+    Error::not_applied(ErrorKind::Timeout, "timed out retrying the script: other clients kept changing its keys")
 }
 
 /// Returns the reply to a request that was still waiting or executing at its deadline.
 pub(super) fn timed_out() -> Value {
     let seconds = REQUEST_TIMEOUT_DEFAULT.as_secs();
     let detail = format!("the request did not finish within {seconds} seconds; nothing was changed");
-    errors::answer(&Error::not_applied(ErrorKind::Timeout, detail))
+    errors::to_reply(&Error::not_applied(ErrorKind::Timeout, detail))
 }
 
 /// Returns the reply to a request that panicked before its commit.
@@ -320,22 +324,22 @@ pub(super) fn panicked() -> Value {
 }
 
 impl ScriptJob {
-    /// Returns the keys that the job names.
+    /// Returns the keys that the job declares.
     fn keys(&self) -> impl Iterator<Item = Key> {
         self.steps.iter().flat_map(JobStep::keys)
     }
 }
 
 impl JobStep {
-    /// Returns the keys that the command names.
+    /// Returns the keys that the command declares.
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
         let names = match &self.work {
             StepWork::Ready(_) => Vec::new(),
             StepWork::Script(call) => call.keys.clone(),
             StepWork::Data(command, arguments) => {
                 let name = [Bytes::from_static(command.spec.name.as_bytes())];
-                let words: Vec<Bytes> = name.into_iter().chain(arguments.iter().cloned()).collect();
-                command_table::keys(&command.spec, &words).cloned().collect()
+                let args: Vec<Bytes> = name.into_iter().chain(arguments.iter().cloned()).collect();
+                command_table::keys(&command.spec, &args).cloned().collect()
             }
         };
         names.into_iter().filter_map(|name| Key::new(self.context.namespace, &name).ok())

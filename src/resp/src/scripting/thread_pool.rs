@@ -1,6 +1,6 @@
-//! The threads on which scripts run, so that none can hold up the node.
+//! The worker thread pool for scripts, which keeps them from blocking the async runtime.
 //!
-//! A panic fails the work that caused it. The thread continues with the next work.
+//! A panic fails only the task that caused it. The thread continues with the next task.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,15 +11,15 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// The stack of a thread, in bytes. Patterns in patterns need most of it.
+/// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
 
 type ThreadWork = Box<dyn FnOnce() + Send>;
 
-/// One thread for each processor. They begin with the first work, and end with this value. Each client waits for its
-/// work, so there is no more of it than there are clients.
+/// One thread per CPU. The threads start on first use and stop when the pool is dropped. Each client waits
+/// for its task, so the queue is bounded by the number of clients.
 #[derive(Debug, Default)]
-pub(super) struct Threads(OnceLock<Sender<ThreadWork>>);
+pub(super) struct WorkerPool(OnceLock<Sender<ThreadWork>>);
 
 /// The reason why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(super) enum WorkerError {
     NoThreads,
 }
 
-impl Threads {
+impl WorkerPool {
     /// Runs `work` on one of the threads and returns its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
@@ -45,24 +45,24 @@ impl Threads {
                 drop(done.send(work()));
             }
         });
-        self.0.get_or_init(begin).send(work).map_err(|_| WorkerError::NoThreads)?;
+        self.0.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
         let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
         result.map_err(|_| WorkerError::Panicked)
     }
 }
 
-fn begin() -> Sender<ThreadWork> {
+fn spawn_workers() -> Sender<ThreadWork> {
     let (sender, receiver) = unbounded();
     let threads = available_parallelism().map_or(1, usize::from);
     for _ in 0..threads {
-        if let Err(error) = begin_one(receiver.clone()) {
-            tracing::error!(%error, "a thread for scripts cannot begin");
+        if let Err(error) = spawn_worker(receiver.clone()) {
+            tracing::error!(%error, "failed to spawn a script worker thread");
         }
     }
     sender
 }
 
-fn begin_one(receiver: Receiver<ThreadWork>) -> io::Result<()> {
+fn spawn_worker(receiver: Receiver<ThreadWork>) -> io::Result<()> {
     Builder::new().name("script".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         while let Ok(work) = receiver.recv() {
             // The work owns all the state that it changes, and a panic drops that state. The panic hook has

@@ -1,17 +1,17 @@
-//! `ACL`: the user of this connection, and the categories of commands. Users and their rights come from
-//! tokens, which `quorate token` changes.
+//! `ACL`: the connection's user and the command categories. Users and permissions are defined by tokens,
+//! which `quorate token` manages.
 
 use bytes::Bytes;
 
-use super::{Call, command, help, no_subcommand, wrong_number};
+use super::{Call, command, help, unknown_subcommand, subcommand_arity_error};
 use crate::command_info;
 use quorate_redis::protocol::Value;
 
 const HELP: &[&str] = &[
     "CAT [<category>]",
-    "    The categories of commands, or the commands of one.",
+    "    List the command categories, or the commands in one.",
     "WHOAMI",
-    "    The user of the token this connection showed.",
+    "    Return the user of this connection's token.",
 ];
 
 /// `ACL CAT|WHOAMI|HELP`.
@@ -30,7 +30,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
             }
         },
         (b"help", []) => help("ACL", HELP),
-        (b"whoami" | b"cat" | b"help", _) => wrong_number("acl", subcommand),
-        _ => no_subcommand("ACL", subcommand),
+        (b"whoami" | b"cat" | b"help", _) => subcommand_arity_error("acl", subcommand),
+        _ => unknown_subcommand("ACL", subcommand),
     }
 }

@@ -1,90 +1,90 @@
-//! `CLIENT`: the connections of this node, and the settings of this one.
+//! `CLIENT`: lists and kills this node's connections, and configures the current one.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::client_args::{is, is_long, is_name, name, number, too_long};
-use super::{Call, help, no_subcommand, tracking, wrong_number};
-use quorate_common::config::NoConsistency;
+use super::client_args::{is_keyword, is_name_too_long, is_valid_name, parse_name, number, too_long};
+use super::{Call, help, unknown_subcommand, tracking, subcommand_arity_error};
+use quorate_common::config::ParseConsistencyError;
 use crate::clients::RespClient;
 use crate::session::ReplyMode;
 use quorate_redis::protocol::Value;
 
 const HELP: &[&str] = &[
     "CONSISTENCY [linearizable|lease|local]",
-    "    How fresh reads of this connection are (Quorate's own).",
+    "    Get or set this connection's read consistency (Quorate extension).",
     "CACHING (yes|no)",
-    "    Whether the keys of the next command are tracked.",
+    "    Enable or disable tracking of the keys of the next command.",
     "GETNAME",
-    "    The name of this connection.",
+    "    Return the name of this connection.",
     "GETREDIR",
-    "    Who hears in place of this connection that keys have changed.",
+    "    Return the id of the client that receives this connection's invalidations.",
     "ID",
-    "    The number of this connection.",
+    "    Return the id of this connection.",
     "INFO",
-    "    What LIST shows of this connection.",
+    "    Return information about this connection.",
     "KILL <ip:port> | ID <id> | ADDR <ip:port> | LADDR <ip:port> | USER <name> | SKIPME (yes|no)",
-    "    End connections of this node.",
+    "    Close connections to this node.",
     "LIST [TYPE (normal|master|replica|pubsub)] [ID <id> ...]",
-    "    The connections of this node.",
+    "    List the connections to this node.",
     "NO-EVICT (on|off), NO-TOUCH (on|off)",
     "    Accepted, without effect.",
     "REPLY (on|off|skip)",
-    "    Which answers this connection wants.",
+    "    Control whether this connection receives replies.",
     "SETINFO (LIB-NAME|LIB-VER) <value>",
-    "    The library this connection uses.",
+    "    Set the name or version of the client library.",
     "SETNAME <name>",
-    "    Give this connection a name.",
+    "    Set the name of this connection.",
     "TRACKING (on|off) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]",
-    "    Hear which of the keys that this client keeps have changed.",
+    "    Enable or disable invalidation messages for client-side caching.",
     "TRACKINGINFO",
-    "    What this connection tracks.",
+    "    Return this connection's tracking settings.",
     "UNBLOCK <id> [TIMEOUT|ERROR]",
-    "    End the command that waits on a connection of this node.",
+    "    Unblock a client that is blocked on this node.",
     "UNPAUSE",
-    "    Accepted: nothing is ever paused.",
+    "    Has no effect: clients are never paused.",
 ];
 
-/// The answer of a command that somebody ended.
+/// The error that a blocked command gets from `CLIENT UNBLOCK … ERROR`.
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// `CLIENT UNBLOCK`: ends a command that waits.
-fn unblock(call: &Call<'_>, id: &Bytes, answer: Value) -> Value {
+/// `CLIENT UNBLOCK`: finishes another client's blocked command with `reply`.
+fn unblock(call: &Call<'_>, id: &Bytes, reply: Value) -> Value {
     let Some(id) = number(id).and_then(|id| u64::try_from(id).ok()) else {
         return Value::err("value is not an integer or out of range");
     };
-    let clients = call.shared.clients(call.session.face).all();
-    Value::flag(clients.iter().any(|client| client.id == id && client.unblock(answer.clone())))
+    let clients = call.shared.clients(call.session.listener_kind).all();
+    Value::flag(clients.iter().any(|client| client.id == id && client.unblock(reply.clone())))
 }
 
-/// Runs a subcommand. Returns `None` if it has no answer.
+/// Runs a `CLIENT` subcommand. Returns `None` if it has no reply.
 pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
     let (subcommand, arguments) = call.arguments.split_first()?;
-    let word = subcommand.to_ascii_lowercase();
-    Some(match (word.as_slice(), arguments) {
-        (b"reply", [how]) => return reply(call, how),
+    let name = subcommand.to_ascii_lowercase();
+    Some(match (name.as_slice(), arguments) {
+        (b"reply", [mode]) => return set_reply_mode(call, mode),
         (b"id", []) => Value::Int(i64::try_from(call.session.client.id).unwrap_or(i64::MAX)),
-        (b"info", []) => Value::Verbatim(call.session.client.line()),
+        (b"info", []) => Value::Verbatim(call.session.client.info_line()),
         (b"list", filter) => list(call, filter),
         (b"getname", []) => {
             Value::bulk_or_null(Some(call.session.client.name.lock().clone()).filter(|name| !name.is_empty()))
         }
         (b"setname", [name]) => set_name(call, name),
-        (b"setinfo", [what, value]) => set_info(call, what, value),
+        (b"setinfo", [option, value]) => set_info(call, option, value),
         (b"consistency", []) => Value::text(call.session.consistency.name()),
-        (b"consistency", [wanted]) => consistency(call, wanted),
-        (b"no-evict" | b"no-touch", [on]) if is(on, "on") || is(on, "off") => Value::OK,
+        (b"consistency", [level]) => consistency(call, level),
+        (b"no-evict" | b"no-touch", [on]) if is_keyword(on, "on") || is_keyword(on, "off") => Value::OK,
         (b"no-evict" | b"no-touch", [_]) => Value::err("syntax error"),
         (b"unpause", []) => Value::OK,
         (b"getredir", []) => Value::Int(tracking::redirect(call)),
         (b"tracking", [on, options @ ..]) => tracking::track(call, on, options).await,
         (b"trackinginfo", []) => tracking::info(call),
-        (b"caching", [how]) => tracking::caching(call, how),
+        (b"caching", [mode]) => tracking::caching(call, mode),
         (b"kill", filter @ [_, ..]) => kill(call, filter),
         (b"unblock", [id]) => unblock(call, id, Value::NullArray),
-        (b"unblock", [id, how]) if is(how, "timeout") => unblock(call, id, Value::NullArray),
-        (b"unblock", [id, how]) if is(how, "error") => unblock(call, id, Value::Error(UNBLOCKED.to_owned())),
+        (b"unblock", [id, mode]) if is_keyword(mode, "timeout") => unblock(call, id, Value::NullArray),
+        (b"unblock", [id, mode]) if is_keyword(mode, "error") => unblock(call, id, Value::Error(UNBLOCKED.to_owned())),
         (b"unblock", [_, _]) => Value::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         (b"help", []) => help("CLIENT", HELP),
         (b"pause", _) => {
@@ -96,57 +96,57 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
             | b"no-touch" | b"unpause" | b"getredir" | b"tracking" | b"trackinginfo" | b"caching" | b"kill"
             | b"unblock" | b"help",
             _,
-        ) => wrong_number("client", subcommand),
-        _ => no_subcommand("CLIENT", subcommand),
+        ) => subcommand_arity_error("client", subcommand),
+        _ => unknown_subcommand("CLIENT", subcommand),
     })
 }
 
-fn reply(call: &mut Call<'_>, how: &[u8]) -> Option<Value> {
-    let replies = match how {
-        how if is(how, "on") => ReplyMode::On,
-        how if is(how, "off") => ReplyMode::Off,
-        how if is(how, "skip") => ReplyMode::SkipNext,
+fn set_reply_mode(call: &mut Call<'_>, mode: &[u8]) -> Option<Value> {
+    let replies = match mode {
+        mode if is_keyword(mode, "on") => ReplyMode::On,
+        mode if is_keyword(mode, "off") => ReplyMode::Off,
+        mode if is_keyword(mode, "skip") => ReplyMode::SkipNext,
         _ => return Some(Value::err("syntax error")),
     };
-    // As in Redis, `SKIP` has no effect while answers are off.
-    if (call.session.replies, replies) != (ReplyMode::Off, ReplyMode::SkipNext) {
-        call.session.replies = replies;
+    // As in Redis, `SKIP` has no effect while replies are off.
+    if (call.session.reply_mode, replies) != (ReplyMode::Off, ReplyMode::SkipNext) {
+        call.session.reply_mode = replies;
     }
     (replies == ReplyMode::On).then_some(Value::OK)
 }
 
-fn set_name(call: &Call<'_>, wanted: &Bytes) -> Value {
-    match name(wanted) {
+fn set_name(call: &Call<'_>, requested: &Bytes) -> Value {
+    match parse_name(requested) {
         Ok(name) => {
             *call.session.client.name.lock() = name;
             Value::OK
         }
-        Err(refused) => refused,
+        Err(error) => error,
     }
 }
 
-fn set_info(call: &Call<'_>, what: &[u8], value: &Bytes) -> Value {
-    let place = match what {
-        what if is(what, "lib-name") => 0,
-        what if is(what, "lib-ver") => 1,
+fn set_info(call: &Call<'_>, option: &[u8], value: &Bytes) -> Value {
+    let index = match option {
+        option if is_keyword(option, "lib-name") => 0,
+        option if is_keyword(option, "lib-ver") => 1,
         _ => {
-            let what = crate::reply::quoted(what);
-            return Value::err(format_args!("Unrecognized option '{what}'"));
+            let option = crate::reply::quoted(option);
+            return Value::err(format_args!("Unrecognized option '{option}'"));
         }
     };
-    if !is_name(value) {
-        let what = crate::reply::quoted(what).to_ascii_lowercase();
-        return Value::err(format_args!("{what} cannot contain spaces, newlines or special characters."));
+    if !is_valid_name(value) {
+        let option = crate::reply::quoted(option).to_ascii_lowercase();
+        return Value::err(format_args!("{option} cannot contain spaces, newlines or special characters."));
     }
-    if is_long(value) {
+    if is_name_too_long(value) {
         return too_long();
     }
-    call.session.client.library.lock()[place] = Bytes::copy_from_slice(value);
+    call.session.client.library.lock()[index] = Bytes::copy_from_slice(value);
     Value::OK
 }
 
-fn consistency(call: &mut Call<'_>, wanted: &[u8]) -> Value {
-    let parsed = std::str::from_utf8(wanted).map_err(|_| NoConsistency).and_then(str::parse);
+fn consistency(call: &mut Call<'_>, level: &[u8]) -> Value {
+    let parsed = std::str::from_utf8(level).map_err(|_| ParseConsistencyError).and_then(str::parse);
     match parsed {
         Ok(consistency) => {
             call.session.consistency = consistency;
@@ -157,46 +157,46 @@ fn consistency(call: &mut Call<'_>, wanted: &[u8]) -> Value {
 }
 
 fn list(call: &Call<'_>, filter: &[Bytes]) -> Value {
-    let all = call.shared.clients(call.session.face).all();
-    let chosen: Vec<Arc<RespClient>> = match filter {
+    let all = call.shared.clients(call.session.listener_kind).all();
+    let selected: Vec<Arc<RespClient>> = match filter {
         [] => all,
-        [word, kind] if is(word, "type") => match ClientType::read(kind) {
-            Ok(kind) => all.into_iter().filter(|client| kind.is_of(client)).collect(),
-            Err(refused) => return refused,
+        [arg, kind] if is_keyword(arg, "type") => match ClientType::parse(kind) {
+            Ok(kind) => all.into_iter().filter(|client| kind.matches(client)).collect(),
+            Err(error) => return error,
         },
-        [word, ids @ ..] if is(word, "id") && !ids.is_empty() => {
+        [arg, ids @ ..] if is_keyword(arg, "id") && !ids.is_empty() => {
             let ids: Option<Vec<i64>> = ids.iter().map(number).collect();
             let Some(ids) = ids else { return Value::err("Invalid client ID") };
             all.into_iter().filter(|client| ids.contains(&(client.id as i64))).collect()
         }
         _ => return Value::err("syntax error"),
     };
-    Value::Verbatim(chosen.iter().map(|client| client.line()).collect())
+    Value::Verbatim(selected.iter().map(|client| client.info_line()).collect())
 }
 
-/// A type of connections.
+/// The `TYPE` filter of `CLIENT LIST` and `CLIENT KILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientType {
     Normal,
     Subscriber,
-    /// Another server. None connects here.
+    /// A master or replica. No such client connects to Quorate.
     Server,
 }
 
 impl ClientType {
-    fn read(word: &[u8]) -> Result<Self, Value> {
-        match word {
-            word if is(word, "normal") => Ok(Self::Normal),
-            word if is(word, "pubsub") => Ok(Self::Subscriber),
-            word if ["master", "replica", "slave"].iter().any(|name| is(word, name)) => Ok(Self::Server),
-            word => {
-                let word = crate::reply::quoted(word);
-                Err(Value::err(format_args!("Unknown client type '{word}'")))
+    fn parse(arg: &[u8]) -> Result<Self, Value> {
+        match arg {
+            arg if is_keyword(arg, "normal") => Ok(Self::Normal),
+            arg if is_keyword(arg, "pubsub") => Ok(Self::Subscriber),
+            arg if ["master", "replica", "slave"].iter().any(|name| is_keyword(arg, name)) => Ok(Self::Server),
+            arg => {
+                let arg = crate::reply::quoted(arg);
+                Err(Value::err(format_args!("Unknown client type '{arg}'")))
             }
         }
     }
 
-    fn is_of(self, client: &RespClient) -> bool {
+    fn matches(self, client: &RespClient) -> bool {
         match self {
             Self::Normal => !client.is_subscriber(),
             Self::Subscriber => client.is_subscriber(),
@@ -207,30 +207,30 @@ impl ClientType {
 
 /// The filter that selects the connections for `CLIENT KILL`.
 #[derive(Debug, Default)]
-struct Victims {
+struct KillFilter {
     id: Option<i64>,
     addr: Option<String>,
     local: Option<String>,
     user: Option<String>,
     kind: Option<ClientType>,
-    spare_me: bool,
+    skip_me: bool,
 }
 
-fn kill(call: &mut Call<'_>, filter: &[Bytes]) -> Value {
-    let old_form = filter.len() == 1;
-    let victims = if old_form {
-        Ok(Victims {
-            addr: Some(crate::reply::quoted(&filter[0]).into_owned()),
-            ..Victims::default()
+fn kill(call: &mut Call<'_>, args: &[Bytes]) -> Value {
+    let old_form = args.len() == 1;
+    let filter = if old_form {
+        Ok(KillFilter {
+            addr: Some(crate::reply::quoted(&args[0]).into_owned()),
+            ..KillFilter::default()
         })
     } else {
-        victims(filter)
+        parse_kill_filter(args)
     };
-    let victims = match victims {
-        Ok(victims) => victims,
+    let filter = match filter {
+        Ok(filter) => filter,
         Err(value) => return value,
     };
-    let killed = end(call, &victims);
+    let killed = kill_matching(call, &filter);
     match (old_form, killed) {
         (true, 0) => Value::err("No such client"),
         (true, _) => Value::OK,
@@ -238,44 +238,44 @@ fn kill(call: &mut Call<'_>, filter: &[Bytes]) -> Value {
     }
 }
 
-fn victims(mut filter: &[Bytes]) -> Result<Victims, Value> {
-    let mut victims = Victims { spare_me: true, ..Victims::default() };
-    while let [what, value, rest @ ..] = filter {
+fn parse_kill_filter(mut args: &[Bytes]) -> Result<KillFilter, Value> {
+    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
+    while let [option, value, rest @ ..] = args {
         let text = || Some(crate::reply::quoted(value).into_owned());
-        match what {
-            what if is(what, "id") => {
+        match option {
+            option if is_keyword(option, "id") => {
                 let id = number(value).filter(|id| *id > 0);
-                victims.id = Some(id.ok_or_else(|| Value::err("client-id should be greater than 0"))?);
+                filter.id = Some(id.ok_or_else(|| Value::err("client-id should be greater than 0"))?);
             }
-            what if is(what, "addr") => victims.addr = text(),
-            what if is(what, "laddr") => victims.local = text(),
-            what if is(what, "type") => victims.kind = Some(ClientType::read(value)?),
-            what if is(what, "user") => victims.user = text(),
-            what if is(what, "skipme") && is(value, "yes") => victims.spare_me = true,
-            what if is(what, "skipme") && is(value, "no") => victims.spare_me = false,
+            option if is_keyword(option, "addr") => filter.addr = text(),
+            option if is_keyword(option, "laddr") => filter.local = text(),
+            option if is_keyword(option, "type") => filter.kind = Some(ClientType::parse(value)?),
+            option if is_keyword(option, "user") => filter.user = text(),
+            option if is_keyword(option, "skipme") && is_keyword(value, "yes") => filter.skip_me = true,
+            option if is_keyword(option, "skipme") && is_keyword(value, "no") => filter.skip_me = false,
             _ => return Err(Value::err("syntax error")),
         }
-        filter = rest;
+        args = rest;
     }
-    if filter.is_empty() { Ok(victims) } else { Err(Value::err("syntax error")) }
+    if args.is_empty() { Ok(filter) } else { Err(Value::err("syntax error")) }
 }
 
-/// Ends the selected connections and returns how many there were.
-fn end(call: &mut Call<'_>, victims: &Victims) -> i64 {
+/// Kills the matching connections and returns their number.
+fn kill_matching(call: &mut Call<'_>, filter: &KillFilter) -> i64 {
     let me = call.session.client.id;
-    let meant = |client: &&Arc<RespClient>| {
-        let is_spared = victims.spare_me && client.id == me;
-        !is_spared
-            && victims.kind.is_none_or(|kind| kind.is_of(client))
-            && victims.id.is_none_or(|id| client.id as i64 == id)
-            && victims.addr.as_ref().is_none_or(|addr| *addr == client.addr.to_string())
-            && victims.local.as_ref().is_none_or(|local| *local == client.local.to_string())
-            && victims.user.as_ref().is_none_or(|user| user.as_bytes() == *client.user.lock())
+    let is_selected = |client: &&Arc<RespClient>| {
+        let is_skipped = filter.skip_me && client.id == me;
+        !is_skipped
+            && filter.kind.is_none_or(|kind| kind.matches(client))
+            && filter.id.is_none_or(|id| client.id as i64 == id)
+            && filter.addr.as_ref().is_none_or(|addr| *addr == client.addr.to_string())
+            && filter.local.as_ref().is_none_or(|local| *local == client.local.to_string())
+            && filter.user.as_ref().is_none_or(|user| user.as_bytes() == *client.user.lock())
     };
-    let clients = call.shared.clients(call.session.face);
+    let clients = call.shared.clients(call.session.listener_kind);
     let all = clients.all();
     let mut killed = 0;
-    for client in all.iter().filter(meant) {
+    for client in all.iter().filter(is_selected) {
         if client.id == me {
             call.session.closing = true
         } else {

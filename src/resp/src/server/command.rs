@@ -1,105 +1,105 @@
-//! `COMMAND`: describes the commands, from the command table and from what Redis says about them.
+//! `COMMAND`: introspection, based on the command table and Redis's command metadata.
 
 use bytes::Bytes;
 
-use super::client_args::is;
-use super::{Call, help, no_subcommand, wrong_number};
+use super::client_args::is_keyword;
+use super::{Call, help, unknown_subcommand, subcommand_arity_error};
 use quorate_redis::commands::glob::Glob;
 use quorate_redis::commands::spec::Spec;
 use crate::command_info;
-use crate::command_info::{Begin, Find, KeyPlace};
+use crate::command_info::{BeginSearch, FindKeys, KeySpec};
 use crate::command_table;
 use quorate_redis::protocol::Value;
 
 const HELP: &[&str] = &[
     "(no subcommand)",
-    "    Every command with its details.",
+    "    Return details of all commands.",
     "COUNT",
-    "    How many commands there are.",
+    "    Return the number of commands.",
     "DOCS [<command-name> ...]",
-    "    What commands do.",
+    "    Return the documentation of commands.",
     "GETKEYS <full-command>",
-    "    The keys of a command, also of one that is not served here.",
+    "    Return the keys of a command, even an unsupported one.",
     "GETKEYSANDFLAGS <full-command>",
-    "    The same, with what is done to them.",
+    "    Return the keys of a command with their access flags.",
     "INFO [<command-name> ...]",
-    "    Details of commands.",
+    "    Return details of commands.",
     "LIST [FILTERBY (ACLCAT <category> | PATTERN <pattern> | MODULE <name>)]",
-    "    The names of commands.",
+    "    Return the names of commands.",
 ];
 
 /// `COMMAND [COUNT|DOCS|GETKEYS|GETKEYSANDFLAGS|INFO|LIST|HELP]`.
 pub(super) fn run(call: &Call<'_>) -> Value {
-    let every = || Value::Array(command_table::all().iter().map(|known| details(known.spec)).collect());
+    let every = || Value::Array(command_table::all().iter().map(|entry| details(entry.spec)).collect());
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return every() };
-    let word = subcommand.to_ascii_lowercase();
-    match (word.as_slice(), arguments) {
+    let name = subcommand.to_ascii_lowercase();
+    match (name.as_slice(), arguments) {
         (b"count", []) => Value::count(command_table::rows()),
         (b"info", []) => every(),
         (b"info", names) => {
-            Value::Array(names.iter().map(|name| command_table::named(name).map_or(Value::Null, details)).collect())
+            Value::Array(names.iter().map(|name| command_table::spec_by_name(name).map_or(Value::Null, details)).collect())
         }
-        (b"docs", []) => Value::Map(command_table::all().iter().map(|known| docs(known.spec)).collect()),
+        (b"docs", []) => Value::Map(command_table::all().iter().map(|entry| docs(entry.spec)).collect()),
         (b"docs", names) => {
-            Value::Map(names.iter().filter_map(|name| command_table::named(name)).map(docs).collect())
+            Value::Map(names.iter().filter_map(|name| command_table::spec_by_name(name)).map(docs).collect())
         }
         (b"list", filter) => list(filter),
         (b"getkeys", [_, _, ..]) => keys(arguments, |key, _| key),
         (b"getkeysandflags", [_, _, ..]) => {
-            keys(arguments, |key, flags| Value::Array(vec![key, simple(&flags)]))
+            keys(arguments, |key, flags| Value::Array(vec![key, simple_string_set(&flags)]))
         }
         (b"help", []) => help("COMMAND", HELP),
-        (b"count" | b"getkeys" | b"getkeysandflags" | b"help", _) => wrong_number("command", subcommand),
-        _ => no_subcommand("COMMAND", subcommand),
+        (b"count" | b"getkeys" | b"getkeysandflags" | b"help", _) => subcommand_arity_error("command", subcommand),
+        _ => unknown_subcommand("COMMAND", subcommand),
     }
 }
 
-fn simple(words: &[&'static str]) -> Value {
-    Value::Set(words.iter().map(|word| Value::Simple(word)).collect())
+fn simple_string_set(names: &[&'static str]) -> Value {
+    Value::Set(names.iter().map(|name| Value::Simple(name)).collect())
 }
 
 /// Returns a command in the form of `COMMAND INFO`.
 fn details(spec: &'static Spec) -> Value {
-    let Some(facts) = command_info::of(spec.name) else { return Value::Null };
-    let [first, last, step] = facts.positions.map(Value::Int);
+    let Some(info) = command_info::by_name(spec.name) else { return Value::Null };
+    let [first, last, step] = info.positions.map(Value::Int);
     Value::Array(vec![
         Value::text(spec.name),
-        Value::Int(facts.arity),
-        simple(&facts.flags),
+        Value::Int(info.arity),
+        simple_string_set(&info.flags),
         first,
         last,
         step,
-        simple(&facts.categories),
-        Value::Set(facts.tips.iter().map(|tip| Value::text(tip)).collect()),
-        Value::Set(facts.keys.iter().map(place).collect()),
+        simple_string_set(&info.categories),
+        Value::Set(info.tips.iter().map(|tip| Value::text(tip)).collect()),
+        Value::Set(info.keys.iter().map(key_spec_value).collect()),
         Value::Set(spec.subcommands.iter().map(details).collect()),
     ])
 }
 
-/// Returns one place of a command's keys, in the form of `COMMAND INFO`.
-fn place(place: &KeyPlace) -> Value {
-    let (begin, where_) = match place.begin {
-        Begin::Index(index) => ("index", vec![("index", Value::Int(index))]),
-        Begin::Keyword(keyword, from) => {
+/// Formats a key specification for `COMMAND INFO`.
+fn key_spec_value(key_spec: &KeySpec) -> Value {
+    let (begin, begin_spec) = match key_spec.begin {
+        BeginSearch::Index(index) => ("index", vec![("index", Value::Int(index))]),
+        BeginSearch::Keyword(keyword, from) => {
             ("keyword", vec![("keyword", Value::text(keyword)), ("startfrom", Value::Int(from))])
         }
-        Begin::Unknown => ("unknown", Vec::new()),
+        BeginSearch::Unknown => ("unknown", Vec::new()),
     };
-    let (find, which) = match place.find {
-        Find::Range { last, step, limit } => {
+    let (find, find_spec) = match key_spec.find {
+        FindKeys::Range { last, step, limit } => {
             ("range", vec![("lastkey", last), ("keystep", step), ("limit", limit)])
         }
-        Find::Counted { count, first, step } => {
+        FindKeys::Counted { count, first, step } => {
             ("keynum", vec![("keynumidx", count), ("firstkey", first), ("keystep", step)])
         }
-        Find::Unknown => ("unknown", Vec::new()),
+        FindKeys::Unknown => ("unknown", Vec::new()),
     };
-    let which = which.into_iter().map(|(name, number)| (name, Value::Int(number))).collect();
+    let find_spec = find_spec.into_iter().map(|(name, number)| (name, Value::Int(number))).collect();
     let search = |kind, spec| map(vec![("type", Value::text(kind)), ("spec", map(spec))]);
     map(vec![
-        ("flags", simple(&place.flags)),
-        ("begin_search", search(begin, where_)),
-        ("find_keys", search(find, which)),
+        ("flags", simple_string_set(&key_spec.flags)),
+        ("begin_search", search(begin, begin_spec)),
+        ("find_keys", search(find, find_spec)),
     ])
 }
 
@@ -122,54 +122,53 @@ fn docs(spec: &'static Spec) -> (Value, Value) {
 }
 
 fn list(filter: &[Bytes]) -> Value {
-    let names = command_table::every().map(|spec| spec.name);
-    let chosen: Vec<&'static str> = match filter {
+    let names = command_table::all_specs().map(|spec| spec.name);
+    let selected: Vec<&'static str> = match filter {
         [] => names.collect(),
-        [word, kind, pattern] if is(word, "filterby") && is(kind, "pattern") => {
+        [arg, kind, pattern] if is_keyword(arg, "filterby") && is_keyword(kind, "pattern") => {
             let pattern = Glob::new(&pattern.to_ascii_lowercase());
             names.filter(|name| pattern.matches(name.as_bytes())).collect()
         }
-        [word, kind, category] if is(word, "filterby") && is(kind, "aclcat") => {
+        [arg, kind, category] if is_keyword(arg, "filterby") && is_keyword(kind, "aclcat") => {
             in_category(category).unwrap_or_default()
         }
-        [word, kind, _] if is(word, "filterby") && is(kind, "module") => Vec::new(),
+        [arg, kind, _] if is_keyword(arg, "filterby") && is_keyword(kind, "module") => Vec::new(),
         _ => return Value::err("syntax error"),
     };
-    Value::Array(chosen.into_iter().map(Value::text).collect())
+    Value::Array(selected.into_iter().map(Value::text).collect())
 }
 
-/// Returns the served commands of a category, or `None` if there is no such category.
+/// Returns the supported commands in an ACL category, or `None` if the category is unknown.
 pub(super) fn in_category(category: &[u8]) -> Option<Vec<&'static str>> {
-    let category = command_info::CATEGORIES.iter().find(|known| is(category, known))?;
-    let names = command_table::every().map(|spec| spec.name);
+    let category = command_info::CATEGORIES.iter().find(|known| is_keyword(category, known))?;
+    let names = command_table::all_specs().map(|spec| spec.name);
     let is_in = |name: &&str| {
-        command_info::of(name).is_some_and(|facts| facts.categories.iter().any(|of| of[1..] == **category))
+        command_info::by_name(name).is_some_and(|info| info.categories.iter().any(|of| of[1..] == **category))
     };
     Some(names.filter(is_in).collect())
 }
 
-/// Returns the keys of the command that these words call. The closure makes the answer for a key from the key
-/// and its flags.
-fn keys(words: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
-    let Some(facts) = command_info::called(words) else { return Value::err("Invalid command specified") };
-    if facts.keys.is_empty() {
+/// Returns the keys of the command in `args`. `to_value` formats one key with its flags.
+fn keys(args: &[Bytes], to_value: impl Fn(Value, Vec<&'static str>) -> Value) -> Value {
+    let Some(info) = command_info::for_call(args) else { return Value::err("Invalid command specified") };
+    if info.keys.is_empty() {
         return Value::err("The command has no key arguments");
     }
-    if !facts.takes(words.len()) {
+    if !info.accepts_arity(args.len()) {
         return Value::err("Invalid number of arguments specified for command");
     }
-    let key = |(key, flags): (&Bytes, &Vec<_>)| to_value(Value::Bulk(key.clone()), done(words, flags));
-    match facts.keys(words) {
-        Some(keys) if !keys.is_empty() || facts.has_optional_keys() => {
+    let key = |(key, flags): (&Bytes, &Vec<_>)| to_value(Value::Bulk(key.clone()), key_flags(args, flags));
+    match info.keys(args) {
+        Some(keys) if !keys.is_empty() || info.has_optional_keys() => {
             Value::Array(keys.into_iter().map(key).collect())
         }
         _ => Value::err("Invalid arguments specified for command"),
     }
 }
 
-/// Returns what a command does with a key. `SET` reads its key only with the option `GET`.
-fn done(words: &[Bytes], flags: &[&'static str]) -> Vec<&'static str> {
-    let is_plain_set = is(&words[0], "set") && !words[3..].iter().any(|word| is(word, "get"));
+/// Returns the access flags of a key. `SET` reads its key only with the `GET` option.
+fn key_flags(args: &[Bytes], flags: &[&'static str]) -> Vec<&'static str> {
+    let is_plain_set = is_keyword(&args[0], "set") && !args[3..].iter().any(|arg| is_keyword(arg, "get"));
     if is_plain_set {
         return vec!["OW", "update"];
     }

@@ -1,12 +1,11 @@
-//! Commands at the beginning and the end of a connection: `HELLO`, `AUTH`, `PING`, `SELECT`, `RESET`, `QUIT`,
-//! and the like.
+//! Connection commands: `HELLO`, `AUTH`, `PING`, `ECHO`, `SELECT`, `RESET`, `QUIT` and similar.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::key::NamespaceId;
 
-use super::client_args::{self, is, number};
+use super::client_args::{self, is_keyword, number};
 use super::{Call, cluster};
 use quorate_net::auth;
 use quorate_net::auth::{Denied, Grant};
@@ -14,23 +13,23 @@ use quorate_redis::commands::args::small_integer;
 use quorate_redis::protocol::encode::RespVersion;
 use crate::acl;
 use quorate_redis::plan::Context;
-use crate::session::{Face, USER_DEFAULT};
+use crate::session::{ListenerKind, USER_DEFAULT};
 use quorate_redis::protocol::Value;
 
-/// The version of Redis whose commands and answers this server has.
+/// The Redis version that this server is compatible with.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
-/// The version in the answer to `HELLO`. Below this one redis-py, Jedis and others refuse to keep what they have read, though
-/// servers can tell them of changes since 6.0.
+/// The version reported by `HELLO`. redis-py, Jedis and others disable client-side caching below this
+/// version, although servers have supported tracking since 6.0.
 const HELLO_VERSION: &str = "7.4.0";
-/// Redis's answer to a password if none is needed.
+/// Redis's error for `AUTH` when no password is configured.
 const NO_PASSWORD: &str = "AUTH <password> called without any password configured for the default user. Are you sure your \
                            configuration is correct?";
-/// Redis's answer to a `HELLO` without a password if one is needed.
+/// Redis's error for an unauthenticated `HELLO`.
 const NO_AUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
                              <user> <pass> option can be used to authenticate the client and select the RESP protocol \
                              version at the same time";
 
-/// Answers a command that has no effect here.
+/// Replies `OK` to a command that has no effect.
 pub(super) fn ok(_: &Call<'_>) -> Value {
     Value::OK
 }
@@ -44,7 +43,7 @@ pub(crate) fn ping(arguments: &[Bytes]) -> Value {
     }
 }
 
-/// `PING` on a connection that only hears messages, by version 2 of the protocol.
+/// `PING` in RESP2 subscriber mode.
 pub(super) fn pong(arguments: &[Bytes]) -> Value {
     Value::Array(vec![Value::text("pong"), Value::Bulk(arguments.first().cloned().unwrap_or_default())])
 }
@@ -66,17 +65,17 @@ pub(super) fn reset(call: &mut Call<'_>) -> Value {
 
 /// `SELECT index`.
 pub(super) fn select(call: &mut Call<'_>) -> Value {
-    match chosen(&call.context, call.arguments) {
+    match parse_select(&call.context, call.arguments) {
         Ok(namespace) => {
             call.session.select(namespace);
             Value::OK
         }
-        Err(refused) => refused,
+        Err(error) => error,
     }
 }
 
-/// Returns the namespace that the arguments of a `SELECT` name.
-pub(crate) fn chosen(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
+/// Parses the arguments of `SELECT` into a namespace.
+pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<NamespaceId, Value> {
     let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
     match NamespaceId::try_from(number) {
         Ok(namespace) if namespace < context.databases => Ok(namespace),
@@ -92,7 +91,7 @@ pub(super) fn unwatch(call: &mut Call<'_>) -> Value {
 
 /// `READONLY` and `READWRITE`.
 pub(super) fn readonly(call: &mut Call<'_>, readonly: bool) -> Value {
-    if call.session.face == Face::Plain {
+    if call.session.listener_kind == ListenerKind::Standalone {
         return Value::err("This instance has cluster support disabled");
     }
     call.session.readonly = readonly;
@@ -113,59 +112,59 @@ pub(super) fn auth(call: &mut Call<'_>) -> Value {
 /// Authenticates the connection with a token. The user must be the token's user or the default user. Clients
 /// send the default user if they have only a password.
 fn sign_in(call: &mut Call<'_>, user: Option<&Bytes>, token: &[u8]) -> Result<(), Value> {
-    let gate = call.node.gate();
+    let authenticator = call.node.authenticator();
     let is_default = user.is_none_or(|user| user == USER_DEFAULT);
-    if !gate.is_on() {
+    if !authenticator.is_enabled() {
         return match user {
             Some(_) if is_default => Ok(()),
-            Some(_) => Err(acl::answer(&Denied::Wrong)),
+            Some(_) => Err(acl::denied_reply(&Denied::Invalid)),
             None => Err(Value::err(NO_PASSWORD)),
         };
     }
-    let entered = gate.enter(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
-    let fits = |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
-    let entered = entered.and_then(|grant| if fits(&grant) { Ok(grant) } else { Err(Denied::Wrong) });
-    gate.count(auth::GuardedProtocol::Resp, entered.as_ref().err());
-    call.session.sign_in(entered.map_err(|denied| acl::answer(&denied))?);
+    let result = authenticator.authenticate(token, call.session.client.addr.ip(), acl::now(call.context.wall_ms));
+    let user_matches = |grant: &Arc<Grant>| is_default || user.is_some_and(|user| user == grant.user.as_bytes());
+    let result = result.and_then(|grant| if user_matches(&grant) { Ok(grant) } else { Err(Denied::Invalid) });
+    authenticator.count(auth::GuardedProtocol::Resp, result.as_ref().err());
+    call.session.sign_in(result.map_err(|denied| acl::denied_reply(&denied))?);
     Ok(())
 }
 
 /// `HELLO [version [AUTH user token] [SETNAME name]]`.
 pub(super) fn hello(call: &mut Call<'_>) -> Value {
-    match understood(call.arguments).and_then(|wishes| granted(call, wishes)) {
-        Ok(()) => greeting(call),
+    match parse_hello_options(call.arguments).and_then(|options| apply_hello_options(call, options)) {
+        Ok(()) => hello_reply(call),
         Err(value) => value,
     }
 }
 
 /// The options of a `HELLO`. They include a secret, so this type does not implement `Debug`.
 #[derive(Default)]
-struct Wishes {
+struct HelloOptions {
     protocol: Option<RespVersion>,
     user: Option<(Bytes, Bytes)>,
     name: Option<Bytes>,
 }
 
 /// Applies all options of a `HELLO`, or none of them.
-fn granted(call: &mut Call<'_>, wishes: Wishes) -> Result<(), Value> {
-    if let Some((user, token)) = &wishes.user {
+fn apply_hello_options(call: &mut Call<'_>, hello: HelloOptions) -> Result<(), Value> {
+    if let Some((user, token)) = &hello.user {
         sign_in(call, Some(user), token)?;
-    } else if call.node.gate().is_on() && call.session.grant.is_none() {
+    } else if call.node.authenticator().is_enabled() && call.session.grant.is_none() {
         return Err(Value::Error(NO_AUTH_HELLO.to_owned()));
     }
-    if let Some(protocol) = wishes.protocol {
-        call.session.speak(protocol);
+    if let Some(protocol) = hello.protocol {
+        call.session.set_protocol(protocol);
     }
-    if let Some(name) = wishes.name {
+    if let Some(name) = hello.name {
         *call.session.client.name.lock() = name;
     }
     Ok(())
 }
 
-fn understood(arguments: &[Bytes]) -> Result<Wishes, Value> {
-    let mut wishes = Wishes::default();
-    let Some((version, mut options)) = arguments.split_first() else { return Ok(wishes) };
-    wishes.protocol = match number(version) {
+fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
+    let mut hello = HelloOptions::default();
+    let Some((version, mut options)) = arguments.split_first() else { return Ok(hello) };
+    hello.protocol = match number(version) {
         None => return Err(Value::err("Protocol version is not an integer or out of range")),
         Some(2) => Some(RespVersion::Resp2),
         Some(3) => Some(RespVersion::Resp3),
@@ -173,12 +172,12 @@ fn understood(arguments: &[Bytes]) -> Result<Wishes, Value> {
     };
     while let Some((option, rest)) = options.split_first() {
         options = match rest {
-            [user, token, rest @ ..] if is(option, "auth") => {
-                wishes.user = Some((user.clone(), token.clone()));
+            [user, token, rest @ ..] if is_keyword(option, "auth") => {
+                hello.user = Some((user.clone(), token.clone()));
                 rest
             }
-            [wanted, rest @ ..] if is(option, "setname") => {
-                wishes.name = Some(client_args::name(wanted)?);
+            [name, rest @ ..] if is_keyword(option, "setname") => {
+                hello.name = Some(client_args::parse_name(name)?);
                 rest
             }
             _ => {
@@ -187,13 +186,13 @@ fn understood(arguments: &[Bytes]) -> Result<Wishes, Value> {
             }
         };
     }
-    Ok(wishes)
+    Ok(hello)
 }
 
-fn greeting(call: &Call<'_>) -> Value {
-    let mode = match call.session.face {
-        Face::Plain => "standalone",
-        Face::Cluster => "cluster",
+fn hello_reply(call: &Call<'_>) -> Value {
+    let mode = match call.session.listener_kind {
+        ListenerKind::Standalone => "standalone",
+        ListenerKind::Cluster => "cluster",
     };
     let role = if cluster::master(call).is_some() { "replica" } else { "master" };
     let id = i64::try_from(call.session.client.id).unwrap_or(i64::MAX);

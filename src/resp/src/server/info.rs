@@ -1,12 +1,12 @@
-//! `INFO`: the server and its metrics, in the sections and under the names that Redis clients look for.
-//! Unknown values are left out.
+//! `INFO`: server information and statistics, with the sections and field names that Redis clients expect.
+//! Fields that do not apply are omitted.
 
 use std::fmt::{Display, Write};
 
 use quorate_base::key::NamespaceId;
 use tokio::time::Instant;
 
-use super::client_args::is;
+use super::client_args::is_keyword;
 use super::connection::REDIS_VERSION;
 use super::{Call, cluster, config};
 use quorate_net::auth::Verb;
@@ -14,17 +14,16 @@ use quorate_common::limits::VIEW_TIMEOUT;
 use quorate_node::KeyCount;
 use crate::keyspace;
 use crate::metrics::totals::Totals;
-use crate::session::Face;
+use crate::session::ListenerKind;
 use quorate_redis::protocol::Value;
 
-/// Lines with a name and a value each.
+/// The `name:value` lines of a section.
 type InfoLines = Vec<String>;
 
-/// A section: its name, whether a client that names no section gets it, and the function that returns its
-/// lines.
+/// A section: its name, whether it is included by default, and the function that renders it.
 type Section = (&'static str, bool, fn(&Call<'_>, &Totals) -> InfoLines);
 
-/// All sections except the last one, for which this node must ask the groups.
+/// All sections except `Keyspace`, which requires querying the groups.
 const SECTIONS: &[Section] = &[
     ("Server", true, server),
     ("Clients", true, clients),
@@ -43,10 +42,10 @@ const RESTRICTED: [&str; 3] = ["Stats", "Commandstats", "Errorstats"];
 
 /// `INFO [section …]`.
 pub(super) async fn run(call: &Call<'_>) -> Value {
-    let all = |word: &[u8]| is(word, "all") || is(word, "everything");
-    let asked = |name: &str, default: bool| {
-        let named = |word: &[u8]| is(word, name) || all(word) || default && is(word, "default");
-        call.arguments.is_empty() && default || call.arguments.iter().any(|word| named(word))
+    let all = |arg: &[u8]| is_keyword(arg, "all") || is_keyword(arg, "everything");
+    let is_requested = |name: &str, default: bool| {
+        let named = |arg: &[u8]| is_keyword(arg, name) || all(arg) || default && is_keyword(arg, "default");
+        call.arguments.is_empty() && default || call.arguments.iter().any(|arg| named(arg))
     };
     let mut text = String::new();
     let mut section = |name: &str, lines: InfoLines| {
@@ -56,12 +55,12 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         lines.iter().for_each(|line| text.extend([line.as_str(), "\r\n"]));
     };
     let totals = call.shared.metrics.since_reset(call.node);
-    for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| asked(name, *default)) {
+    for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| is_requested(name, *default)) {
         if !RESTRICTED.contains(name) || may_see_metrics(call) {
             section(name, lines(call, &totals));
         }
     }
-    if asked(KEYSPACE, true) {
+    if is_requested(KEYSPACE, true) {
         section(KEYSPACE, keys(call).await);
     }
     Value::Verbatim(text)
@@ -70,7 +69,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
 fn may_see_metrics(call: &Call<'_>) -> bool {
     call.session
         .client
-        .may(|caller| caller.cluster(Verb::Metrics).is_ok() || caller.cluster(Verb::Admin).is_ok())
+        .is_allowed(|caller| caller.check_cluster(Verb::Metrics).is_ok() || caller.check_cluster(Verb::Admin).is_ok())
 }
 
 fn line(name: &str, value: impl Display) -> String {
@@ -78,14 +77,14 @@ fn line(name: &str, value: impl Display) -> String {
 }
 
 fn mode(call: &Call<'_>) -> &'static str {
-    match call.session.face {
-        Face::Plain => "standalone",
-        Face::Cluster => "cluster",
+    match call.session.listener_kind {
+        ListenerKind::Standalone => "standalone",
+        ListenerKind::Cluster => "cluster",
     }
 }
 
 fn server(call: &Call<'_>, _: &Totals) -> InfoLines {
-    let up = call.shared.since.elapsed().as_secs();
+    let up = call.shared.started_at.elapsed().as_secs();
     vec![
         line("redis_version", REDIS_VERSION),
         line("redis_mode", mode(call)),
@@ -99,7 +98,7 @@ fn server(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
-    let clients = call.shared.clients(call.session.face).all();
+    let clients = call.shared.clients(call.session.listener_kind).all();
     let [tracking, ..] = call.shared.tracker.counts();
     vec![
         line("connected_clients", clients.len()),
@@ -119,8 +118,7 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     ]
 }
 
-/// Returns fixed values. A node that is loading answers every command with `LOADING`, and every write is in
-/// the log.
+/// Returns fixed values: a loading node replies `LOADING` to every command, and every write is logged.
 fn persistence(_: &Call<'_>, _: &Totals) -> InfoLines {
     vec![line("loading", 0), line("aof_enabled", 1)]
 }
@@ -145,11 +143,11 @@ fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn commandstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
-    let lines = totals.commands.iter().map(|(name, of)| {
-        let each_us = of.total_us as f64 / of.calls.max(1) as f64;
+    let lines = totals.commands.iter().map(|(name, stats)| {
+        let each_us = stats.total_us as f64 / stats.calls.max(1) as f64;
         format!(
             "cmdstat_{name}:calls={},usec={},usec_per_call={each_us:.2},rejected_calls={},failed_calls={}",
-            of.calls, of.total_us, of.refused, of.failed
+            stats.calls, stats.total_us, stats.rejected, stats.failed
         )
     });
     lines.collect()
@@ -160,7 +158,7 @@ fn errorstats(_: &Call<'_>, totals: &Totals) -> InfoLines {
 }
 
 fn cluster_mode(call: &Call<'_>, _: &Totals) -> InfoLines {
-    vec![line("cluster_enabled", u8::from(call.session.face == Face::Cluster))]
+    vec![line("cluster_enabled", u8::from(call.session.listener_kind == ListenerKind::Cluster))]
 }
 
 fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
@@ -172,19 +170,19 @@ fn quorate(call: &Call<'_>, _: &Totals) -> InfoLines {
     ]
 }
 
-/// Returns the number of keys in each database, as `DBSIZE` counts them. The wait is short, because operators need an answer
-/// even while a group has no leader.
+/// Returns the number of keys in each database, as `DBSIZE` counts them. The timeout is short, because
+/// operators need `INFO` even while a group has no leader.
 async fn keys(call: &Call<'_>) -> InfoLines {
-    let scope = keyspace::scope(call.session.face);
+    let scope = keyspace::scope(call.session.listener_kind);
     let line = |(number, KeyCount { keys, expiring, ttl_ms, .. }): (NamespaceId, KeyCount)| {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl={ttl_ms}")
     };
     let is_visible = |number: NamespaceId| {
-        let may_read = call.session.client.may(|caller| caller.keys(Verb::Read, number, b"").is_ok());
+        let may_read = call.session.client.is_allowed(|caller| caller.check_prefix(Verb::Read, number, b"").is_ok());
         number < call.context.databases && (may_read || may_see_metrics(call))
     };
     match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {
         Ok(counts) => counts.into_iter().filter(|(number, _)| is_visible(*number)).map(line).collect(),
-        Err(error) => vec![format!("# Not known now: {}", error.detail)],
+        Err(error) => vec![format!("# Unavailable: {}", error.detail)],
     }
 }

@@ -1,4 +1,4 @@
-//! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fences, as at `/v1/locks`.
+//! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fencing tokens, like `/v1/locks` over HTTP.
 
 use std::time::Duration;
 
@@ -8,59 +8,59 @@ use quorate_base::limits::TTL_MS_MAX;
 use tokio::time::Instant;
 
 use super::Call;
-use super::client_args::{is, millis};
+use super::client_args::{is_keyword, millis};
 use quorate_net::auth::Verb;
 use quorate_common::limits::{LOCK_OWNER_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_MAX};
-use quorate_node::{LockAnswer, WantedLock, lock_key};
+use quorate_node::{LockResult, LockAcquisition, lock_key};
 use quorate_redis::protocol::Value;
 use quorate_redis::errors;
 use crate::acl;
 
-/// `LOCK.ACQUIRE name owner ms [WAIT ms]`: the fence, or null if somebody else has the lock.
+/// `LOCK.ACQUIRE name owner ms [WAIT ms]`: returns the fencing token, or null if another owner has the lock.
 pub(super) async fn acquire(call: &mut Call<'_>) -> Value {
     let [name, owner, ttl, options @ ..] = call.arguments else { return Value::err("syntax error") };
     let wait = match options {
         [] => Some(0),
-        [word, wait] if is(word, "wait") => millis(wait, 0, REQUEST_TIMEOUT_MAX.as_millis() as u64),
+        [arg, wait] if is_keyword(arg, "wait") => millis(wait, 0, REQUEST_TIMEOUT_MAX.as_millis() as u64),
         _ => return Value::err("syntax error"),
     };
     let (Some(ttl_ms), Some(wait_ms)) = (millis(ttl, 1, TTL_MS_MAX), wait) else {
         return Value::err("value is not an integer or out of range");
     };
     let (key, owner) = match lock_of(call, name, owner) {
-        Ok(named) => named,
-        Err(refused) => return refused,
+        Ok(lock) => lock,
+        Err(error) => return error,
     };
     let wait_until = Instant::now() + Duration::from_millis(wait_ms);
-    let wanted = WantedLock { key, owner, ttl_ms, wait_until };
-    match call.node.take_lock(&wanted, wait_until + REQUEST_TIMEOUT_DEFAULT).await {
-        Ok(LockAnswer::Yours(held)) => Value::Int(held.fence as i64),
-        Ok(LockAnswer::Others(_)) => Value::Null,
-        Err(error) => errors::answer(&error),
+    let request = LockAcquisition { key, owner, ttl_ms, wait_until };
+    match call.node.acquire_lock(&request, wait_until + REQUEST_TIMEOUT_DEFAULT).await {
+        Ok(LockResult::Acquired(lock)) => Value::Int(lock.fence as i64),
+        Ok(LockResult::Busy(_)) => Value::Null,
+        Err(error) => errors::to_reply(&error),
     }
 }
 
-/// `LOCK.RELEASE name owner`: whether this owner had the lock.
+/// `LOCK.RELEASE name owner`: returns whether this owner had the lock.
 pub(super) async fn release(call: &mut Call<'_>) -> Value {
     let [name, owner] = call.arguments else { return Value::err("syntax error") };
     let (key, owner) = match lock_of(call, name, owner) {
-        Ok(named) => named,
-        Err(refused) => return refused,
+        Ok(lock) => lock,
+        Err(error) => return error,
     };
     match call.node.release_lock(&key, &owner, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await {
         Ok(released) => Value::Int(released.into()),
-        Err(error) => errors::answer(&error),
+        Err(error) => errors::to_reply(&error),
     }
 }
 
 /// Returns the key of a lock and the name of its owner, if the caller may write that key.
 fn lock_of(call: &mut Call<'_>, name: &[u8], owner: &Bytes) -> Result<(Key, String), Value> {
-    let key = lock_key(call.context.namespace, name).map_err(|error| errors::answer(&error))?;
-    let caller = acl::caller(call.node.gate(), call.session, &call.context);
-    if !acl::may(&caller, Verb::Write, (&key).into()) {
+    let key = lock_key(call.context.namespace, name).map_err(|error| errors::to_reply(&error))?;
+    let caller = acl::caller(call.node.authenticator(), call.session, &call.context);
+    if !acl::is_key_allowed(&caller, Verb::Write, (&key).into()) {
         return Err(Value::Error(acl::NO_KEY.to_owned()));
     }
     let fits = !owner.is_empty() && owner.len() <= LOCK_OWNER_BYTES_MAX;
     let owner = String::from_utf8(owner.to_vec()).ok().filter(|_| fits);
-    Ok((key, owner.ok_or_else(|| Value::err("an owner is a text of 1 to 256 bytes"))?))
+    Ok((key, owner.ok_or_else(|| Value::err("the lock owner must be a UTF-8 string of 1 to 256 bytes"))?))
 }

@@ -1,4 +1,4 @@
-//! Commands about connections and about the server itself: one file for each family.
+//! Connection and server commands: their specs and dispatch.
 
 mod acl;
 mod admin;
@@ -32,7 +32,7 @@ pub(crate) use admin::time;
 
 /// A command about a connection or the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Server {
+pub(crate) enum ServerCommand {
     Acl,
     Asking,
     Auth,
@@ -82,7 +82,7 @@ pub(crate) enum Server {
     Watch,
 }
 
-/// One call of such a command.
+/// One invocation of a connection or server command.
 pub(crate) struct Call<'a> {
     pub(crate) shared: &'a RespShared,
     pub(crate) node: &'a Node,
@@ -93,20 +93,20 @@ pub(crate) struct Call<'a> {
     pub(crate) arguments: &'a [Bytes],
 }
 
-impl Server {
-    /// Returns whether `RESP_SERVER_WORDS_MAX` applies to a call with these arguments. The exempt commands take a list of
+impl ServerCommand {
+    /// Returns whether `RESP_SERVER_ARGUMENTS_MAX` applies to a call with these arguments. The exempt commands take a list of
     /// keys, channels or scripts, or another command, and their cost is linear in its size.
-    pub(crate) fn is_brief(self, arguments: &[Bytes]) -> bool {
-        let has = |name: &str| arguments.first().is_some_and(|word| client_args::is(word, name));
+    pub(crate) fn has_argument_limit(self, arguments: &[Bytes]) -> bool {
+        let has = |name: &str| arguments.first().is_some_and(|arg| client_args::is_keyword(arg, name));
         match self {
             Self::CacheInvalidate | Self::CacheOnce | Self::Pubsub | Self::Script | Self::Watch => false,
             Self::Client => !has("tracking"),
             Self::Command => !has("getkeys") && !has("getkeysandflags"),
-            _ => !self.is_about_messages() && !commands::is_call(self),
+            _ => !self.changes_subscriptions() && !commands::is_eval(self),
         }
     }
 
-    /// Returns whether the commands behind this one on a connection mean something else without it.
+    /// Returns whether the command changes connection state that later commands depend on.
     pub(crate) fn changes_connection(self) -> bool {
         let about_transactions =
             matches!(self, Self::Discard | Self::Exec | Self::Multi | Self::Unwatch | Self::Watch);
@@ -124,108 +124,107 @@ impl Server {
         about_transactions || about_connections
     }
 
-    /// Returns whether the command changes what the connection hears.
-    fn is_about_messages(self) -> bool {
-        let begins = matches!(self, Self::Psubscribe | Self::Ssubscribe | Self::Subscribe);
-        begins || matches!(self, Self::Punsubscribe | Self::Sunsubscribe | Self::Unsubscribe)
+    /// Returns whether the command subscribes or unsubscribes.
+    fn changes_subscriptions(self) -> bool {
+        let subscribes = matches!(self, Self::Psubscribe | Self::Ssubscribe | Self::Subscribe);
+        subscribes || matches!(self, Self::Punsubscribe | Self::Sunsubscribe | Self::Unsubscribe)
     }
 
-    /// Returns whether the command may be called on a connection that hears messages, whatever its protocol version.
-    pub(crate) fn may_join_messages(self) -> bool {
-        self.is_about_messages() || matches!(self, Self::Ping | Self::Quit | Self::Reset)
+    /// Returns whether the command is allowed in subscriber mode, in any protocol version.
+    pub(crate) fn is_allowed_while_subscribed(self) -> bool {
+        self.changes_subscriptions() || matches!(self, Self::Ping | Self::Quit | Self::Reset)
     }
 
-    /// Returns whether the command is carried out at once, even while the connection queues commands for
-    /// `EXEC`.
-    pub(crate) fn ends_queueing(self) -> bool {
+    /// Returns whether the command is executed immediately inside `MULTI` instead of being queued.
+    pub(crate) fn bypasses_queue(self) -> bool {
         matches!(self, Self::Exec | Self::Discard | Self::Multi | Self::Watch | Self::Quit | Self::Reset)
     }
 }
 
-/// Returns the error for a command that cannot be queued. `EXEC` answers every command of the queue once, so none
-/// of them may turn answers off or on, or have several.
-pub(crate) fn unfit_for_queue(server: Server, arguments: &[Bytes]) -> Option<Value> {
-    let about_answers =
-        server == Server::Client && arguments.first().is_some_and(|word| word.eq_ignore_ascii_case(b"reply"));
-    let takes_time =
-        matches!(server, Server::CacheGet | Server::CacheSet | Server::LockAcquire | Server::LockRelease);
-    (about_answers || takes_time || server.is_about_messages())
+/// Returns the error for a command that is not allowed in `MULTI`. `EXEC` returns exactly one reply per
+/// command, so a queued command must not disable replies, have several, or wait.
+pub(crate) fn transaction_rejection(server: ServerCommand, arguments: &[Bytes]) -> Option<Value> {
+    let is_client_reply =
+        server == ServerCommand::Client && arguments.first().is_some_and(|arg| arg.eq_ignore_ascii_case(b"reply"));
+    let may_wait =
+        matches!(server, ServerCommand::CacheGet | ServerCommand::CacheSet | ServerCommand::LockAcquire | ServerCommand::LockRelease);
+    (is_client_reply || may_wait || server.changes_subscriptions())
         .then(|| Value::err("Command not allowed inside a transaction"))
 }
 
-/// Carries out a command. Returns `None` if it has no answer.
-pub(crate) async fn run(server: Server, call: &mut Call<'_>) -> Option<Value> {
+/// Executes a server command. Returns `None` if it has no reply.
+pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Value> {
     Some(match server {
-        Server::Acl => acl::run(call),
-        Server::Asking => connection::ok(call),
-        Server::Auth => connection::auth(call),
-        Server::CacheAbsent => cache::absent(call).await,
-        Server::CacheGet => cache::get(call).await,
-        Server::CacheInvalidate => cache::invalidate(call).await,
-        Server::CacheOnce => cache::once(call).await,
-        Server::CacheSet => cache::set(call).await,
-        Server::Client => return client::run(call).await,
-        Server::Cluster => cluster::run(call).await,
-        Server::Command => command::run(call),
-        Server::Config => config::run(call).await,
-        Server::Debug => admin::debug(call).await,
-        Server::Discard => transaction::discard(call),
-        Server::Echo => connection::echo(call.arguments),
-        Server::Eval | Server::EvalRo | Server::Evalsha | Server::EvalshaRo => {
+        ServerCommand::Acl => acl::run(call),
+        ServerCommand::Asking => connection::ok(call),
+        ServerCommand::Auth => connection::auth(call),
+        ServerCommand::CacheAbsent => cache::absent(call).await,
+        ServerCommand::CacheGet => cache::get(call).await,
+        ServerCommand::CacheInvalidate => cache::invalidate(call).await,
+        ServerCommand::CacheOnce => cache::once(call).await,
+        ServerCommand::CacheSet => cache::set(call).await,
+        ServerCommand::Client => return client::run(call).await,
+        ServerCommand::Cluster => cluster::run(call).await,
+        ServerCommand::Command => command::run(call),
+        ServerCommand::Config => config::run(call).await,
+        ServerCommand::Debug => admin::debug(call).await,
+        ServerCommand::Discard => transaction::discard(call),
+        ServerCommand::Echo => connection::echo(call.arguments),
+        ServerCommand::Eval | ServerCommand::EvalRo | ServerCommand::Evalsha | ServerCommand::EvalshaRo => {
             let sent = [(server, call.arguments)];
-            commands::several(call, &sent).await.pop().unwrap_or(Value::Null)
+            commands::eval_batch(call, &sent).await.pop().unwrap_or(Value::Null)
         }
-        Server::Exec => transaction::exec(call).await,
-        Server::Function => admin::function(call),
-        Server::Hello => connection::hello(call),
-        Server::Info => info::run(call).await,
-        Server::LockAcquire => locks::acquire(call).await,
-        Server::LockRelease => locks::release(call).await,
-        Server::Multi => transaction::multi(call),
-        Server::Ping if call.session.only_hears() => connection::pong(call.arguments),
-        Server::Ping => connection::ping(call.arguments),
-        Server::Psubscribe => pubsub::subscribe(call, TopicKind::Pattern).await,
-        Server::Publish => pubsub::publish(call, false).await,
-        Server::Pubsub => pubsub::pubsub(call).await,
-        Server::Punsubscribe => pubsub::unsubscribe(call, TopicKind::Pattern).await,
-        Server::Quit => connection::quit(call),
-        Server::Readonly => connection::readonly(call, true),
-        Server::Readwrite => connection::readonly(call, false),
-        Server::Reset => connection::reset(call),
-        Server::Script => commands::script(call).await,
-        Server::Select => connection::select(call),
-        Server::Slowlog => slowlog::run(call),
-        Server::Spublish => pubsub::publish(call, true).await,
-        Server::Ssubscribe => pubsub::subscribe(call, TopicKind::Shard).await,
-        Server::Subscribe => pubsub::subscribe(call, TopicKind::Channel).await,
-        Server::Sunsubscribe => pubsub::unsubscribe(call, TopicKind::Shard).await,
-        Server::Time => admin::time(call.context.wall_ms),
-        Server::Unsubscribe => pubsub::unsubscribe(call, TopicKind::Channel).await,
-        Server::Unwatch => connection::unwatch(call),
-        Server::Wait => admin::wait(call),
-        Server::Watch => transaction::watch(call).await,
+        ServerCommand::Exec => transaction::exec(call).await,
+        ServerCommand::Function => admin::function(call),
+        ServerCommand::Hello => connection::hello(call),
+        ServerCommand::Info => info::run(call).await,
+        ServerCommand::LockAcquire => locks::acquire(call).await,
+        ServerCommand::LockRelease => locks::release(call).await,
+        ServerCommand::Multi => transaction::multi(call),
+        ServerCommand::Ping if call.session.is_resp2_subscriber() => connection::pong(call.arguments),
+        ServerCommand::Ping => connection::ping(call.arguments),
+        ServerCommand::Psubscribe => pubsub::subscribe(call, TopicKind::Pattern).await,
+        ServerCommand::Publish => pubsub::publish(call, false).await,
+        ServerCommand::Pubsub => pubsub::pubsub(call).await,
+        ServerCommand::Punsubscribe => pubsub::unsubscribe(call, TopicKind::Pattern).await,
+        ServerCommand::Quit => connection::quit(call),
+        ServerCommand::Readonly => connection::readonly(call, true),
+        ServerCommand::Readwrite => connection::readonly(call, false),
+        ServerCommand::Reset => connection::reset(call),
+        ServerCommand::Script => commands::script(call).await,
+        ServerCommand::Select => connection::select(call),
+        ServerCommand::Slowlog => slowlog::run(call),
+        ServerCommand::Spublish => pubsub::publish(call, true).await,
+        ServerCommand::Ssubscribe => pubsub::subscribe(call, TopicKind::Shard).await,
+        ServerCommand::Subscribe => pubsub::subscribe(call, TopicKind::Channel).await,
+        ServerCommand::Sunsubscribe => pubsub::unsubscribe(call, TopicKind::Shard).await,
+        ServerCommand::Time => admin::time(call.context.wall_ms),
+        ServerCommand::Unsubscribe => pubsub::unsubscribe(call, TopicKind::Channel).await,
+        ServerCommand::Unwatch => connection::unwatch(call),
+        ServerCommand::Wait => admin::wait(call),
+        ServerCommand::Watch => transaction::watch(call).await,
     })
 }
 
-/// Returns the answer to an unknown subcommand.
-pub(crate) fn no_subcommand(command: &str, subcommand: &[u8]) -> Value {
+/// Returns the error for an unknown subcommand.
+pub(crate) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
     let subcommand = crate::reply::quoted(subcommand);
     Value::err(format_args!("unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
-/// Returns the answer to a subcommand with too many or too few arguments.
-pub(crate) fn wrong_number(command: &str, subcommand: &[u8]) -> Value {
+/// Returns the arity error for a subcommand.
+pub(crate) fn subcommand_arity_error(command: &str, subcommand: &[u8]) -> Value {
     let subcommand = crate::reply::quoted(subcommand).to_ascii_lowercase();
     Value::err(format_args!("wrong number of arguments for '{command}|{subcommand}' command"))
 }
 
-/// Returns the answer to `HELP` in Redis's form: a status for each line.
+/// Builds a `HELP` reply in Redis's format: one simple string per line.
 pub(crate) fn help(command: &'static str, lines: &[&'static str]) -> Value {
     let head = Value::Bulk(Bytes::from(format!("{command} <subcommand> [<arg> ...]. Subcommands are:")));
     Value::Array([head].into_iter().chain(lines.iter().map(|line| Value::Simple(line))).collect())
 }
 
-const fn about(
+const fn server_spec(
     group: &'static str,
     name: &'static str,
     arity: i32,
@@ -235,180 +234,190 @@ const fn about(
     Spec::new(group, name, arity, NO_FLAGS, KeyPositions::NONE).docs(since, "O(1)", summary)
 }
 
-/// Describes a command that Redis has not.
-const fn own(group: &'static str, name: &'static str, arity: i32, summary: &'static str) -> Spec {
-    about(group, name, arity, "", summary)
+/// Describes a command that is a Quorate extension.
+const fn extension_spec(group: &'static str, name: &'static str, arity: i32, summary: &'static str) -> Spec {
+    server_spec(group, name, arity, "", summary)
 }
 
-const fn shard(name: &'static str, arity: i32, summary: &'static str) -> Spec {
+const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str) -> Spec {
     let channels = if arity > 0 { KeyPositions::ONE } else { KeyPositions::ALL };
     Spec::new("pubsub", name, arity, NO_FLAGS, channels).docs("7.0.0", "O(N) for N subscribers", summary)
 }
 
-const fn scripted(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
-    let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::COUNTED);
+const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
     spec.docs(since, "Depends on the script", summary)
-        .differs("A script that ends with an error changes nothing. It may use any key of any group, but no command about all keys.")
+        .differs("A script that raises an error changes nothing. It may access any key in any group, but not \
+             run keyspace commands such as SCAN.")
 }
 
 /// Every command about connections and the server, with its description.
-pub(crate) const COMMANDS: &[(Spec, Server)] = &[
+pub(crate) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
-        about("server", "acl", -2, "6.0.0", "Who this connection is.").with(subcommands::ACL)
-            .differs("Users are tokens, which `quorate token` makes and deletes."),
-        Server::Acl,
+        server_spec("server", "acl", -2, "6.0.0", "Inspect the current user and the command categories.").with_subcommands(subcommands::ACL)
+            .differs("Users are tokens, managed with `quorate token`."),
+        ServerCommand::Acl,
     ),
     (
-        about("cluster", "asking", 1, "3.0.0", "Accepted for clients of Redis Cluster.")
-            .differs("Without effect: no slot is ever half moved."),
-        Server::Asking,
+        server_spec("cluster", "asking", 1, "3.0.0", "Accepted for clients of Redis Cluster.")
+            .differs("Has no effect: clients never see a partially migrated slot."),
+        ServerCommand::Asking,
     ),
     (
-        about("connection", "auth", -2, "1.0.0", "Authenticate the connection.")
-            .differs("The password is a token; its user's name or `default` may go with it."),
-        Server::Auth,
+        server_spec("connection", "auth", -2, "1.0.0", "Authenticate the connection.")
+            .differs("The password is a token. The optional user name is the token's user or `default`."),
+        ServerCommand::Auth,
     ),
     (
-        own("cache", "cache.absent", -4, "Note that there is nothing to fetch: `key PX ms [FILL token]`.")
-            .differs("Not in Redis. Null if the key has changed since the token was given."),
-        Server::CacheAbsent,
+        extension_spec("cache", "cache.absent", -4, "Record that a key does not exist at the origin (negative caching): `key PX ms [FILL token]`.")
+            .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
+        ServerCommand::CacheAbsent,
     ),
     (
-        own("cache", "cache.get", -2, "Read a key, or get the turn to fetch it: `key [FILL ms [WAIT ms] [REFRESH ms]]`.")
-            .differs("Not in Redis. With FILL the answer is the value and the token of the turn. See `docs/origin.md`."),
-        Server::CacheGet,
+        extension_spec("cache", "cache.get", -2, "Read a key, or acquire the fill lease to fetch it from the origin: `key [FILL ms [WAIT ms] \
+             [REFRESH ms]]`.")
+            .differs("Not in Redis. With FILL, returns the value and the fill token. See `docs/origin.md`."),
+        ServerCommand::CacheGet,
     ),
     (
-        own("cache", "cache.invalidate", -3, "Let keys disappear together: `TAG tag …` or `PREFIX prefix`.")
-            .differs("Not in Redis. Takes as long for millions of keys as for one."),
-        Server::CacheInvalidate,
+        extension_spec("cache", "cache.invalidate", -3, "Invalidate keys by tag or prefix: `TAG tag …` or `PREFIX prefix`.")
+            .differs("Not in Redis. Its cost does not depend on the number of keys."),
+        ServerCommand::CacheInvalidate,
     ),
     (
-        own("cache", "cache.once", -3, "Carry out a command once, however often it comes: `name command …`.")
-            .differs("Not in Redis. Takes commands that change keys by themselves, not scripts."),
-        Server::CacheOnce,
+        extension_spec("cache", "cache.once", -3, "Execute a command at most once per idempotency key: `name command …`.")
+            .differs("Not in Redis. Accepts simple write commands, not scripts."),
+        ServerCommand::CacheOnce,
     ),
     (
-        own("cache", "cache.set", -3, "Set what was fetched: `key value [PX ms] [FILL token] [TAGS count tag …]`.")
-            .differs("Not in Redis. Null if the key has changed since the token was given."),
-        Server::CacheSet,
+        extension_spec("cache", "cache.set", -3, "Store a value fetched from the origin: `key value [PX ms] [FILL token] [TAGS count tag …]`.")
+            .differs("Not in Redis. Returns null if the key has changed since the fill token was issued."),
+        ServerCommand::CacheSet,
     ),
     (
-        about("connection", "client", -2, "2.4.0", "Connections: names, lists, answers, freshness.").with(subcommands::CLIENT)
-            .differs("No pausing."),
-        Server::Client,
+        server_spec("connection", "client", -2, "2.4.0", "Inspect and configure client connections.").with_subcommands(subcommands::CLIENT)
+            .differs("CLIENT PAUSE is not supported."),
+        ServerCommand::Client,
     ),
     (
-        about("cluster", "cluster", -2, "3.0.0", "Nodes and slots.").with(subcommands::CLUSTER)
-            .differs("On the cluster port only; tells, and changes nothing: the `quorate` command does."),
-        Server::Cluster,
+        server_spec("cluster", "cluster", -2, "3.0.0", "Inspect the cluster's nodes and slots.").with_subcommands(subcommands::CLUSTER)
+            .differs("Read-only, and on the cluster port only. Use the `quorate` CLI to change the cluster."),
+        ServerCommand::Cluster,
     ),
-    (about("server", "command", -1, "2.8.13", "What commands there are.").with(subcommands::COMMAND), Server::Command),
+    (server_spec("server", "command", -1, "2.8.13", "Get information about the supported commands.").with_subcommands(subcommands::COMMAND), ServerCommand::Command),
     (
-        about("server", "config", -2, "2.0.0", "Settings.").with(subcommands::CONFIG)
-            .differs("A few settings, in Redis's names."),
-        Server::Config,
-    ),
-    (
-        about("server", "debug", -2, "1.0.0", "For tests.")
-            .differs("SLEEP only, with the setting resp-debug; it holds up only its own connection."),
-        Server::Debug,
-    ),
-    (about("transactions", "discard", 1, "2.0.0", "Drop the queued commands."), Server::Discard),
-    (about("connection", "echo", 2, "1.0.0", "Send back what was sent."), Server::Echo),
-    (scripted("eval", "2.6.0", "Run a script."), Server::Eval),
-    (scripted("eval_ro", "7.0.0", "Run a script that only reads."), Server::EvalRo),
-    (scripted("evalsha", "2.6.0", "Run a script that the cluster knows."), Server::Evalsha),
-    (scripted("evalsha_ro", "7.0.0", "Run a script that the cluster knows and that only reads."), Server::EvalshaRo),
-    (
-        about("transactions", "exec", 1, "1.2.0", "Carry out the queued commands, nothing between them."),
-        Server::Exec,
+        server_spec("server", "config", -2, "2.0.0", "Inspect and change settings.").with_subcommands(subcommands::CONFIG)
+            .differs("Supports a few settings, under their Redis names."),
+        ServerCommand::Config,
     ),
     (
-        about("scripting", "function", -2, "7.0.0", "Functions.").with(subcommands::FUNCTION)
-            .differs("There are none: FLUSH succeeds, LIST is empty, the rest is refused."),
-        Server::Function,
+        server_spec("server", "debug", -2, "1.0.0", "Debugging commands for tests.")
+            .differs("Only SLEEP is supported. It requires the `resp-debug` setting and blocks only its own \
+                 connection."),
+        ServerCommand::Debug,
     ),
-    (about("connection", "hello", -1, "6.0.0", "Choose the protocol's version."), Server::Hello),
+    (server_spec("transactions", "discard", 1, "2.0.0", "Discard the queued commands of a transaction."), ServerCommand::Discard),
+    (server_spec("connection", "echo", 2, "1.0.0", "Return the given message."), ServerCommand::Echo),
+    (eval_spec("eval", "2.6.0", "Run a Lua script."), ServerCommand::Eval),
+    (eval_spec("eval_ro", "7.0.0", "Run a read-only Lua script."), ServerCommand::EvalRo),
+    (eval_spec("evalsha", "2.6.0", "Run a cached script by its SHA-1."), ServerCommand::Evalsha),
+    (eval_spec("evalsha_ro", "7.0.0", "Run a cached read-only script by its SHA-1."), ServerCommand::EvalshaRo),
     (
-        about("server", "info", -1, "1.0.0", "The server and its figures.").differs(
-            "What is not known is left out. Of commands that are carried out together each counts the time of all.",
+        server_spec("transactions", "exec", 1, "1.2.0", "Execute the queued commands atomically."),
+        ServerCommand::Exec,
+    ),
+    (
+        server_spec("scripting", "function", -2, "7.0.0", "Manage Redis functions.").with_subcommands(subcommands::FUNCTION)
+            .differs("Functions are not implemented: FLUSH succeeds, LIST is empty, and other subcommands fail."),
+        ServerCommand::Function,
+    ),
+    (server_spec("connection", "hello", -1, "6.0.0", "Negotiate the protocol version."), ServerCommand::Hello),
+    (
+        server_spec("server", "info", -1, "1.0.0", "Get server information and statistics.").differs(
+            "Fields that do not apply are omitted. In a pipelined batch, each command counts the latency \
+             of the whole batch.",
         ),
-        Server::Info,
+        ServerCommand::Info,
     ),
     (
-        own("locks", "lock.acquire", -4, "Take a lock or prolong it: `name owner ms [WAIT ms]`. The answer is its fence, or null.")
+        extension_spec("locks", "lock.acquire", -4, "Acquire or renew a lock: `name owner ms [WAIT ms]`. Returns its fencing token, or null.")
             .differs("Not in Redis. See `docs/locks.md`."),
-        Server::LockAcquire,
+        ServerCommand::LockAcquire,
     ),
     (
-        own("locks", "lock.release", 3, "Give a lock back: `name owner`.").differs("Not in Redis."),
-        Server::LockRelease,
+        extension_spec("locks", "lock.release", 3, "Release a lock: `name owner`.").differs("Not in Redis."),
+        ServerCommand::LockRelease,
     ),
-    (about("transactions", "multi", 1, "1.2.0", "Queue the commands that follow."), Server::Multi),
-    (about("connection", "ping", -1, "1.0.0", "Answer."), Server::Ping),
+    (server_spec("transactions", "multi", 1, "1.2.0", "Start a transaction."), ServerCommand::Multi),
+    (server_spec("connection", "ping", -1, "1.0.0", "Check that the server responds."), ServerCommand::Ping),
     (
-        about("pubsub", "psubscribe", -2, "2.0.0", "Hear the channels that match patterns."),
-        Server::Psubscribe,
-    ),
-    (
-        about("pubsub", "publish", 3, "2.0.0", "Send a message to who hears a channel, on all nodes.")
-            .differs("Within a script the message goes out once the script has taken effect, and the answer is 0."),
-        Server::Publish,
+        server_spec("pubsub", "psubscribe", -2, "2.0.0", "Subscribe to channel patterns."),
+        ServerCommand::Psubscribe,
     ),
     (
-        about("pubsub", "pubsub", -2, "2.8.0", "Who hears what, on all nodes.").with(subcommands::PUBSUB),
-        Server::Pubsub,
-    ),
-    (about("pubsub", "punsubscribe", -1, "2.0.0", "Hear patterns no more."), Server::Punsubscribe),
-    (about("connection", "quit", -1, "1.0.0", "Close the connection."), Server::Quit),
-    (
-        about("cluster", "readonly", 1, "3.0.0", "Read from this node's replica.")
-            .differs("On the cluster port only; such reads may be a little behind."),
-        Server::Readonly,
-    ),
-    (about("cluster", "readwrite", 1, "3.0.0", "Read from leaders again."), Server::Readwrite),
-    (about("connection", "reset", 1, "6.2.0", "Begin anew on this connection."), Server::Reset),
-    (
-        about("scripting", "script", -2, "2.6.0", "The scripts that the cluster knows.").with(subcommands::SCRIPT)
-            .differs("All nodes know a loaded script, for 30 days. One that was only run is known where it ran."),
-        Server::Script,
+        server_spec("pubsub", "publish", 3, "2.0.0", "Publish a message to a channel's subscribers on all nodes.")
+            .differs("In a script, the message is sent after the script commits, and the reply is 0."),
+        ServerCommand::Publish,
     ),
     (
-        about("connection", "select", 2, "1.0.0", "Choose a database.")
-            .differs("There are 1,024. Each is the namespace of that number, 0 the default one."),
-        Server::Select,
+        server_spec("pubsub", "pubsub", -2, "2.8.0", "Inspect the subscriptions on all nodes.").with_subcommands(subcommands::PUBSUB),
+        ServerCommand::Pubsub,
+    ),
+    (server_spec("pubsub", "punsubscribe", -1, "2.0.0", "Unsubscribe from channel patterns."), ServerCommand::Punsubscribe),
+    (server_spec("connection", "quit", -1, "1.0.0", "Close the connection."), ServerCommand::Quit),
+    (
+        server_spec("cluster", "readonly", 1, "3.0.0", "Allow reads from this node's replicas.")
+            .differs("On the cluster port only. Such reads may be stale."),
+        ServerCommand::Readonly,
+    ),
+    (server_spec("cluster", "readwrite", 1, "3.0.0", "Read from leaders again."), ServerCommand::Readwrite),
+    (server_spec("connection", "reset", 1, "6.2.0", "Reset the connection's state."), ServerCommand::Reset),
+    (
+        server_spec("scripting", "script", -2, "2.6.0", "Manage the script cache.").with_subcommands(subcommands::SCRIPT)
+            .differs("A loaded script is available on all nodes for 30 days. A script that was only run with \
+                 EVAL is cached on the nodes that ran it."),
+        ServerCommand::Script,
     ),
     (
-        about("server", "slowlog", -2, "2.2.12", "Operations that took long.").with(subcommands::SLOWLOG).differs(
-            "Those of both protocols, by what --slow-log says; shows neither values nor, unless --log-keys says so, keys.",
+        server_spec("connection", "select", 2, "1.0.0", "Select a database.")
+            .differs("There are 1,024 databases. Each is the namespace with that number, and 0 is the default \
+                 namespace."),
+        ServerCommand::Select,
+    ),
+    (
+        server_spec("server", "slowlog", -2, "2.2.12", "Inspect the slow log.").with_subcommands(subcommands::SLOWLOG).differs(
+            "Covers both RESP and HTTP, with the threshold set by --slow-log. Values are never shown, and \
+             keys only with --log-keys.",
         ),
-        Server::Slowlog,
+        ServerCommand::Slowlog,
     ),
     (
-        shard("spublish", 3, "Send a message to who hears a shard channel.")
-            .differs("All nodes get the message, so any of them may be asked."),
-        Server::Spublish,
+        shard_pubsub_spec("spublish", 3, "Publish a message to a shard channel.")
+            .differs("The message reaches all nodes, so clients may use any of them."),
+        ServerCommand::Spublish,
     ),
-    (shard("ssubscribe", -2, "Hear shard channels."), Server::Ssubscribe),
-    (about("pubsub", "subscribe", -2, "2.0.0", "Hear channels."), Server::Subscribe),
-    (shard("sunsubscribe", -1, "Hear shard channels no more."), Server::Sunsubscribe),
-    (about("server", "time", 1, "2.6.0", "The server's wall clock."), Server::Time),
-    (about("pubsub", "unsubscribe", -1, "2.0.0", "Hear channels no more."), Server::Unsubscribe),
-    (about("transactions", "unwatch", 1, "2.2.0", "Watch no keys any more."), Server::Unwatch),
+    (shard_pubsub_spec("ssubscribe", -2, "Subscribe to shard channels."), ServerCommand::Ssubscribe),
+    (server_spec("pubsub", "subscribe", -2, "2.0.0", "Subscribe to channels."), ServerCommand::Subscribe),
+    (shard_pubsub_spec("sunsubscribe", -1, "Unsubscribe from shard channels."), ServerCommand::Sunsubscribe),
+    (server_spec("server", "time", 1, "2.6.0", "Get the server's wall-clock time."), ServerCommand::Time),
+    (server_spec("pubsub", "unsubscribe", -1, "2.0.0", "Unsubscribe from channels."), ServerCommand::Unsubscribe),
+    (server_spec("transactions", "unwatch", 1, "2.2.0", "Stop watching all keys."), ServerCommand::Unwatch),
     (
-        about("generic", "wait", 3, "3.0.0", "How many replicas have the writes so far.").differs(
-            "A write is on most replicas before it is acknowledged: answers at once with that number, less the leader. 0 after `async` writes.",
+        server_spec("generic", "wait", 3, "3.0.0", "Get the number of replicas that have the preceding writes.").differs(
+            "Writes reach a majority before they are acknowledged, so this returns immediately with the \
+             size of the majority minus the leader. Returns 0 after `async` writes.",
         ),
-        Server::Wait,
+        ServerCommand::Wait,
     ),
     (
         Spec::new("transactions", "watch", -2, NO_FLAGS, KeyPositions::ALL).docs(
             "2.2.0",
             "O(1) for every key",
-            "Carry out the next transaction only if these keys stay as they are.",
+            "Abort the next transaction if any of these keys changes.",
         )
-        .differs("An absent key counts as changed, too, when another one of its slot was written and removed since. So does a stream after a change to its consumer groups or XSETID. A write that leaves the key as it was, such as an LTRIM that removes nothing, may not count."),
-        Server::Watch,
+        .differs("A missing key also counts as changed if another key in its slot has since been written and \
+             removed. So does a stream after XSETID or a change to its consumer groups. A write that \
+             leaves the key as it was, such as an LTRIM that removes nothing, may not count."),
+        ServerCommand::Watch,
     ),
 ];

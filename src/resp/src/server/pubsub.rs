@@ -1,4 +1,5 @@
-//! `SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their relatives.
+//! The pub/sub commands (`SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their variants), and the messages that they
+//! broadcast between nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,38 +8,38 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
 use quorate_base::key::Key;
 
-use super::client_args::is;
-use super::{Call, help, no_subcommand, wrong_number};
+use super::client_args::is_keyword;
+use super::{Call, help, unknown_subcommand, subcommand_arity_error};
 use quorate_common::limits::SUBSCRIPTIONS_MAX;
 use quorate_node::{ChannelMessage, KeyEventMessage, Node};
 use crate::RespShared;
 use quorate_redis::commands::glob::Glob;
 use crate::acl::channels::may_inspect;
-use crate::pubsub::{Hub, Subscriptions, TopicKind};
-use crate::session::Face;
+use crate::pubsub::{Broker, Subscriptions, TopicKind};
+use crate::session::ListenerKind;
 use quorate_redis::protocol::Value;
-use quorate_common::yield_budget::Turn;
+use quorate_common::yield_budget::YieldBudget;
 
 const HELP: &[&str] = &[
     "CHANNELS [<pattern>]",
-    "    The channels with subscribers.",
+    "    List the channels that have subscribers.",
     "NUMPAT",
-    "    The number of patterns with subscribers.",
+    "    Return the number of patterns with subscribers.",
     "NUMSUB [<channel> ...]",
-    "    The number of subscribers of each channel.",
+    "    Return the number of subscribers of each channel.",
     "SHARDCHANNELS [<pattern>]",
-    "    The shard channels with subscribers.",
+    "    List the shard channels that have subscribers.",
     "SHARDNUMSUB [<channel> ...]",
-    "    The number of subscribers of each shard channel.",
+    "    Return the number of subscribers of each shard channel.",
 ];
 
-/// Says which messages a node asks others about.
+/// The type tags of the messages broadcast between nodes.
 const PUBLISH: u8 = 0;
 const SPUBLISH: u8 = 1;
 const TOPICS: u8 = 2;
 const KEY_EVENTS: u8 = 3;
 
-fn kind_of(kind: TopicKind) -> (&'static str, &'static str) {
+fn confirmation_names(kind: TopicKind) -> (&'static str, &'static str) {
     match kind {
         TopicKind::Channel => ("subscribe", "unsubscribe"),
         TopicKind::Pattern => ("psubscribe", "punsubscribe"),
@@ -46,104 +47,105 @@ fn kind_of(kind: TopicKind) -> (&'static str, &'static str) {
     }
 }
 
-/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`: each name is answered by itself.
+/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`. Each name gets its own confirmation.
 pub(super) async fn subscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
-    let (hub, client) = (&call.shared.hub, &call.session.client);
-    let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(hub, client));
-    let (mut replies, mut turn) = (Vec::with_capacity(call.arguments.len()), Turn::begin());
+    let (broker, client) = (&call.shared.broker, &call.session.client);
+    let subscriptions = call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(broker, client));
+    let (mut replies, mut time_slice) = (Vec::with_capacity(call.arguments.len()), YieldBudget::start());
     let (mut charge, bytes_before) = (client.account.buffer(), subscriptions.bytes());
     for name in call.arguments {
         replies.push(match subscriptions.add(kind, name) {
-            Some(count) => confirmation(kind_of(kind).0, Some(name), count),
+            Some(count) => confirmation(confirmation_names(kind).0, Some(name), count),
             None => Value::err(format_args!(
                 "a connection has at most {SUBSCRIPTIONS_MAX} subscriptions; use another connection"
             )),
         });
         // The session charges the new subscriptions only after the command.
         charge.set(subscriptions.bytes() - bytes_before);
-        turn.give_way().await;
+        time_slice.yield_if_exhausted().await;
     }
     Value::Several(replies)
 }
 
-/// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without a name they mean all.
+/// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without arguments, removes all subscriptions of that
+/// kind.
 pub(super) async fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
-    let what = kind_of(kind).1;
+    let event = confirmation_names(kind).1;
     let Some(subscriptions) = &mut call.session.subscriptions else {
-        let none = call.arguments.iter().map(|name| confirmation(what, Some(name), 0)).collect::<Vec<_>>();
-        return if none.is_empty() { confirmation(what, None, 0) } else { Value::Several(none) };
+        let none = call.arguments.iter().map(|name| confirmation(event, Some(name), 0)).collect::<Vec<_>>();
+        return if none.is_empty() { confirmation(event, None, 0) } else { Value::Several(none) };
     };
     let names = if call.arguments.is_empty() { subscriptions.names(kind) } else { call.arguments.to_vec() };
     if names.is_empty() {
-        return confirmation(what, None, subscriptions.count(kind));
+        return confirmation(event, None, subscriptions.count(kind));
     }
-    let (mut confirmed, mut turn) = (Vec::with_capacity(names.len()), Turn::begin());
+    let (mut confirmed, mut time_slice) = (Vec::with_capacity(names.len()), YieldBudget::start());
     for name in &names {
-        confirmed.push(confirmation(what, Some(name), subscriptions.remove(kind, name)));
-        turn.give_way().await;
+        confirmed.push(confirmation(event, Some(name), subscriptions.remove(kind, name)));
+        time_slice.yield_if_exhausted().await;
     }
-    if subscriptions.are_none() && call.session.tracking.is_none() {
+    if subscriptions.is_empty() && call.session.tracking.is_none() {
         call.session.subscriptions = None;
     }
     Value::Several(confirmed)
 }
 
-fn confirmation(what: &'static str, name: Option<&Bytes>, count: usize) -> Value {
-    Value::Push(vec![Value::text(what), Value::bulk_or_null(name.cloned()), Value::count(count)])
+fn confirmation(event: &'static str, name: Option<&Bytes>, count: usize) -> Value {
+    Value::Push(vec![Value::text(event), Value::bulk_or_null(name.cloned()), Value::count(count)])
 }
 
-/// `PUBLISH` and `SPUBLISH`. The answer is the number of subscribers on all nodes that could be reached.
+/// `PUBLISH` and `SPUBLISH`. Returns the number of subscribers on all reachable nodes.
 pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
     let [channel, text] = call.arguments else { return Value::err("syntax error") };
     let message = (channel.clone(), text.clone());
-    Value::Int(publish_everywhere(call.node, &call.shared.hub, is_shard, &[message]).await as i64)
+    Value::Int(publish_everywhere(call.node, &call.shared.broker, is_shard, &[message]).await as i64)
 }
 
 /// Sends messages to all nodes. Returns the number of subscribers that they reached.
 pub(crate) async fn publish_everywhere(
     node: &Node,
-    hub: &Arc<Hub>,
+    broker: &Arc<Broker>,
     is_shard: bool,
     messages: &[ChannelMessage],
 ) -> u64 {
-    let (mut body, mut here) = (vec![if is_shard { SPUBLISH } else { PUBLISH }], 0);
+    let (mut body, mut local_count) = (vec![if is_shard { SPUBLISH } else { PUBLISH }], 0);
     for (channel, text) in messages {
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
-        here += hub.publish(is_shard, channel, text) as u64;
+        local_count += broker.publish(is_shard, channel, text) as u64;
     }
-    let there = node.tell_all(body.into()).await;
-    here + there.into_iter().filter_map(|answer| Decoder::new(answer).varint().ok()).sum::<u64>()
+    let responses = node.broadcast(body.into()).await;
+    local_count + responses.into_iter().filter_map(|response| Decoder::new(response).varint().ok()).sum::<u64>()
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
-pub(crate) async fn publish_key_events(node: &Node, hub: &Hub, events: &[KeyEventMessage]) {
+pub(crate) async fn publish_key_events(node: &Node, broker: &Broker, events: &[KeyEventMessage]) {
     let mut body = vec![KEY_EVENTS];
     for (key, (channel, text)) in events {
         put_bytes(&mut body, key.as_bytes());
         put_bytes(&mut body, channel);
         put_bytes(&mut body, text);
-        hub.publish_key_event(key, channel, text);
+        broker.publish_key_event(key, channel, text);
     }
-    node.tell_all(body.into()).await;
+    node.broadcast(body.into()).await;
 }
 
-/// Answers a message of another node.
-pub(crate) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
+/// Handles a pub/sub message broadcast by another node, and returns the response.
+pub(crate) fn handle_broadcast(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeError> {
     let (mut input, mut out) = (Decoder::new(message), Vec::new());
     match input.u8()? {
-        what @ (PUBLISH | SPUBLISH) => {
+        tag @ (PUBLISH | SPUBLISH) => {
             let mut count = 0;
             while input.remaining() > 0 {
                 let (channel, text) = (input.bytes()?, input.bytes()?);
-                count += shared.hub.publish(what == SPUBLISH, &channel, &text) as u64;
+                count += shared.broker.publish(tag == SPUBLISH, &channel, &text) as u64;
             }
             put_varint(&mut out, count);
         }
         KEY_EVENTS => {
             while input.remaining() > 0 {
                 let key = Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"))?;
-                shared.hub.publish_key_event(&key, &input.bytes()?, &input.bytes()?);
+                shared.broker.publish_key_event(&key, &input.bytes()?, &input.bytes()?);
             }
         }
         TOPICS => {
@@ -152,7 +154,7 @@ pub(crate) fn hear(shared: &RespShared, message: Bytes) -> Result<Bytes, DecodeE
                 1 => TopicKind::Pattern,
                 _ => TopicKind::Shard,
             };
-            for (name, count) in shared.hub.topics(kind) {
+            for (name, count) in shared.broker.topics(kind) {
                 put_bytes(&mut out, &name);
                 put_varint(&mut out, count);
             }
@@ -168,23 +170,23 @@ pub(super) async fn pubsub(call: &Call<'_>) -> Value {
         return Value::err("syntax error");
     };
     match (subcommand, arguments) {
-        (word, [] | [_]) if is(word, "channels") => channels(call, TopicKind::Channel, arguments).await,
-        (word, [] | [_]) if is(word, "shardchannels") => channels(call, TopicKind::Shard, arguments).await,
-        (word, names) if is(word, "numsub") => counts(call, TopicKind::Channel, names).await,
-        (word, names) if is(word, "shardnumsub") => counts(call, TopicKind::Shard, names).await,
-        (word, []) if is(word, "numpat") => Value::count(topics(call, TopicKind::Pattern).await.len()),
-        (word, []) if is(word, "help") => help("PUBSUB", HELP),
-        (word, _) if ["channels", "shardchannels", "numpat", "help"].iter().any(|name| is(word, name)) => {
-            wrong_number("pubsub", word)
+        (arg, [] | [_]) if is_keyword(arg, "channels") => channels(call, TopicKind::Channel, arguments).await,
+        (arg, [] | [_]) if is_keyword(arg, "shardchannels") => channels(call, TopicKind::Shard, arguments).await,
+        (arg, names) if is_keyword(arg, "numsub") => counts(call, TopicKind::Channel, names).await,
+        (arg, names) if is_keyword(arg, "shardnumsub") => counts(call, TopicKind::Shard, names).await,
+        (arg, []) if is_keyword(arg, "numpat") => Value::count(topics(call, TopicKind::Pattern).await.len()),
+        (arg, []) if is_keyword(arg, "help") => help("PUBSUB", HELP),
+        (arg, _) if ["channels", "shardchannels", "numpat", "help"].iter().any(|name| is_keyword(arg, name)) => {
+            subcommand_arity_error("pubsub", arg)
         }
-        (word, _) => no_subcommand("PUBSUB", word),
+        (arg, _) => unknown_subcommand("PUBSUB", arg),
     }
 }
 
 async fn channels(call: &Call<'_>, kind: TopicKind, pattern: &[Bytes]) -> Value {
     let pattern = pattern.first().map(|pattern| Glob::new(pattern));
     let names = topics(call, kind).await.into_keys();
-    let names = names.filter(|name| call.session.client.may(|caller| may_inspect(caller, name)));
+    let names = names.filter(|name| call.session.client.is_allowed(|caller| may_inspect(caller, name)));
     let matching = names.filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)));
     Value::Array(matching.map(Value::Bulk).collect())
 }
@@ -195,15 +197,15 @@ async fn counts(call: &Call<'_>, kind: TopicKind, names: &[Bytes]) -> Value {
     Value::Array(names.iter().flat_map(|name| [Value::Bulk(name.clone()), count(name)]).collect())
 }
 
-/// Returns the topics of a kind, each with the number of its subscribers. Clients of Redis Cluster ask every node and add the
-/// answers up, so they hear only of this one.
+/// Returns the topics of a kind with their subscriber counts. On the cluster port only this node counts,
+/// because Redis Cluster clients query every node and sum the results.
 async fn topics(call: &Call<'_>, kind: TopicKind) -> BTreeMap<Bytes, u64> {
-    let mut all: BTreeMap<Bytes, u64> = call.shared.hub.topics(kind).into_iter().collect();
-    if call.session.face == Face::Cluster {
+    let mut all: BTreeMap<Bytes, u64> = call.shared.broker.topics(kind).into_iter().collect();
+    if call.session.listener_kind == ListenerKind::Cluster {
         return all;
     }
-    for answer in call.node.tell_all(Bytes::from(vec![TOPICS, kind as u8])).await {
-        let mut input = Decoder::new(answer);
+    for response in call.node.broadcast(Bytes::from(vec![TOPICS, kind as u8])).await {
+        let mut input = Decoder::new(response);
         while let (Ok(name), Ok(count)) = (input.bytes(), input.varint()) {
             *all.entry(name).or_default() += count;
         }

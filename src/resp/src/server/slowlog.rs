@@ -1,23 +1,23 @@
-//! `SLOWLOG`: the slow operations of both protocols. `GET /v1/slow` shows more about each.
+//! `SLOWLOG`: slow RESP and HTTP operations. `GET /v1/slow` has more detail.
 
 use bytes::Bytes;
 
 use super::client_args::number;
-use super::{Call, help, no_subcommand, wrong_number};
+use super::{Call, help, unknown_subcommand, subcommand_arity_error};
 use quorate_redis::protocol::Value;
-use quorate_common::trace::Slow;
+use quorate_common::trace::SlowLogEntry;
 
 /// The number of entries that `SLOWLOG GET` returns by default, as in Redis.
 const GET_DEFAULT: usize = 10;
 
 const HELP: &[&str] = &[
     "GET [<count>]",
-    "    The last entries, newest first (10; -1 for all): id, end as UNIX time, time in microseconds, what was",
-    "    asked for, the request's id, and an empty name.",
+    "    Return the latest entries, newest first (default 10, -1 for all): id, UNIX end time, duration in",
+    "    microseconds, operation, request id, and an empty client name.",
     "LEN",
-    "    How many entries are kept.",
+    "    Return the number of entries.",
     "RESET",
-    "    Forget them.",
+    "    Remove all entries.",
 ];
 
 /// `SLOWLOG GET|LEN|RESET|HELP`.
@@ -39,21 +39,21 @@ pub(super) fn run(call: &Call<'_>) -> Value {
             Value::OK
         }
         (b"help", []) => help("SLOWLOG", HELP),
-        (b"get" | b"len" | b"reset" | b"help", _) => wrong_number("slowlog", subcommand),
-        _ => no_subcommand("SLOWLOG", subcommand),
+        (b"get" | b"len" | b"reset" | b"help", _) => subcommand_arity_error("slowlog", subcommand),
+        _ => unknown_subcommand("SLOWLOG", subcommand),
     }
 }
 
-fn to_value(slow: Vec<Slow>) -> Value {
+fn to_value(slow: Vec<SlowLogEntry>) -> Value {
     Value::Array(slow.into_iter().map(entry).collect())
 }
 
-/// Returns an entry in the form that Redis has used since 4.0. In place of the arguments it has the first key
-/// or, if the log keeps no keys, their number and the length of the first.
-fn entry(slow: Slow) -> Value {
+/// Formats an entry as Redis has since 4.0. Instead of the arguments it shows the first key or, if keys are
+/// not logged, their count and the length of the first.
+fn entry(slow: SlowLogEntry) -> Value {
     let int = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let text = |text: String| Value::Bulk(Bytes::from(text));
-    let about = match slow.key {
+    let keys = match slow.key {
         Some(key) => key,
         None => format!("{} keys, the first of {} bytes", slow.keys, slow.key_bytes),
     };
@@ -61,7 +61,7 @@ fn entry(slow: Slow) -> Value {
         int(slow.id),
         int(slow.at_ms / 1000),
         int((slow.took_ms * 1000.0) as u64),
-        Value::Array(vec![Value::text(slow.operation), text(about)]),
+        Value::Array(vec![Value::text(slow.operation), text(keys)]),
         text(slow.request_id),
         Value::text(""),
     ])

@@ -1,124 +1,130 @@
-//! The subcommands of commands about connections and the server, with their descriptions.
+//! The specs of the subcommands of connection and server commands.
 
-use super::about;
+use super::server_spec;
 use quorate_redis::commands::spec::Spec;
 
-const HELP: &str = "What there is to ask.";
+const HELP: &str = "List the subcommands.";
 
 /// The subcommands of `ACL`.
 pub(super) const ACL: &[Spec] = &[
-    about("server", "acl|cat", -2, "6.0.0", "The categories of commands, or the commands of one."),
-    about("server", "acl|help", 2, "6.0.0", HELP),
-    about("server", "acl|whoami", 2, "6.0.0", "The user of the token this connection showed."),
+    server_spec("server", "acl|cat", -2, "6.0.0", "List the command categories, or the commands in one."),
+    server_spec("server", "acl|help", 2, "6.0.0", HELP),
+    server_spec("server", "acl|whoami", 2, "6.0.0", "Get the user of this connection's token."),
 ];
 
 /// The subcommands of `CLIENT`.
 pub(super) const CLIENT: &[Spec] = &[
-    about("connection", "client|consistency", -2, "7.0.0", "How fresh reads of this connection are.")
-        .differs("Quorate's own: linearizable, lease or local."),
-    about("connection", "client|caching", 3, "6.0.0", "Whether the keys of the next command are tracked."),
-    about("connection", "client|getname", 2, "2.6.9", "The name of this connection."),
-    about("connection", "client|getredir", 2, "6.0.0", "Who hears in place of this connection that keys have changed."),
-    about("connection", "client|help", 2, "5.0.0", HELP),
-    about("connection", "client|id", 2, "5.0.0", "The number of this connection."),
-    about("connection", "client|info", 2, "6.2.0", "What CLIENT LIST shows of this connection."),
-    about("connection", "client|kill", -3, "2.4.0", "End connections of this node."),
-    about("connection", "client|list", -2, "2.4.0", "The connections of this node."),
-    about("connection", "client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
+    server_spec("connection", "client|consistency", -2, "7.0.0", "Get or set this connection's read consistency.")
+        .differs("Not in Redis. The levels are linearizable, lease and local."),
+    server_spec("connection", "client|caching", 3, "6.0.0", "Enable or disable tracking of the keys of the next command."),
+    server_spec("connection", "client|getname", 2, "2.6.9", "Get the name of this connection."),
+    server_spec("connection", "client|getredir", 2, "6.0.0", "Get the id of the client that receives this connection's invalidations."),
+    server_spec("connection", "client|help", 2, "5.0.0", HELP),
+    server_spec("connection", "client|id", 2, "5.0.0", "Get the id of this connection."),
+    server_spec("connection", "client|info", 2, "6.2.0", "Get information about this connection."),
+    server_spec("connection", "client|kill", -3, "2.4.0", "Close connections to this node."),
+    server_spec("connection", "client|list", -2, "2.4.0", "List the connections to this node."),
+    server_spec("connection", "client|no-evict", 3, "7.0.0", "Exempt this connection from client eviction.")
         .differs("Accepted without effect: no client is exempt."),
-    about("connection", "client|no-touch", 3, "7.2.0", "Do not record what this connection accesses.")
+    server_spec("connection", "client|no-touch", 3, "7.2.0", "Stop this connection's commands from updating key access times.")
         .differs("Accesses are never recorded."),
-    about("connection", "client|reply", 3, "3.2.0", "Which answers this connection wants.")
-        .differs("Not within MULTI."),
-    about("connection", "client|setinfo", 4, "7.2.0", "The library this connection uses."),
-    about("connection", "client|setname", 3, "2.6.9", "Give this connection a name."),
-    about("connection", "client|tracking", -3, "6.0.0", "Hear which of the keys that this client keeps have changed.")
-        .differs("Within a second of the write, or the connection ends. The invalidation for a connection's own write comes before the reply, not after it. Of the keys of a script, those it names are tracked. REDIRECT needs a connection that has subscribed. With NOLOOP a client still hears of its own changes to parts of collections."),
-    about("connection", "client|trackinginfo", 2, "6.2.0", "What this connection tracks."),
-    about("connection", "client|unblock", -3, "5.0.0", "Unblock a client of this node that waits in a blocking command."),
-    about("connection", "client|unpause", 2, "6.2.0", "Go on with clients that were paused.")
-        .differs("None ever is."),
+    server_spec("connection", "client|reply", 3, "3.2.0", "Control whether this connection receives replies.")
+        .differs("Not allowed in MULTI."),
+    server_spec("connection", "client|setinfo", 4, "7.2.0", "Set the name or version of the client library."),
+    server_spec("connection", "client|setname", 3, "2.6.9", "Set the name of this connection."),
+    server_spec("connection", "client|tracking", -3, "6.0.0", "Enable or disable invalidation messages for client-side caching.")
+        .differs("An invalidation arrives within a second of the write, or the connection is closed. The \
+             invalidation for a connection's own write comes before the reply, not after it. For a script, \
+             its declared keys are tracked. The REDIRECT target must be subscribed. With NOLOOP, a client \
+             still receives invalidations for its own changes to elements of collections."),
+    server_spec("connection", "client|trackinginfo", 2, "6.2.0", "Get this connection's tracking settings."),
+    server_spec("connection", "client|unblock", -3, "5.0.0", "Unblock a client that is blocked on this node."),
+    server_spec("connection", "client|unpause", 2, "6.2.0", "Resume paused clients.")
+        .differs("Has no effect: clients are never paused."),
 ];
 
 /// The subcommands of `CLUSTER`.
 pub(super) const CLUSTER: &[Spec] = &[
-    about("cluster", "cluster|countkeysinslot", 3, "3.0.0", "How many keys a slot has."),
-    about("cluster", "cluster|getkeysinslot", 4, "3.0.0", "Some keys of a slot."),
-    about("cluster", "cluster|help", 2, "5.0.0", HELP),
-    about("cluster", "cluster|info", 2, "3.0.0", "The cluster in short."),
-    about("cluster", "cluster|keyslot", 3, "3.0.0", "The slot of a key."),
-    about("cluster", "cluster|myid", 2, "3.0.0", "The id of this node."),
-    about("cluster", "cluster|nodes", 2, "3.0.0", "Every node with its slots.").differs(
-        "A node that leads any slots is a master only; another is the replica of one whose slots it holds.",
+    server_spec("cluster", "cluster|countkeysinslot", 3, "3.0.0", "Count the keys in a slot."),
+    server_spec("cluster", "cluster|getkeysinslot", 4, "3.0.0", "Get keys from a slot."),
+    server_spec("cluster", "cluster|help", 2, "5.0.0", HELP),
+    server_spec("cluster", "cluster|info", 2, "3.0.0", "Get a summary of the cluster's state."),
+    server_spec("cluster", "cluster|keyslot", 3, "3.0.0", "Get the slot of a key."),
+    server_spec("cluster", "cluster|myid", 2, "3.0.0", "Get the id of this node."),
+    server_spec("cluster", "cluster|nodes", 2, "3.0.0", "List every node with its slots.").differs(
+        "A node that leads any slots appears only as a master. Any other node appears as the replica of \
+         one master whose slots it stores.",
     ),
-    about("cluster", "cluster|replicas", 3, "5.0.0", "The replicas of a node, as NODES has them."),
-    about("cluster", "cluster|shards", 2, "7.0.0", "Every group with its nodes.")
+    server_spec("cluster", "cluster|replicas", 3, "5.0.0", "List the replicas of a node, in the format of NODES."),
+    server_spec("cluster", "cluster|shards", 2, "7.0.0", "List every group with its nodes.")
         .differs("Roles as in NODES; no replication offsets."),
-    about("cluster", "cluster|slaves", 3, "3.0.0", "The old name of REPLICAS."),
-    about("cluster", "cluster|slots", 2, "3.0.0", "Every range of slots with its nodes.")
+    server_spec("cluster", "cluster|slaves", 3, "3.0.0", "The old name of REPLICAS."),
+    server_spec("cluster", "cluster|slots", 2, "3.0.0", "List every slot range with its nodes.")
         .differs("Roles as in NODES."),
 ];
 
 /// The subcommands of `COMMAND`.
 pub(super) const COMMAND: &[Spec] = &[
-    about("server", "command|count", 2, "2.8.13", "How many commands there are."),
-    about("server", "command|docs", -2, "7.0.0", "What commands do."),
-    about("server", "command|getkeys", -4, "2.8.13", "The keys of a command.")
-        .differs("Also of commands of Redis 7.0 that are refused here."),
-    about(
+    server_spec("server", "command|count", 2, "2.8.13", "Get the number of commands."),
+    server_spec("server", "command|docs", -2, "7.0.0", "Get the documentation of commands."),
+    server_spec("server", "command|getkeys", -4, "2.8.13", "Extract the keys from a command.")
+        .differs("Also works for Redis 7.0 commands that Quorate does not support."),
+    server_spec(
         "server",
         "command|getkeysandflags",
         -4,
         "7.0.0",
-        "The keys of a command and what is done to them.",
+        "Extract the keys and their access flags from a command.",
     )
     .differs("As GETKEYS."),
-    about("server", "command|help", 2, "5.0.0", HELP),
-    about("server", "command|info", -2, "2.8.13", "Details of commands."),
-    about("server", "command|list", -2, "7.0.0", "The names of commands."),
+    server_spec("server", "command|help", 2, "5.0.0", HELP),
+    server_spec("server", "command|info", -2, "2.8.13", "Get details of commands."),
+    server_spec("server", "command|list", -2, "7.0.0", "List the names of commands."),
 ];
 
 /// The subcommands of `CONFIG`.
 pub(super) const CONFIG: &[Spec] = &[
-    about("server", "config|get", -3, "2.0.0", "Settings by name."),
-    about("server", "config|help", 2, "5.0.0", HELP),
-    about("server", "config|resetstat", 2, "2.0.0", "Let the figures of INFO count anew."),
-    about("server", "config|set", -4, "2.0.0", "Change settings.").differs(
-        "Only slowlog-log-slower-than and slowlog-max-len change, on this node until it stops, and maxmemory and maxmemory-policy, for the selected database in the whole cluster.",
+    server_spec("server", "config|get", -3, "2.0.0", "Get the settings that match patterns."),
+    server_spec("server", "config|help", 2, "5.0.0", HELP),
+    server_spec("server", "config|resetstat", 2, "2.0.0", "Reset the statistics of INFO."),
+    server_spec("server", "config|set", -4, "2.0.0", "Change settings.").differs(
+        "slowlog-log-slower-than, slowlog-max-len and tracking-table-max-keys change on this node until it \
+         restarts. maxmemory, maxmemory-policy and notify-keyspace-events change for the selected database \
+         in the whole cluster. Other settings are read-only.",
     ),
 ];
 
 /// The subcommands of `FUNCTION`.
 pub(super) const FUNCTION: &[Spec] = &[
-    about("scripting", "function|flush", -2, "7.0.0", "Delete all functions."),
-    about("scripting", "function|list", -2, "7.0.0", "The functions there are."),
+    server_spec("scripting", "function|flush", -2, "7.0.0", "Delete all functions."),
+    server_spec("scripting", "function|list", -2, "7.0.0", "List the functions."),
 ];
 
 /// The subcommands of `SCRIPT`.
 pub(super) const SCRIPT: &[Spec] = &[
-    about("scripting", "script|exists", -3, "2.6.0", "Whether scripts are known."),
-    about("scripting", "script|flush", -2, "2.6.0", "Forget all scripts.")
-        .differs("Other nodes still know those that they have run."),
-    about("scripting", "script|help", 2, "5.0.0", HELP),
-    about("scripting", "script|kill", 2, "2.6.0", "End the running script.")
-        .differs("Always refused: a script ends by itself after 3 seconds."),
-    about("scripting", "script|load", 3, "2.6.0", "Keep a script for EVALSHA."),
+    server_spec("scripting", "script|exists", -3, "2.6.0", "Check whether scripts are in the script cache."),
+    server_spec("scripting", "script|flush", -2, "2.6.0", "Remove all scripts from the script cache.")
+        .differs("Other nodes keep the scripts that they have run."),
+    server_spec("scripting", "script|help", 2, "5.0.0", HELP),
+    server_spec("scripting", "script|kill", 2, "2.6.0", "Stop the running script.")
+        .differs("Always returns NOTBUSY: a script is stopped automatically after 3 seconds."),
+    server_spec("scripting", "script|load", 3, "2.6.0", "Load a script for EVALSHA."),
 ];
 
 /// The subcommands of `PUBSUB`.
 pub(super) const PUBSUB: &[Spec] = &[
-    about("pubsub", "pubsub|channels", -2, "2.8.0", "The channels with subscribers."),
-    about("pubsub", "pubsub|help", 2, "6.2.0", HELP),
-    about("pubsub", "pubsub|numpat", 2, "2.8.0", "The number of patterns with subscribers."),
-    about("pubsub", "pubsub|numsub", -2, "2.8.0", "The number of subscribers of channels."),
-    about("pubsub", "pubsub|shardchannels", -2, "7.0.0", "The shard channels with subscribers."),
-    about("pubsub", "pubsub|shardnumsub", -2, "7.0.0", "The number of subscribers of shard channels."),
+    server_spec("pubsub", "pubsub|channels", -2, "2.8.0", "List the channels that have subscribers."),
+    server_spec("pubsub", "pubsub|help", 2, "6.2.0", HELP),
+    server_spec("pubsub", "pubsub|numpat", 2, "2.8.0", "Count the patterns that have subscribers."),
+    server_spec("pubsub", "pubsub|numsub", -2, "2.8.0", "Count the subscribers of channels."),
+    server_spec("pubsub", "pubsub|shardchannels", -2, "7.0.0", "List the shard channels that have subscribers."),
+    server_spec("pubsub", "pubsub|shardnumsub", -2, "7.0.0", "Count the subscribers of shard channels."),
 ];
 
 /// The subcommands of `SLOWLOG`.
 pub(super) const SLOWLOG: &[Spec] = &[
-    about("server", "slowlog|get", -2, "2.2.12", "The last slow operations."),
-    about("server", "slowlog|help", 2, "6.2.0", HELP),
-    about("server", "slowlog|len", 2, "2.2.12", "How many are kept."),
-    about("server", "slowlog|reset", 2, "2.2.12", "Forget them."),
+    server_spec("server", "slowlog|get", -2, "2.2.12", "Get the latest slow operations."),
+    server_spec("server", "slowlog|help", 2, "6.2.0", HELP),
+    server_spec("server", "slowlog|len", 2, "2.2.12", "Get the number of slow log entries."),
+    server_spec("server", "slowlog|reset", 2, "2.2.12", "Clear the slow log."),
 ];

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its relatives: what a connection hears of changes.
+//! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`: the commands for client-side caching.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::Call;
-use super::client_args::{is, number};
+use super::client_args::{is_keyword, number};
 use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 use crate::clients::RespClient;
 use crate::pubsub::Subscriptions;
@@ -41,41 +41,41 @@ impl TrackingOptions {
 pub(super) async fn track(call: &mut Call<'_>, on: &Bytes, options: &[Bytes]) -> Value {
     let options = match parse(call, options) {
         Ok(options) => options,
-        Err(refused) => return Value::err(refused),
+        Err(error) => return Value::err(error),
     };
-    if is(on, "off") {
+    if is_keyword(on, "off") {
         call.session.tracking = None;
         return Value::OK;
     }
-    if !is(on, "on") {
+    if !is_keyword(on, "on") {
         return Value::err("syntax error");
     }
-    if let Some(refused) = refusal(call, &options) {
-        return Value::err(refused);
+    if let Some(error) = options_error(call, &options) {
+        return Value::err(error);
     }
-    begin(call, options).await
+    enable(call, options).await
 }
 
-/// Lets the connection hear of changes from now on.
-async fn begin(call: &mut Call<'_>, options: TrackingOptions) -> Value {
+/// Enables tracking for the connection.
+async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     let (mode, shared, client) = (options.mode(), call.shared, &call.session.client);
     let mut prefixes =
-        call.session.tracking.as_ref().map(|before| before.prefixes.clone()).unwrap_or_default();
+        call.session.tracking.as_ref().map(|previous| previous.prefixes.clone()).unwrap_or_default();
     if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {
         prefixes = vec![Bytes::new()];
     }
     prefixes.extend(options.prefixes);
     let subscriptions =
-        call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(&shared.hub, client));
+        call.session.subscriptions.get_or_insert_with(|| Subscriptions::new(&shared.broker, client));
     let mailbox = subscriptions.mailbox().clone();
-    let number = mailbox.number;
+    let mailbox_id = mailbox.id;
     prefixes.sort_unstable();
     let broadcast = (mode == TrackingMode::Broadcast).then(|| prefixes.clone());
     let tracked = TrackingClient { mailbox, redirect: options.redirect.clone(), prefixes: broadcast };
-    if timeout(REQUEST_TIMEOUT_DEFAULT, shared.tracker.join(call.node, tracked)).await.is_err() {
-        return Value::err("not every group has a leader, so changes cannot be told; try again");
+    if timeout(REQUEST_TIMEOUT_DEFAULT, shared.tracker.register(call.node, tracked)).await.is_err() {
+        return Value::err("cannot enable tracking while a group has no leader; try again");
     }
-    let new = || Tracking::new(&shared.tracker, number, mode);
+    let new = || Tracking::new(&shared.tracker, mailbox_id, mode);
     let tracking = call.session.tracking.get_or_insert_with(new);
     tracking.prefix_bytes = prefixes.iter().map(|prefix| prefix.len() + 2 * ARGUMENT_BYTES).sum();
     (tracking.mode, tracking.prefixes) = (mode, prefixes);
@@ -83,28 +83,28 @@ async fn begin(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     Value::OK
 }
 
-fn parse(call: &Call<'_>, mut words: &[Bytes]) -> Result<TrackingOptions, String> {
+fn parse(call: &Call<'_>, mut args: &[Bytes]) -> Result<TrackingOptions, String> {
     let mut options = TrackingOptions::default();
-    while let [word, rest @ ..] = words {
-        words = match (word, rest) {
-            (word, [id, rest @ ..]) if is(word, "redirect") => {
+    while let [arg, rest @ ..] = args {
+        args = match (arg, rest) {
+            (arg, [id, rest @ ..]) if is_keyword(arg, "redirect") => {
                 if options.redirect.is_some() {
                     return Err("A client can only redirect to a single other client".into());
                 }
-                options.redirect = Some(other(call, id)?);
+                options.redirect = Some(redirect_target(call, id)?);
                 rest
             }
-            (word, [prefix, rest @ ..]) if is(word, "prefix") => {
+            (arg, [prefix, rest @ ..]) if is_keyword(arg, "prefix") => {
                 // Copied, because the argument shares the buffer it was read into.
                 options.prefixes.push(Bytes::copy_from_slice(prefix));
                 rest
             }
-            (word, rest) => {
-                match word {
-                    word if is(word, "bcast") => options.broadcasts = true,
-                    word if is(word, "optin") => options.opts_in = true,
-                    word if is(word, "optout") => options.opts_out = true,
-                    word if is(word, "noloop") => options.no_loop = true,
+            (arg, rest) => {
+                match arg {
+                    arg if is_keyword(arg, "bcast") => options.broadcasts = true,
+                    arg if is_keyword(arg, "optin") => options.opts_in = true,
+                    arg if is_keyword(arg, "optout") => options.opts_out = true,
+                    arg if is_keyword(arg, "noloop") => options.no_loop = true,
                     _ => return Err("syntax error".into()),
                 }
                 rest
@@ -115,39 +115,39 @@ fn parse(call: &Call<'_>, mut words: &[Bytes]) -> Result<TrackingOptions, String
 }
 
 /// Returns the connection with this id. Connections with other permissions are invisible.
-fn other(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, String> {
+fn redirect_target(call: &Call<'_>, id: &Bytes) -> Result<Arc<RespClient>, String> {
     let id = number(id).ok_or("value is not an integer or out of range")?;
-    let clients = call.shared.clients(call.session.face).all();
+    let clients = call.shared.clients(call.session.listener_kind).all();
     let found = clients.into_iter().find(|client| i64::try_from(client.id) == Ok(id));
     let found = found.filter(|other| other.has_permissions_of(&call.session.client));
     found.ok_or_else(|| "The client ID you want redirect to does not exist".into())
 }
 
-/// Returns why these options cannot be had, in Redis's words.
-fn refusal(call: &Call<'_>, options: &TrackingOptions) -> Option<String> {
+/// Returns Redis's error if the options conflict with each other or with the current tracking mode.
+fn options_error(call: &Call<'_>, options: &TrackingOptions) -> Option<String> {
     use TrackingMode::{Broadcast, OptIn, OptOut};
-    let before = call.session.tracking.as_ref();
-    let (was, mode) = (before.map(|before| before.mode), options.mode());
-    let refused = if !options.broadcasts && !options.prefixes.is_empty() {
+    let previous = call.session.tracking.as_ref();
+    let (previous_mode, mode) = (previous.map(|previous| previous.mode), options.mode());
+    let error = if !options.broadcasts && !options.prefixes.is_empty() {
         "PREFIX option requires BCAST mode to be enabled"
-    } else if was.is_some_and(|was| (was == Broadcast) != (mode == Broadcast)) {
+    } else if previous_mode.is_some_and(|previous_mode| (previous_mode == Broadcast) != (mode == Broadcast)) {
         "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode."
     } else if options.broadcasts && (options.opts_in || options.opts_out) {
         "OPTIN and OPTOUT are not compatible with BCAST"
     } else if options.opts_in && options.opts_out {
         "You can't specify both OPTIN mode and OPTOUT mode"
-    } else if matches!((was, mode), (Some(OptIn), OptOut) | (Some(OptOut), OptIn)) {
+    } else if matches!((previous_mode, mode), (Some(OptIn), OptOut) | (Some(OptOut), OptIn)) {
         "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode."
     } else {
-        return overlap(before.map_or(&[], |before| &before.prefixes), &options.prefixes);
+        return overlap(previous.map_or(&[], |previous| &previous.prefixes), &options.prefixes);
     };
-    Some(refused.to_owned())
+    Some(error.to_owned())
 }
 
-/// Returns what is wrong if one key may begin with two of these prefixes.
-fn overlap(own: &[Bytes], new: &[Bytes]) -> Option<String> {
+/// Returns Redis's error if any two prefixes overlap.
+fn overlap(existing: &[Bytes], new: &[Bytes]) -> Option<String> {
     // If any two prefixes overlap, then two that are adjacent in sort order do.
-    let mut sorted: Vec<(&Bytes, usize)> = new.iter().chain(own).zip(0..).collect();
+    let mut sorted: Vec<(&Bytes, usize)> = new.iter().chain(existing).zip(0..).collect();
     sorted.sort_unstable();
     let pair = sorted.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0))?;
     let (first, second) = if pair[0].1 < pair[1].1 { (pair[0], pair[1]) } else { (pair[1], pair[0]) };
@@ -159,7 +159,7 @@ fn overlap(own: &[Bytes], new: &[Bytes]) -> Option<String> {
 }
 
 /// `CLIENT CACHING`: whether the next command is tracked.
-pub(super) fn caching(call: &mut Call<'_>, how: &Bytes) -> Value {
+pub(super) fn caching(call: &mut Call<'_>, choice: &Bytes) -> Value {
     let tracking = call.session.tracking.as_mut();
     let Some((mode, caching)) = tracking.map(|tracking| (tracking.mode, &mut tracking.caching)) else {
         return Value::err(
@@ -167,12 +167,12 @@ pub(super) fn caching(call: &mut Call<'_>, how: &Bytes) -> Value {
         );
     };
     match mode {
-        TrackingMode::OptIn if is(how, "yes") => *caching = Some(true),
-        TrackingMode::OptOut if is(how, "no") => *caching = Some(false),
-        _ if is(how, "yes") => {
+        TrackingMode::OptIn if is_keyword(choice, "yes") => *caching = Some(true),
+        TrackingMode::OptOut if is_keyword(choice, "no") => *caching = Some(false),
+        _ if is_keyword(choice, "yes") => {
             return Value::err("CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.");
         }
-        _ if is(how, "no") => {
+        _ if is_keyword(choice, "no") => {
             return Value::err("CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.");
         }
         _ => return Value::err("syntax error"),
@@ -180,7 +180,7 @@ pub(super) fn caching(call: &mut Call<'_>, how: &Bytes) -> Value {
     Value::OK
 }
 
-/// `CLIENT GETREDIR`: the connection that hears in place of this one, 0 if it hears itself, or -1 if it tracks nothing.
+/// `CLIENT GETREDIR`: the id of the redirect target, 0 without redirection, or -1 if tracking is off.
 pub(super) fn redirect(call: &Call<'_>) -> i64 {
     let id = |client: &Arc<RespClient>| i64::try_from(client.id).unwrap_or(i64::MAX);
     call.session.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.as_ref().map_or(0, id))
@@ -200,7 +200,7 @@ pub(super) fn info(call: &Call<'_>) -> Value {
         flags.extend(tracking.caching.map(|caching| if caching { "caching-yes" } else { "caching-no" }));
         flags.extend(tracking.no_loop.then_some("noloop"));
         let is_open = |redirect: &Arc<RespClient>| {
-            call.shared.clients(call.session.face).all().iter().any(|client| Arc::ptr_eq(client, redirect))
+            call.shared.clients(call.session.listener_kind).all().iter().any(|client| Arc::ptr_eq(client, redirect))
         };
         flags.extend(
             tracking.redirect.as_ref().filter(|redirect| !is_open(redirect)).map(|_| "broken_redirect"),

@@ -1,11 +1,14 @@
-//! `CLIENT TRACKING`: which clients of this node keep which keys, and who has to hear of a change.
+//! The server side of client-side caching (`CLIENT TRACKING`): records which clients of this node cache which
+//! keys, and sends them invalidations.
 //!
-//! A client that keeps what it has read hears of a change within `TRACKING_WITHIN`, or its connection ends. Writes never wait for
-//! that. While anybody tracks, one task follows the changes of all groups ([`Node::watch`]).
+//! A tracking client receives an invalidation within `TRACKING_WITHIN` of a change, or is disconnected.
+//! Writes never wait for this. While any client tracks keys, one task consumes the change feed of all groups
+//! ([`Node::watch`]).
 //!
-//! Versions tell which changes a client has seen. While it reads a key, changes of it are only noted. The answer says which version
-//! it has, and what is newer is told behind it. So no client keeps a value that an earlier invalidation was about, and none hears
-//! of a change that its value has already.
+//! Versions order invalidations against replies. Changes that arrive while a client's read is in flight are
+//! only recorded. Once the reply's version is known, an invalidation follows the reply if a change was newer.
+//! A client therefore never caches a value after its invalidation, and gets no invalidation for a change that
+//! its value already includes.
 //!
 //! A client receives invalidations only for keys that its token may read.
 
@@ -20,18 +23,18 @@ use parking_lot::Mutex;
 use quorate_base::GroupId;
 use quorate_base::key::NamespaceId;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_state::map::{RemovalCause, SlotSet, WatchedChange, WhatChanged};
+use quorate_state::map::{RemovalCause, SlotSet, ChangeRecord, ChangeKind};
 use quorate_base::slot::slot_of;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::clients::RespClient;
-use crate::pubsub::{Mailbox, PushedMessage};
+use crate::pubsub::{Mailbox, PushMessage};
 use quorate_net::auth::Verb;
 use quorate_common::client_memory::ClientMemory;
-use quorate_common::limits::{TRACKED_KEYS_MAX, TRACKING_CONFIRMED_EVERY, TRACKING_LOOKS_EVERY, TRACKING_MEMORY_DIVISOR, TRACKING_WITHIN};
+use quorate_common::limits::{TRACKED_KEYS_MAX, TRACKING_CONFIRMED_EVERY, TRACKING_CHECK_INTERVAL, TRACKING_MEMORY_DIVISOR, TRACKING_WITHIN};
 use quorate_node::{DeliveredChange, Node, WatchCursor, WatchEvent, WatchSpec, Watcher};
-use table::{Knowing, KnownKey, TrackedKeys};
+use table::{CachingClients, CachedKeyState, TrackedKeys};
 
 /// How a command of a tracking client uses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,15 +49,15 @@ pub(crate) enum TrackedAccess {
 #[derive(Debug)]
 pub(crate) struct TrackingClient {
     pub(crate) mailbox: Arc<Mailbox>,
-    /// Who hears in its place.
+    /// The `REDIRECT` target, which receives the invalidations instead.
     pub(crate) redirect: Option<Arc<RespClient>>,
-    /// The beginnings of keys whose changes are all told. `None`: only those of keys that the client has read.
-    /// They are sorted and do not overlap.
+    /// The prefixes in broadcast mode, sorted and non-overlapping. `None` if only the keys that the client
+    /// has read are tracked.
     pub(crate) prefixes: Option<Vec<Bytes>>,
 }
 
 impl TrackingClient {
-    /// Returns the place of the prefix for which all changes of this key are told.
+    /// Returns the index of the broadcast prefix that matches `key`.
     fn prefix_of(&self, key: &[u8]) -> Option<usize> {
         let prefixes = self.prefixes.as_ref()?;
         let index = prefixes.partition_point(|prefix| &prefix[..] <= key).checked_sub(1)?;
@@ -64,22 +67,24 @@ impl TrackingClient {
     /// Returns whether the client may read any key of a namespace. `None` stands for all namespaces.
     fn may_read_in(&self, namespace: Option<NamespaceId>) -> bool {
         let Some(namespace) = namespace else { return true };
-        self.mailbox.client.may(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
+        self.mailbox.client.is_allowed(|caller| caller.has_rule(|rule| rule.covers_some(Verb::Read, namespace)))
     }
 }
 
-/// The group that changed a key, and the index in its log.
-type Logged = (GroupId, u64);
+/// The group that changed a key, and the index of the change in its log.
+type LogPosition = (GroupId, u64);
 
-/// Changed keys in order, by the entry of the log, the client, and the prefix. As in Redis, a client is told together what one request
-/// changed, and apart what others did.
-type InvalidatedKeys = Vec<((Logged, u64, usize), Vec<Bytes>)>;
+/// Broadcast invalidations in order, grouped by log entry, client and prefix. As in Redis, the keys changed
+/// by one request share a message, and those of different requests do not.
+type InvalidatedKeys = Vec<((LogPosition, u64, usize), Vec<Bytes>)>;
 
-/// All clients of this node that track keys. Keys of the same name in several databases count as one, as in Redis.
+/// The tracking state of all clients of this node. As in Redis, keys with the same name in different
+/// databases are not distinguished.
 #[derive(Debug)]
 pub(crate) struct Tracker {
     state: Mutex<TrackerState>,
-    /// When it was last confirmed that everything was told. `None` while nobody follows the changes.
+    /// When the change feed last confirmed that all changes had been delivered. `None` while the feed task is
+    /// not running.
     confirmed: watch::Sender<Option<Instant>>,
 }
 
@@ -88,11 +93,11 @@ struct TrackerState {
     memory: Arc<ClientMemory>,
     /// The changes up to here have been processed, by the background task or by [`Tracker::catch_up`].
     cursor: WatchCursor,
-    is_followed: bool,
+    is_feed_running: bool,
     keys_max: usize,
     clients: BTreeMap<u64, TrackingClient>,
-    /// Those of them who want to hear of all keys with some prefixes.
-    with_prefixes: BTreeSet<u64>,
+    /// The clients in broadcast mode.
+    broadcast_clients: BTreeSet<u64>,
     keys: TrackedKeys,
 }
 
@@ -102,87 +107,90 @@ impl Tracker {
         let state = TrackerState {
             memory: memory.clone(),
             cursor: WatchCursor::default(),
-            is_followed: false,
+            is_feed_running: false,
             keys_max: TRACKED_KEYS_MAX,
             clients: BTreeMap::new(),
-            with_prefixes: BTreeSet::new(),
+            broadcast_clients: BTreeSet::new(),
             keys: TrackedKeys::new(memory.shared_account().buffer()),
         };
         Self { state: Mutex::new(state), confirmed: watch::Sender::new(None) }
     }
 
-    /// Tells a client from now on what changes. Waits until that is sure.
-    pub(crate) async fn join(self: &Arc<Self>, node: &Node, client: TrackingClient) {
+    /// Registers a client, starting the change feed task if needed. Waits until the feed is current, so that
+    /// no later change is missed.
+    pub(crate) async fn register(self: &Arc<Self>, node: &Node, client: TrackingClient) {
         let mut confirmed = self.confirmed.subscribe();
         loop {
-            if !std::mem::replace(&mut self.state.lock().is_followed, true) {
+            if !std::mem::replace(&mut self.state.lock().is_feed_running, true) {
                 let (namespace, prefix, key, values) = Default::default();
                 let watch =
                     WatchSpec { namespace, prefix, key, values, progress_every: TRACKING_CONFIRMED_EVERY };
-                let follow = self.clone().follow(node.watch(watch, None));
+                let follow = self.clone().run_change_feed(node.watch(watch, None));
                 tokio::spawn(node.task_monitor().essential("client tracking", follow));
             }
-            // A client that comes while nothing is confirmed would be ended at once.
+            // A client registered before the feed is confirmed would be disconnected immediately.
             let is_fresh = |at: &Option<Instant>| at.is_some_and(|at| at.elapsed() < TRACKING_WITHIN / 2);
-            let is_followed = confirmed.wait_for(is_fresh).await.is_ok();
+            let is_confirmed = confirmed.wait_for(is_fresh).await.is_ok();
             let mut state = self.state.lock();
-            if is_followed && state.is_followed {
+            if is_confirmed && state.is_feed_running {
                 state.add(client);
                 return;
             }
         }
     }
 
-    /// Forgets a client.
-    pub(crate) fn leave(&self, number: u64) {
+    /// Unregisters a client.
+    pub(crate) fn unregister(&self, client_id: u64) {
         let mut state = self.state.lock();
-        state.clients.remove(&number);
-        state.with_prefixes.remove(&number);
+        state.clients.remove(&client_id);
+        state.broadcast_clients.remove(&client_id);
         if state.clients.is_empty() {
-            state.keys.update_all(|_, knowing| *knowing = Knowing::default());
+            state.keys.update_all(|_, clients| *clients = CachingClients::default());
         }
     }
 
-    /// Records that a command of a client begins to use a key. Returns whether [`Self::answer`] must follow.
-    pub(crate) fn ask(&self, number: u64, key: &[u8], access: TrackedAccess) -> bool {
+    /// Records that a client's command starts to access a key. Returns whether the caller must then call
+    /// `finish_access`.
+    pub(crate) fn begin_access(&self, client_id: u64, key: &[u8], access: TrackedAccess) -> bool {
         let mut state = self.state.lock();
-        let Some(client) = state.clients.get(&number).filter(|_| key.len() <= KEY_BYTES_MAX) else {
+        let Some(client) = state.clients.get(&client_id).filter(|_| key.len() <= KEY_BYTES_MAX) else {
             return false;
         };
         let is_broadcast = client.prefixes.is_some();
         if is_broadcast && client.prefix_of(key).is_none() {
             return false;
         }
-        let cached = match (access, state.keys.get(key, number)) {
-            (_, Some(KnownKey::Asks { .. })) => return true,
+        let cached = match (access, state.keys.get(key, client_id)) {
+            (_, Some(CachedKeyState::InFlight { .. })) => return true,
             (TrackedAccess::SilentWrite, None) if !is_broadcast => return false,
             (TrackedAccess::SilentWrite, _) => None,
-            (TrackedAccess::Read, Some(KnownKey::AsOf(version))) => Some(version),
+            (TrackedAccess::Read, Some(CachedKeyState::AsOf(version))) => Some(version),
             // In broadcast mode the client may have any version.
             (TrackedAccess::Read, None) => is_broadcast.then_some(0),
         };
-        state.keys.update(key, |knowing| knowing.set(number, KnownKey::Asks { newest: 0, cached }));
-        state.make_room(Some(key));
+        state.keys.update(key, |clients| clients.set(client_id, CachedKeyState::InFlight { newest: 0, cached }));
+        state.evict_excess(Some(key));
         true
     }
 
-    /// Records that a client has its reply about a key, with this version. Returns whether an invalidation must follow it.
-    pub(crate) fn answer(&self, number: u64, key: &[u8], as_of: u64) -> bool {
+    /// Records that the client's reply reflects version `as_of` of the key. Returns whether an invalidation
+    /// must follow the reply.
+    pub(crate) fn finish_access(&self, client_id: u64, key: &[u8], as_of: u64) -> bool {
         let mut state = self.state.lock();
         // The key was evicted from the table, so later changes would go unnoticed.
-        let Some(KnownKey::Asks { newest, cached }) = state.keys.get(key, number) else { return true };
+        let Some(CachedKeyState::InFlight { newest, cached }) = state.keys.get(key, client_id) else { return true };
         let oldest = cached.map_or(as_of, |cached| cached.min(as_of));
-        state.keys.update(key, |knowing| {
-            if newest > as_of { knowing.remove(number) } else { knowing.set(number, KnownKey::AsOf(oldest)) }
+        state.keys.update(key, |clients| {
+            if newest > as_of { clients.remove(client_id) } else { clients.set(client_id, CachedKeyState::AsOf(oldest)) }
         });
         newest > as_of
     }
 
     /// Returns whether a client gets an invalidation when this key changes.
-    pub(crate) fn is_tracked(&self, number: u64, key: &[u8]) -> bool {
+    pub(crate) fn is_tracked(&self, client_id: u64, key: &[u8]) -> bool {
         let state = self.state.lock();
-        let has_prefix = state.clients.get(&number).is_some_and(|client| client.prefix_of(key).is_some());
-        key.len() <= KEY_BYTES_MAX && (has_prefix || state.keys.get(key, number).is_some())
+        let has_prefix = state.clients.get(&client_id).is_some_and(|client| client.prefix_of(key).is_some());
+        key.len() <= KEY_BYTES_MAX && (has_prefix || state.keys.get(key, client_id).is_some())
     }
 
     /// Queues the invalidations for every write that a group has acknowledged so far. Returns `false` if that failed.
@@ -193,7 +201,7 @@ impl Tracker {
             let Some(page) = node.changes_after(group, &cursor, deadline).await else { return false };
             for delivered in &page.changes {
                 // The write may have been applied before its slot migrated.
-                if let WhatChanged::TookSlots(from) = delivered.change().what {
+                if let ChangeKind::AcquiredSlots(from) = delivered.change().kind {
                     groups.push(from);
                 }
             }
@@ -206,19 +214,19 @@ impl Tracker {
         true
     }
 
-    /// Returns how many keys are remembered at the most.
+    /// Returns the maximum number of tracked keys.
     pub(crate) fn keys_max(&self) -> usize {
         self.state.lock().keys_max
     }
 
-    /// Changes how many keys are remembered at the most.
+    /// Sets the maximum number of tracked keys.
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
         let mut state = self.state.lock();
         state.keys_max = keys_max;
-        state.make_room(None);
+        state.evict_excess(None);
     }
 
-    /// Returns the number of clients, of keys they keep, of pairs of these, and of prefixes.
+    /// Returns the number of clients, tracked keys, key-client pairs and prefixes.
     pub(crate) fn counts(&self) -> [usize; 4] {
         let state = self.state.lock();
         let prefixes =
@@ -226,11 +234,11 @@ impl Tracker {
         [state.clients.len(), state.keys.count(), state.keys.pairs(), prefixes]
     }
 
-    /// Tells clients what changes while there are any.
-    async fn follow(self: Arc<Self>, mut watcher: Watcher) {
-        let mut looked = Instant::now();
+    /// Consumes the change feed and queues invalidations, until no tracking client is left.
+    async fn run_change_feed(self: Arc<Self>, mut watcher: Watcher) {
+        let mut last_check = Instant::now();
         loop {
-            match timeout(TRACKING_LOOKS_EVERY, watcher.next()).await {
+            match timeout(TRACKING_CHECK_INTERVAL, watcher.next()).await {
                 Ok(WatchEvent::Changed(first)) => {
                     let more = std::iter::from_fn(|| match watcher.next_ready() {
                         Some(WatchEvent::Changed(next)) => Some(next),
@@ -239,25 +247,26 @@ impl Tracker {
                     self.state.lock().process([first].into_iter().chain(more));
                 }
                 Ok(WatchEvent::Reset) => {
+                    // The feed lost changes, so any cached key may be stale.
                     let mut state = self.state.lock();
                     state.flush(None, &SlotSet::all(), u64::MAX);
                     state.cursor = watcher.cursor().clone();
                 }
                 Ok(WatchEvent::Progress(at)) => {
-                    self.state.lock().cursor.pass_all(watcher.cursor());
+                    self.state.lock().cursor.advance_all(watcher.cursor());
                     self.confirmed.send_replace(Some(at));
                 }
                 Err(_) => {}
             }
-            if looked.elapsed() >= TRACKING_LOOKS_EVERY {
-                looked = Instant::now();
+            if last_check.elapsed() >= TRACKING_CHECK_INTERVAL {
+                last_check = Instant::now();
                 let mut state = self.state.lock();
                 if state.clients.is_empty() && self.confirmed.receiver_count() == 0 {
-                    state.is_followed = false;
+                    state.is_feed_running = false;
                     self.confirmed.send_replace(None);
                     return;
                 }
-                state.end_late(*self.confirmed.borrow());
+                state.disconnect_late_clients(*self.confirmed.borrow());
             }
         }
     }
@@ -265,11 +274,11 @@ impl Tracker {
 
 impl TrackerState {
     fn add(&mut self, client: TrackingClient) {
-        let number = client.mailbox.number;
+        let client_id = client.mailbox.id;
         if client.prefixes.is_some() {
-            self.with_prefixes.insert(number);
+            self.broadcast_clients.insert(client_id);
         }
-        self.clients.insert(number, client);
+        self.clients.insert(client_id, client);
     }
 
     /// Queues the invalidations for those of these changes that have not been processed yet.
@@ -277,65 +286,65 @@ impl TrackerState {
         let mut invalidated = InvalidatedKeys::new();
         for delivered in changes {
             if self.cursor.advance(&delivered) {
-                self.change(delivered.change(), delivered.logged(), &mut invalidated);
+                self.apply_change(delivered.change(), delivered.logged(), &mut invalidated);
             }
         }
-        invalidated.into_iter().for_each(|((_, number, _), keys)| notify(&self.clients, number, keys));
+        invalidated.into_iter().for_each(|((_, client_id, _), keys)| notify(&self.clients, client_id, keys));
     }
 
-    /// Evicts keys other than `but` from the table while it is too large, and invalidates them. The victim is the next
-    /// key in order, so that it is not always the same one.
-    fn make_room(&mut self, but: Option<&[u8]>) {
+    /// Evicts and invalidates keys other than `except` until the table is within its limits. The victim is
+    /// the next key in sort order, so that it is not always the same one.
+    fn evict_excess(&mut self, except: Option<&[u8]>) {
         let bytes_max = self.memory.limit() / TRACKING_MEMORY_DIVISOR;
         while self.keys.count() > self.keys_max || self.keys.bytes() > bytes_max {
-            let Some(key) = self.keys.next_after(but).filter(|key| Some(&key[..]) != but) else { return };
-            self.keys.update(&key, |knowing| {
-                knowing.invalidate(
+            let Some(key) = self.keys.next_after(except).filter(|key| Some(&key[..]) != except) else { return };
+            self.keys.update(&key, |clients| {
+                clients.invalidate(
                     u64::MAX,
                     |_| true,
-                    |number| notify(&self.clients, number, vec![key.clone()]),
+                    |client_id| notify(&self.clients, client_id, vec![key.clone()]),
                 );
-                *knowing = Knowing::default();
+                *clients = CachingClients::default();
             });
         }
     }
 
-    /// Finds those who know the key, or want to hear of all such keys.
-    fn change(&mut self, change: &WatchedChange, logged: Logged, invalidated: &mut InvalidatedKeys) {
-        let changed = match &change.what {
-            WhatChanged::Put(key) | WhatChanged::Removed(key, _) => key,
-            WhatChanged::Flushed(namespace, slots) => return self.flush(*namespace, slots, change.version),
-            WhatChanged::Invalidated(invalidation, slots) => {
+    /// Invalidates a changed key for the clients that cache it or have a matching broadcast prefix.
+    fn apply_change(&mut self, change: &ChangeRecord, position: LogPosition, invalidated: &mut InvalidatedKeys) {
+        let changed = match &change.kind {
+            ChangeKind::Put(key) | ChangeKind::Removed(key, _) => key,
+            ChangeKind::Flushed(namespace, slots) => return self.flush(*namespace, slots, change.version),
+            ChangeKind::Invalidated(invalidation, slots) => {
                 return self.flush(Some(invalidation.namespace()), slots, change.version);
             }
-            // Its keys are as they were.
-            WhatChanged::TookSlots(_) => return,
+            // A slot migration does not change any key.
+            ChangeKind::AcquiredSlots(_) => return,
         };
         let key = Bytes::copy_from_slice(changed.user_key());
-        // A key that leaves by itself leaves the version as it is.
-        let leaves =
-            matches!(change.what, WhatChanged::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
-        let version = change.version + u64::from(leaves);
+        // Expiry and eviction do not advance the version, so treat them as newer than the cached copy.
+        let is_expiry_or_eviction =
+            matches!(change.kind, ChangeKind::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
+        let version = change.version + u64::from(is_expiry_or_eviction);
         // Clients that have disconnected count as affected, which removes their entries.
         let may_read =
-            |number| self.clients.get(&number).is_none_or(|client| client.mailbox.may_read(changed));
-        for number in &self.with_prefixes {
-            if let Some(prefix) = self.clients.get(number).and_then(|client| client.prefix_of(&key))
-                && self.keys.get(&key, *number).is_none()
-                && may_read(*number)
+            |client_id| self.clients.get(&client_id).is_none_or(|client| client.mailbox.may_read(changed));
+        for client_id in &self.broadcast_clients {
+            if let Some(prefix) = self.clients.get(client_id).and_then(|client| client.prefix_of(&key))
+                && self.keys.get(&key, *client_id).is_none()
+                && may_read(*client_id)
             {
-                let to = (logged, *number, prefix);
-                // What one entry changed comes together.
+                let to = (position, *client_id, prefix);
+                // The changes of one log entry are adjacent.
                 let mut of_entry =
-                    invalidated.iter_mut().rev().take_while(|((entry, ..), _)| *entry == logged);
+                    invalidated.iter_mut().rev().take_while(|((entry, ..), _)| *entry == position);
                 match of_entry.find(|(other, _)| *other == to) {
                     Some((_, keys)) => keys.push(key.clone()),
                     None => invalidated.push((to, vec![key.clone()])),
                 }
             }
         }
-        self.keys.update(&key, |knowing| {
-            knowing.invalidate(version, may_read, |number| notify(&self.clients, number, vec![key.clone()]));
+        self.keys.update(&key, |clients| {
+            clients.invalidate(version, may_read, |client_id| notify(&self.clients, client_id, vec![key.clone()]));
         });
     }
 
@@ -343,37 +352,38 @@ impl TrackerState {
     /// mode. Clients that may read nothing in `namespace` are not affected.
     fn flush(&mut self, namespace: Option<NamespaceId>, slots: &SlotSet, version: u64) {
         let mut notified: BTreeSet<u64> = BTreeSet::new();
-        let may_read = |number| self.clients.get(&number).is_none_or(|client| client.may_read_in(namespace));
-        self.keys.update_all(|key, knowing| {
+        let may_read = |client_id| self.clients.get(&client_id).is_none_or(|client| client.may_read_in(namespace));
+        self.keys.update_all(|key, clients| {
             if slots.contains(slot_of(key)) {
-                knowing.invalidate(version, may_read, |number| {
-                    notified.insert(number);
+                clients.invalidate(version, may_read, |client_id| {
+                    notified.insert(client_id);
                 });
             }
         });
-        for (number, client) in &self.clients {
-            if client.prefixes.is_some() && may_read(*number) || notified.contains(number) {
-                client.mailbox.put(PushedMessage::Changed(None));
+        for (client_id, client) in &self.clients {
+            if client.prefixes.is_some() && may_read(*client_id) || notified.contains(client_id) {
+                client.mailbox.put(PushMessage::Invalidation(None));
             }
         }
     }
 
-    /// Ends the connections that were not told in time what has changed, and all of them if nobody knows that.
-    fn end_late(&mut self, confirmed: Option<Instant>) {
+    /// Disconnects the clients whose invalidations are overdue, or all clients if the change feed is not
+    /// confirmed to be current.
+    fn disconnect_late_clients(&mut self, confirmed: Option<Instant>) {
         let is_unsure = confirmed.is_none_or(|at| at.elapsed() > TRACKING_WITHIN);
         for client in self.clients.values() {
-            if is_unsure || client.mailbox.waits_for() > TRACKING_WITHIN {
-                client.mailbox.end();
-                client.redirect.iter().for_each(|redirect| redirect.end());
+            if is_unsure || client.mailbox.stalled_for() > TRACKING_WITHIN {
+                client.mailbox.close();
+                client.redirect.iter().for_each(|redirect| redirect.close());
             }
         }
     }
 }
 
 /// Queues an invalidation for a client, unless it has disconnected.
-fn notify(clients: &BTreeMap<u64, TrackingClient>, number: u64, keys: Vec<Bytes>) {
-    if let Some(client) = clients.get(&number) {
-        client.mailbox.put(PushedMessage::Changed(Some(keys)));
+fn notify(clients: &BTreeMap<u64, TrackingClient>, client_id: u64, keys: Vec<Bytes>) {
+    if let Some(client) = clients.get(&client_id) {
+        client.mailbox.put(PushMessage::Invalidation(Some(keys)));
     }
 }
 
@@ -385,131 +395,131 @@ mod tests {
     use quorate_base::key::Key;
 
     use super::*;
-    use crate::pubsub::{Hub, Subscriptions};
+    use crate::pubsub::{Broker, Subscriptions};
 
-    /// Each is in a log entry of its own.
-    fn put(key: &str, version: u64) -> (WatchedChange, Logged) {
-        changed(WhatChanged::Put(Key::new(0, key.as_bytes()).unwrap()), version)
+    /// Returns a write of `key` in its own log entry.
+    fn put(key: &str, version: u64) -> (ChangeRecord, LogPosition) {
+        changed(ChangeKind::Put(Key::new(0, key.as_bytes()).unwrap()), version)
     }
 
-    fn changed(what: WhatChanged, version: u64) -> (WatchedChange, Logged) {
-        (WatchedChange { what, version, time_ms: 0 }, (1, version))
+    fn changed(what: ChangeKind, version: u64) -> (ChangeRecord, LogPosition) {
+        (ChangeRecord { kind: what, version, time_ms: 0 }, (1, version))
     }
 
-    /// A client and what it is told.
-    struct Told(Tracker, Subscriptions);
+    /// A tracker with one client and its mailbox.
+    struct TestClient(Tracker, Subscriptions);
 
-    impl Told {
+    impl TestClient {
         fn new(prefixes: Option<Vec<Bytes>>) -> Self {
             let subscriptions =
-                Subscriptions::new(&Arc::new(Hub::new(&Arc::default())), &RespClient::for_test());
+                Subscriptions::new(&Arc::new(Broker::new(&Arc::default())), &RespClient::for_test());
             let (tracker, mailbox) = (Tracker::new(&Arc::default()), subscriptions.mailbox().clone());
             let client = TrackingClient { mailbox, redirect: None, prefixes };
             tracker.state.lock().add(client);
             Self(tracker, subscriptions)
         }
 
-        fn ask(&self, key: &'static str) {
-            assert!(self.0.ask(self.1.mailbox().number, key.as_bytes(), TrackedAccess::Read));
+        fn begin_read(&self, key: &'static str) {
+            assert!(self.0.begin_access(self.1.mailbox().id, key.as_bytes(), TrackedAccess::Read));
         }
 
-        /// Returns whether the client has to forget what it was just answered.
-        fn answer(&self, key: &'static str, as_of: u64) -> bool {
-            self.0.answer(self.1.mailbox().number, key.as_bytes(), as_of)
+        /// Returns whether the reply must be followed by an invalidation.
+        fn finish_read(&self, key: &'static str, as_of: u64) -> bool {
+            self.0.finish_access(self.1.mailbox().id, key.as_bytes(), as_of)
         }
 
-        /// Returns the keys of each message about these changes. `*` stands for all keys.
-        fn hears(&mut self, changes: &[(WatchedChange, Logged)]) -> Vec<String> {
+        /// Applies changes and returns the keys of each resulting invalidation. `*` means all keys.
+        fn invalidations(&mut self, changes: &[(ChangeRecord, LogPosition)]) -> Vec<String> {
             let (mut state, mut invalidated) = (self.0.state.lock(), InvalidatedKeys::new());
-            changes.iter().for_each(|(change, logged)| state.change(change, *logged, &mut invalidated));
-            invalidated.into_iter().for_each(|((_, number, _), keys)| notify(&state.clients, number, keys));
+            changes.iter().for_each(|(change, position)| state.apply_change(change, *position, &mut invalidated));
+            invalidated.into_iter().for_each(|((_, client_id, _), keys)| notify(&state.clients, client_id, keys));
             drop(state);
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             while let Some(message) = poll_fn(|cx| self.1.poll(cx)).now_or_never() {
-                let PushedMessage::Changed(keys) = message else { panic!("{message:?}") };
+                let PushMessage::Invalidation(keys) = message else { panic!("{message:?}") };
                 let text = |keys: Vec<Bytes>| String::from_utf8(keys.join(&b' ')).unwrap();
-                heard.push(keys.map_or("*".to_owned(), text));
+                received.push(keys.map_or("*".to_owned(), text));
             }
-            heard
+            received
         }
     }
 
     #[test]
-    fn a_client_hears_once_of_what_is_newer_than_what_it_has() {
-        let mut client = Told::new(None);
-        client.ask("a");
-        assert!(!client.answer("a", 5));
-        assert!(client.hears(&[put("a", 5), put("b", 9)]).is_empty());
-        assert_eq!(client.hears(&[put("a", 6), put("a", 7)]), ["a"]);
+    fn only_newer_changes_invalidate_and_only_once() {
+        let mut client = TestClient::new(None);
+        client.begin_read("a");
+        assert!(!client.finish_read("a", 5));
+        assert!(client.invalidations(&[put("a", 5), put("b", 9)]).is_empty());
+        assert_eq!(client.invalidations(&[put("a", 6), put("a", 7)]), ["a"]);
     }
 
     #[test]
-    fn a_change_that_overtakes_an_answer_is_told_behind_it() {
-        let mut client = Told::new(None);
-        client.ask("a");
-        assert!(client.hears(&[put("a", 6)]).is_empty());
-        assert!(client.answer("a", 5));
-        client.ask("a");
-        assert!(client.hears(&[put("a", 6)]).is_empty());
-        assert!(!client.answer("a", 6));
+    fn change_during_read_is_invalidated_after_reply() {
+        let mut client = TestClient::new(None);
+        client.begin_read("a");
+        assert!(client.invalidations(&[put("a", 6)]).is_empty());
+        assert!(client.finish_read("a", 5));
+        client.begin_read("a");
+        assert!(client.invalidations(&[put("a", 6)]).is_empty());
+        assert!(!client.finish_read("a", 6));
     }
 
     #[test]
-    fn a_key_that_leaves_by_itself_is_told_although_the_version_stays() {
-        let mut client = Told::new(None);
-        client.ask("a");
-        assert!(!client.answer("a", 5));
-        let what = WhatChanged::Removed(Key::new(0, b"a").unwrap(), RemovalCause::Expire);
-        assert_eq!(client.hears(&[changed(what, 5)]), ["a"]);
+    fn expiry_invalidates_despite_unchanged_version() {
+        let mut client = TestClient::new(None);
+        client.begin_read("a");
+        assert!(!client.finish_read("a", 5));
+        let what = ChangeKind::Removed(Key::new(0, b"a").unwrap(), RemovalCause::Expire);
+        assert_eq!(client.invalidations(&[changed(what, 5)]), ["a"]);
     }
 
     #[test]
-    fn a_flush_is_told_to_those_who_know_an_earlier_version() {
-        let mut client = Told::new(None);
-        let flush = |version| changed(WhatChanged::Flushed(None, SlotSet::all()), version);
-        client.ask("a");
-        assert!(!client.answer("a", 5));
-        assert!(client.hears(&[flush(5)]).is_empty());
-        assert_eq!(client.hears(&[flush(6)]), ["*"]);
+    fn flush_invalidates_only_older_versions() {
+        let mut client = TestClient::new(None);
+        let flush = |version| changed(ChangeKind::Flushed(None, SlotSet::all()), version);
+        client.begin_read("a");
+        assert!(!client.finish_read("a", 5));
+        assert!(client.invalidations(&[flush(5)]).is_empty());
+        assert_eq!(client.invalidations(&[flush(6)]), ["*"]);
     }
 
     #[test]
-    fn what_one_request_changed_is_told_together_by_prefix() {
-        let mut client = Told::new(Some(vec!["a:".into(), "b:".into()]));
+    fn broadcast_groups_keys_by_request_and_prefix() {
+        let mut client = TestClient::new(Some(vec!["a:".into(), "b:".into()]));
         let mut changes = [put("a:1", 1), put("c", 2), put("b:1", 3), put("a:2", 4), put("a:3", 5)];
-        changes[..4].iter_mut().for_each(|(_, logged)| *logged = (1, 1));
-        assert_eq!(client.hears(&changes), ["a:1 a:2", "b:1", "a:3"]);
+        changes[..4].iter_mut().for_each(|(_, position)| *position = (1, 1));
+        assert_eq!(client.invalidations(&changes), ["a:1 a:2", "b:1", "a:3"]);
     }
 
     #[test]
-    fn keys_make_room_for_others() {
-        let mut client = Told::new(None);
-        client.ask("a");
-        assert!(!client.answer("a", 1));
-        client.ask("b");
-        client.ask("c");
+    fn keys_evicted_from_table_are_invalidated() {
+        let mut client = TestClient::new(None);
+        client.begin_read("a");
+        assert!(!client.finish_read("a", 1));
+        client.begin_read("b");
+        client.begin_read("c");
         client.0.set_keys_max(1);
-        assert_eq!(client.hears(&[]), ["a"]);
-        assert_eq!((client.answer("b", 1), client.answer("c", 1)), (true, false));
+        assert_eq!(client.invalidations(&[]), ["a"]);
+        assert_eq!((client.finish_read("b", 1), client.finish_read("c", 1)), (true, false));
     }
 
     #[test]
     fn second_read_does_not_suppress_the_invalidation_of_the_first() {
-        let mut client = Told::new(None);
+        let mut client = TestClient::new(None);
         for version in [5, 6] {
-            client.ask("a");
-            assert!(!client.answer("a", version));
+            client.begin_read("a");
+            assert!(!client.finish_read("a", version));
         }
-        assert_eq!(client.hears(&[put("a", 6)]), ["a"]);
+        assert_eq!(client.invalidations(&[put("a", 6)]), ["a"]);
     }
 
     #[test]
     fn table_is_limited_in_bytes() {
-        let client = Told::new(None);
+        let client = TestClient::new(None);
         let memory = client.0.state.lock().memory.clone();
         memory.set_limit(1 << 20);
         for key in 0..1000 {
-            client.0.ask(client.1.mailbox().number, format!("{key:1000}").as_bytes(), TrackedAccess::Read);
+            client.0.begin_access(client.1.mailbox().id, format!("{key:1000}").as_bytes(), TrackedAccess::Read);
         }
         assert!((200_000..=1 << 18).contains(&memory.used()), "{}", memory.used());
     }

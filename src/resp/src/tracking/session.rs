@@ -1,4 +1,4 @@
-//! What one connection tracks, and how it hears of changes (`CLIENT TRACKING`).
+//! The client-side caching state of one connection (`CLIENT TRACKING`), and its invalidation messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,51 +10,51 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 
 use crate::clients::RespClient;
 use quorate_redis::protocol::encode::RespVersion;
-use crate::pubsub::Hub;
+use crate::pubsub::Broker;
 use quorate_redis::protocol::parse::Frame;
 use crate::scripting::commands as script;
-use crate::server::Server;
+use crate::server::ServerCommand;
 use crate::command_table;
-use crate::command_table::{Known, What};
+use crate::command_table::{CommandEntry, CommandKind};
 use super::{TrackedAccess, Tracker};
 use quorate_redis::protocol::Value;
 use quorate_node::Node;
 
-/// The channel on which clients hear of changes that track them on another connection.
+/// The channel on which redirected invalidations are delivered.
 pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 
 /// Which reads a connection tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TrackingMode {
-    /// All.
+    /// All reads.
     Always,
-    /// Those behind `CLIENT CACHING YES`.
+    /// Only reads that follow `CLIENT CACHING YES`.
     OptIn,
-    /// All but those behind `CLIENT CACHING NO`.
+    /// All reads except those that follow `CLIENT CACHING NO`.
     OptOut,
-    /// None: it hears of all keys that begin in some way.
+    /// No reads: the client receives invalidations for all keys with given prefixes.
     Broadcast,
 }
 
-/// What a connection tracks. Dropping it ends that.
+/// The tracking state of a connection. Dropping it unregisters the client.
 #[derive(Debug)]
 pub(crate) struct Tracking {
     pub(crate) tracker: Arc<Tracker>,
-    /// The number of the connection's mailbox.
-    pub(crate) number: u64,
+    /// The id of the connection's mailbox.
+    pub(crate) client_id: u64,
     pub(crate) mode: TrackingMode,
-    /// The beginnings of keys, for [`TrackingMode::Broadcast`].
+    /// The key prefixes for [`TrackingMode::Broadcast`].
     pub(crate) prefixes: Vec<Bytes>,
     /// The memory of the prefixes, in bytes.
     pub(crate) prefix_bytes: usize,
-    /// Whether the client does not want to hear of its own changes.
+    /// `NOLOOP`: no invalidations for the client's own writes.
     pub(crate) no_loop: bool,
-    /// Who is told in place of this connection.
+    /// The `REDIRECT` target, which receives the invalidations instead.
     pub(crate) redirect: Option<Arc<RespClient>>,
-    /// What `CLIENT CACHING` said about the next command.
+    /// The `CLIENT CACHING` choice for the next command.
     pub(crate) caching: Option<bool>,
     /// The keys that the current run reads or writes, each with the version in its first reply.
-    asked: BTreeMap<Bytes, Option<u64>>,
+    in_flight: BTreeMap<Bytes, Option<u64>>,
     /// The cached keys that the current run may change.
     written: WrittenKeys,
 }
@@ -72,30 +72,30 @@ enum WrittenKeys {
 }
 
 impl Tracking {
-    pub(crate) fn new(tracker: &Arc<Tracker>, number: u64, mode: TrackingMode) -> Self {
-        let (prefixes, prefix_bytes, no_loop, redirect, caching, asked, written) = Default::default();
+    pub(crate) fn new(tracker: &Arc<Tracker>, client_id: u64, mode: TrackingMode) -> Self {
+        let (prefixes, prefix_bytes, no_loop, redirect, caching, in_flight, written) = Default::default();
         Self {
             tracker: tracker.clone(),
-            number,
+            client_id,
             mode,
             prefixes,
             prefix_bytes,
             no_loop,
             redirect,
             caching,
-            asked,
+            in_flight,
             written,
         }
     }
 
-    /// Records the keys of the next run, and returns the most commands of `frames` that the run may execute. `queued`
-    /// are the commands of an open transaction.
+    /// Records the keys of the next run, and returns how many commands of `frames` the run may execute.
+    /// `queued` are the commands of an open transaction.
     pub(crate) fn begin_run(&mut self, frames: &[Frame], queued: Option<&[Frame]>) -> usize {
         let first = frames.first().and_then(|frame| command_table::find(&frame[0]));
-        let (commands, count) = match (queued, first.map(|known| known.what)) {
-            (Some(queued), Some(What::Server(Server::Exec))) => (queued, 1),
+        let (commands, count) = match (queued, first.map(|entry| entry.kind)) {
+            (Some(queued), Some(CommandKind::Server(ServerCommand::Exec))) => (queued, 1),
             (Some(_), _) => return frames.len(),
-            (None, None | Some(What::Server(Server::Client | Server::Multi))) => return 1,
+            (None, None | Some(CommandKind::Server(ServerCommand::Client | ServerCommand::Multi))) => return 1,
             // `CLIENT CACHING` applies to one command.
             (None, _) if self.caching.is_some() => (&frames[..1], 1),
             (None, _) => {
@@ -113,45 +113,45 @@ impl Tracking {
         };
         self.caching = None;
         let commands = commands.iter().filter_map(|frame| {
-            Some((command_table::find(&frame[0]).filter(|known| known.spec.takes(frame.len()))?, frame))
+            Some((command_table::find(&frame[0]).filter(|entry| entry.spec.accepts_arity(frame.len()))?, frame))
         });
-        for (known, frame) in commands.clone() {
-            self.record_keys(known, frame, tracks_reads);
+        for (entry, frame) in commands.clone() {
+            self.record_keys(entry, frame, tracks_reads);
         }
         if !self.no_loop {
-            commands.for_each(|(known, frame)| self.record_writes(known, frame));
+            commands.for_each(|(entry, frame)| self.record_writes(entry, frame));
         }
         count
     }
 
-    fn record_keys(&mut self, known: &Known, frame: &Frame, tracks_reads: bool) {
-        let access = match known.what {
-            What::Server(server) if !script::is_call(server) => return,
-            _ if known.spec.writes() && self.no_loop => TrackedAccess::SilentWrite,
-            _ if !known.spec.writes() && tracks_reads => TrackedAccess::Read,
+    fn record_keys(&mut self, entry: &CommandEntry, frame: &Frame, tracks_reads: bool) {
+        let access = match entry.kind {
+            CommandKind::Server(server) if !script::is_eval(server) => return,
+            _ if entry.spec.writes() && self.no_loop => TrackedAccess::SilentWrite,
+            _ if !entry.spec.writes() && tracks_reads => TrackedAccess::Read,
             _ => return,
         };
-        for key in command_table::keys(known.spec, frame) {
-            if self.tracker.ask(self.number, key, access) {
-                self.asked.insert(Bytes::copy_from_slice(key), None);
+        for key in command_table::keys(entry.spec, frame) {
+            if self.tracker.begin_access(self.client_id, key, access) {
+                self.in_flight.insert(Bytes::copy_from_slice(key), None);
             }
         }
     }
 
     /// Records the cached keys that a command may change. Every argument counts as a key, because the key positions of a
     /// command omit destinations such as that of `SORT … STORE`.
-    fn record_writes(&mut self, known: &Known, frame: &Frame) {
-        let names_its_keys = match known.what {
-            What::Data(_) if known.spec.writes() => known.spec.keys.first != 0,
-            What::Server(Server::CacheAbsent | Server::CacheOnce | Server::CacheSet) => true,
-            What::Server(
-                Server::CacheInvalidate
-                | Server::Eval
-                | Server::Evalsha
-                | Server::LockAcquire
-                | Server::LockRelease,
+    fn record_writes(&mut self, entry: &CommandEntry, frame: &Frame) {
+        let names_its_keys = match entry.kind {
+            CommandKind::Data(_) if entry.spec.writes() => entry.spec.keys.first != 0,
+            CommandKind::Server(ServerCommand::CacheAbsent | ServerCommand::CacheOnce | ServerCommand::CacheSet) => true,
+            CommandKind::Server(
+                ServerCommand::CacheInvalidate
+                | ServerCommand::Eval
+                | ServerCommand::Evalsha
+                | ServerCommand::LockAcquire
+                | ServerCommand::LockRelease,
             ) => false,
-            What::Data(_) | What::Server(_) => return,
+            CommandKind::Data(_) | CommandKind::Server(_) => return,
         };
         if !names_its_keys {
             self.written = WrittenKeys::Any;
@@ -159,7 +159,7 @@ impl Tracking {
             self.written = WrittenKeys::Some(Vec::new());
         }
         if let WrittenKeys::Some(keys) = &mut self.written {
-            let cached = frame[1..].iter().filter(|name| self.tracker.is_tracked(self.number, name));
+            let cached = frame[1..].iter().filter(|name| self.tracker.is_tracked(self.client_id, name));
             // The group of a key does not depend on its namespace.
             keys.extend(cached.filter_map(|name| Key::new(DEFAULT_NAMESPACE, name).ok()));
         }
@@ -174,45 +174,46 @@ impl Tracking {
         }
     }
 
-    /// Notes the version that an answer has of a key.
-    pub(crate) fn answer(&mut self, key: &[u8], as_of: u64) {
-        if let Some(version) = self.asked.get_mut(key) {
+    /// Records the version of a key in a reply.
+    pub(crate) fn record_version(&mut self, key: &[u8], as_of: u64) {
+        if let Some(version) = self.in_flight.get_mut(key) {
             version.get_or_insert(as_of);
         }
     }
 
-    /// Notes the versions in the replies to commands, each with its key.
-    pub(crate) fn answered<'a>(&mut self, replies: impl Iterator<Item = (Option<&'a Key>, &'a Reply)>) {
+    /// Records the versions in store replies, each paired with its key.
+    pub(crate) fn record_versions<'a>(&mut self, replies: impl Iterator<Item = (Option<&'a Key>, &'a Reply)>) {
         for (key, reply) in replies {
             if let Some(key) = key {
                 // Otherwise the version of a later write would count for a read that found nothing.
-                self.answer(key.user_key(), version_of(reply).unwrap_or(0));
+                self.record_version(key.user_key(), version_of(reply).unwrap_or(0));
             }
         }
     }
 
-    /// Returns the keys that the client has to forget again, now that all answers are there.
-    pub(crate) fn overtaken(&mut self) -> Vec<Bytes> {
-        let asked = std::mem::take(&mut self.asked).into_iter();
+    /// Finishes the run's key accesses, and returns the keys that changed after their replies were produced.
+    pub(crate) fn take_stale_keys(&mut self) -> Vec<Bytes> {
+        let in_flight = std::mem::take(&mut self.in_flight).into_iter();
         // A reply without a version is treated as older than any change.
         let stale =
-            asked.filter(|(key, version)| self.tracker.answer(self.number, key, version.unwrap_or(0)));
+            in_flight.filter(|(key, version)| self.tracker.finish_access(self.client_id, key, version.unwrap_or(0)));
         stale.map(|(key, _)| key).collect()
     }
 
-    /// Returns what the connection hears of changed keys, or of all. Tells another connection if it is to hear that.
-    pub(crate) fn tell(
+    /// Returns the invalidation message for `keys` (`None` for all keys), or forwards it to the redirect
+    /// target.
+    pub(crate) fn route_invalidation(
         &self,
         keys: Option<Vec<Bytes>>,
         client: &RespClient,
         protocol: RespVersion,
-        hub: &Hub,
+        broker: &Broker,
     ) -> Option<Value> {
         match &self.redirect {
             None if protocol == RespVersion::Resp3 => Some(invalidation(keys, protocol)),
-            // There is no form for it.
+            // RESP2 has no push messages.
             None => None,
-            Some(redirect) if redirect.has_permissions_of(client) && hub.redirect(redirect, keys) => None,
+            Some(redirect) if redirect.has_permissions_of(client) && broker.redirect(redirect, keys) => None,
             Some(redirect) => {
                 let id = i64::try_from(redirect.id).unwrap_or(i64::MAX);
                 let broken = Value::Push(vec![Value::text("tracking-redir-broken"), Value::Int(id)]);
@@ -223,15 +224,15 @@ impl Tracking {
 }
 
 /// Returns whether two commands can be in one run: both read data, both write data, or both call scripts.
-fn share_a_run((first, next): (&Known, &Known)) -> bool {
-    match (first.what, next.what) {
-        (What::Data(_), What::Data(_)) => first.spec.writes() == next.spec.writes(),
-        (What::Server(first), What::Server(next)) => script::is_call(first) && script::is_call(next),
+fn share_a_run((first, next): (&CommandEntry, &CommandEntry)) -> bool {
+    match (first.kind, next.kind) {
+        (CommandKind::Data(_), CommandKind::Data(_)) => first.spec.writes() == next.spec.writes(),
+        (CommandKind::Server(first), CommandKind::Server(next)) => script::is_eval(first) && script::is_eval(next),
         _ => false,
     }
 }
 
-/// Returns the version of the key that was read or written, if the reply says it.
+/// Returns the version of the key that was read or written, if the reply has it.
 pub(crate) fn version_of(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Written(written) => Some(written.version),
@@ -241,7 +242,7 @@ pub(crate) fn version_of(reply: &Reply) -> Option<u64> {
     }
 }
 
-/// Returns the message that these keys have changed, or all.
+/// Builds an invalidation message for `keys`, or for all keys if `None`.
 pub(crate) fn invalidation(keys: Option<Vec<Bytes>>, protocol: RespVersion) -> Value {
     let array = |keys: Vec<Bytes>| Value::Array(keys.into_iter().map(Value::Bulk).collect());
     let keys = keys.map_or(Value::NullArray, array);
@@ -253,6 +254,6 @@ pub(crate) fn invalidation(keys: Option<Vec<Bytes>>, protocol: RespVersion) -> V
 
 impl Drop for Tracking {
     fn drop(&mut self) {
-        self.tracker.leave(self.number);
+        self.tracker.unregister(self.client_id);
     }
 }

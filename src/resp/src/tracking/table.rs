@@ -13,10 +13,10 @@ const KEY_BYTES: usize = 96;
 
 /// The state of a key in one client's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum KnownKey {
+pub(super) enum CachedKeyState {
     /// A command of the client is reading or writing the key.
-    Asks {
-        /// The newest version that the key got since the command began.
+    InFlight {
+        /// The newest version of the key seen since the command began.
         newest: u64,
         /// The version of an earlier reply that the client still has. A client caches each command separately, so
         /// the new reply does not replace that one.
@@ -26,25 +26,25 @@ pub(super) enum KnownKey {
     AsOf(u64),
 }
 
-/// The clients that have cached a key, sorted by the numbers of their mailboxes.
+/// The clients that have cached a key, sorted by mailbox id.
 #[derive(Debug, Default)]
-pub(super) struct Knowing(SmallVec<[(u64, KnownKey); 1]>);
+pub(super) struct CachingClients(SmallVec<[(u64, CachedKeyState); 1]>);
 
-impl Knowing {
-    pub(super) fn get(&self, number: u64) -> Option<KnownKey> {
-        let index = self.0.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+impl CachingClients {
+    pub(super) fn get(&self, client_id: u64) -> Option<CachedKeyState> {
+        let index = self.0.binary_search_by_key(&client_id, |(client_id, _)| *client_id).ok()?;
         Some(self.0[index].1)
     }
 
-    pub(super) fn set(&mut self, number: u64, known: KnownKey) {
-        match self.0.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(index) => self.0[index].1 = known,
-            Err(index) => self.0.insert(index, (number, known)),
+    pub(super) fn set(&mut self, client_id: u64, state: CachedKeyState) {
+        match self.0.binary_search_by_key(&client_id, |(client_id, _)| *client_id) {
+            Ok(index) => self.0[index].1 = state,
+            Err(index) => self.0.insert(index, (client_id, state)),
         }
     }
 
-    pub(super) fn remove(&mut self, number: u64) {
-        self.0.retain(|(other, _)| *other != number);
+    pub(super) fn remove(&mut self, client_id: u64) {
+        self.0.retain(|(other, _)| *other != client_id);
     }
 
     /// Records a change with this version for the clients that `is_affected` selects. Calls `notify` for each of them
@@ -55,17 +55,17 @@ impl Knowing {
         is_affected: impl Fn(u64) -> bool,
         mut notify: impl FnMut(u64),
     ) {
-        self.0.retain(|(number, known)| match known {
-            _ if !is_affected(*number) => true,
-            KnownKey::AsOf(as_of) if *as_of >= version => true,
-            KnownKey::AsOf(_) => {
-                notify(*number);
+        self.0.retain(|(client_id, state)| match state {
+            _ if !is_affected(*client_id) => true,
+            CachedKeyState::AsOf(as_of) if *as_of >= version => true,
+            CachedKeyState::AsOf(_) => {
+                notify(*client_id);
                 false
             }
-            KnownKey::Asks { newest, cached } => {
+            CachedKeyState::InFlight { newest, cached } => {
                 *newest = version.max(*newest);
                 if cached.take_if(|cached| *cached < version).is_some() {
-                    notify(*number);
+                    notify(*client_id);
                 }
                 true
             }
@@ -77,7 +77,7 @@ impl Knowing {
         if self.0.is_empty() {
             0
         } else {
-            KEY_BYTES + key.len() + self.0.capacity() * size_of::<(u64, KnownKey)>()
+            KEY_BYTES + key.len() + self.0.capacity() * size_of::<(u64, CachedKeyState)>()
         }
     }
 }
@@ -85,7 +85,7 @@ impl Knowing {
 /// The cached keys of all clients.
 #[derive(Debug)]
 pub(super) struct TrackedKeys {
-    keys: BTreeMap<Bytes, Knowing>,
+    keys: BTreeMap<Bytes, CachingClients>,
     bytes: usize,
     charge: MemoryCharge,
 }
@@ -102,7 +102,7 @@ impl TrackedKeys {
 
     /// Returns the number of pairs of a key and a client.
     pub(super) fn pairs(&self) -> usize {
-        self.keys.values().map(|knowing| knowing.0.len()).sum()
+        self.keys.values().map(|clients| clients.0.len()).sum()
     }
 
     /// Returns the memory of the table, in bytes.
@@ -111,8 +111,8 @@ impl TrackedKeys {
     }
 
     /// Returns the state of a key in one client's cache.
-    pub(super) fn get(&self, key: &[u8], number: u64) -> Option<KnownKey> {
-        self.keys.get(key)?.get(number)
+    pub(super) fn get(&self, key: &[u8], client_id: u64) -> Option<CachedKeyState> {
+        self.keys.get(key)?.get(client_id)
     }
 
     /// Returns the key after this one, or the first key.
@@ -122,25 +122,25 @@ impl TrackedKeys {
     }
 
     /// Changes the clients of a key.
-    pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Knowing)) {
-        let (stored, mut knowing) = self.keys.remove_entry(key).unwrap_or_default();
-        self.bytes -= knowing.bytes(key);
-        change(&mut knowing);
-        self.bytes += knowing.bytes(key);
-        if !knowing.0.is_empty() {
+    pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut CachingClients)) {
+        let (stored, mut clients) = self.keys.remove_entry(key).unwrap_or_default();
+        self.bytes -= clients.bytes(key);
+        change(&mut clients);
+        self.bytes += clients.bytes(key);
+        if !clients.0.is_empty() {
             // A new key is copied, because the argument shares the buffer it was read into.
-            self.keys.insert(if stored == key { stored } else { Bytes::copy_from_slice(key) }, knowing);
+            self.keys.insert(if stored == key { stored } else { Bytes::copy_from_slice(key) }, clients);
         }
         self.charge.set(self.bytes);
     }
 
     /// Changes the clients of every key.
-    pub(super) fn update_all(&mut self, mut change: impl FnMut(&[u8], &mut Knowing)) {
+    pub(super) fn update_all(&mut self, mut change: impl FnMut(&[u8], &mut CachingClients)) {
         self.bytes = 0;
-        self.keys.retain(|key, knowing| {
-            change(key, knowing);
-            self.bytes += knowing.bytes(key);
-            !knowing.0.is_empty()
+        self.keys.retain(|key, clients| {
+            change(key, clients);
+            self.bytes += clients.bytes(key);
+            !clients.0.is_empty()
         });
         self.charge.set(self.bytes);
     }

@@ -1,6 +1,7 @@
-//! `quorate-check`: judges histories, ours and others', and shows what is wrong with them.
+//! `quorate-check`: checks histories from Quorate or other systems and shows their violations.
 //!
-//! Exit code 0: every history is right; 1: one is not; 2: one could not be read, or the search gave up on it.
+//! Exit codes: 0 if every history is valid, 1 if one is invalid, 2 if one could not be read or the search was
+//! inconclusive.
 
 mod judge;
 
@@ -11,95 +12,96 @@ use std::time::Instant;
 
 use anyhow::Context;
 use clap::Parser;
-use quorate_checker::generate::{Mix, Shape, generate};
+use quorate_checker::generate::{Mix, HistoryOptions, generate};
 use quorate_checker::edn::Subject;
 use quorate_checker::corpus;
 
-/// Judges histories: prints a verdict for each key.
+/// Checks histories for consistency violations and prints a verdict for each key.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Histories: JSON lines, or Jepsen's EDN where the name ends in `.edn`.
+    /// History files: JSON lines, or Jepsen's EDN if the name ends in `.edn`.
     #[arg(required_unless_present_any = ["agree", "generate"])]
     files: Vec<PathBuf>,
-    /// What an EDN history is about.
+    /// The data model of an EDN history.
     #[arg(long, value_enum, default_value_t)]
     model: Subject,
-    /// Judges deadlines against real time, too: for runs in which no clock was stepped.
+    /// Also check expiry against real time. Only for runs without clock jumps.
     #[arg(long)]
     clocks: bool,
-    /// Writes what was read as EDN, for other checkers.
+    /// Write the history as EDN, for other checkers.
     #[arg(long, value_name = "FILE")]
     edn: Option<PathBuf>,
-    /// Cuts what fails down to the few operations that contradict each other; writes them as JSON lines.
+    /// Write a minimal set of contradicting operations for each failing key, as JSON lines.
     #[arg(long, value_name = "FILE")]
     minimal: Option<PathBuf>,
-    /// Draws them.
+    /// Write an HTML timeline of the minimised failures.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Compares with the known verdicts of a folder's verdicts.tsv.
-    #[arg(long, value_name = "FOLDER")]
+    /// Compare the checker's verdicts with the known ones in DIR/verdicts.tsv.
+    #[arg(long, value_name = "DIR")]
     agree: Option<PathBuf>,
-    /// Writes a right history of so many operations on 100 keys, 5 in 100 of unknown outcome, to try a checker on.
+    /// Generate a valid history of this many operations on 100 keys, 5% with unknown outcome, to test a
+    /// checker.
     #[arg(long, value_name = "OPERATIONS", requires = "out")]
     generate: Option<usize>,
-    /// Where that goes: JSON lines, or EDN where the name ends in `.edn`.
+    /// Output file for --generate: JSON lines, or EDN if the name ends in `.edn`.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Which operations it has.
+    /// The operation mix for --generate.
     #[arg(long, value_enum, default_value_t)]
     mix: Mix,
-    /// Where every choice in it comes from.
+    /// The random seed for --generate.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// What became of everything judged; worse ones are larger.
+/// The overall result, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
-    Right,
-    Unclear,
-    Wrong,
+enum CheckStatus {
+    Valid,
+    Inconclusive,
+    Invalid,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let end = run(&arguments).unwrap_or_else(|error| {
+    let status = run(&arguments).unwrap_or_else(|error| {
         let _ = writeln!(std::io::stderr(), "quorate-check: {error:#}");
-        End::Unclear
+        CheckStatus::Inconclusive
     });
-    ExitCode::from(match end {
-        End::Right => 0,
-        End::Wrong => 1,
-        End::Unclear => 2,
+    ExitCode::from(match status {
+        CheckStatus::Valid => 0,
+        CheckStatus::Invalid => 1,
+        CheckStatus::Inconclusive => 2,
     })
 }
 
-fn run(arguments: &Arguments) -> anyhow::Result<End> {
+fn run(arguments: &Arguments) -> anyhow::Result<CheckStatus> {
     if let (Some(operations), Some(out)) = (arguments.generate, &arguments.out) {
         let Arguments { mix, seed, .. } = *arguments;
-        let shape = Shape { operations, keys: 100, clients: 32, unknown: 0.05, mix, seed };
+        let shape = HistoryOptions { operations, keys: 100, clients: 32, unknown: 0.05, mix, seed };
         judge::save(out, &generate(&shape))?;
-        return Ok(End::Right);
+        return Ok(CheckStatus::Valid);
     }
-    if let Some(folder) = &arguments.agree {
-        return agree(folder);
+    if let Some(dir) = &arguments.agree {
+        return compare_with_known_verdicts(dir);
     }
-    let mut end = End::Right;
+    let mut status = CheckStatus::Valid;
     for file in &arguments.files {
-        end = end.max(judge::file(arguments, file).with_context(|| file.display().to_string())?);
+        status = status.max(judge::check_file(arguments, file).with_context(|| file.display().to_string())?);
     }
-    Ok(end)
+    Ok(status)
 }
 
-fn agree(folder: &Path) -> anyhow::Result<End> {
-    let began = Instant::now();
-    let all = corpus::check_all(folder)?;
+fn compare_with_known_verdicts(dir: &Path) -> anyhow::Result<CheckStatus> {
+    let started = Instant::now();
+    let all = corpus::check_all(dir)?;
     let mut out = std::io::stdout().lock();
     let wrong: Vec<_> = all.iter().filter(|known| !known.agrees()).collect();
     for known in &wrong {
         writeln!(out, "{}: known {}, got {}", known.file, known.linearizable, known.verdict)?;
     }
     let agreed = all.len() - wrong.len();
-    writeln!(out, "{agreed} of {} verdicts agree, {:.3} s", all.len(), began.elapsed().as_secs_f64())?;
-    Ok(if wrong.is_empty() { End::Right } else { End::Wrong })
+    writeln!(out, "{agreed} of {} verdicts agree, {:.3} s", all.len(), started.elapsed().as_secs_f64())?;
+    Ok(if wrong.is_empty() { CheckStatus::Valid } else { CheckStatus::Invalid })
 }

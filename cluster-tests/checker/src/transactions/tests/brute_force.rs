@@ -1,4 +1,5 @@
-//! The checker against the plainest one there is, on thousands of small random histories, right and wrong.
+//! Compares the transaction checker with brute force on thousands of small random histories, valid and
+//! invalid.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +22,13 @@ fn any_order(history: &[Transaction], left: &[usize], lists: &Lists) -> bool {
     };
     left.iter().filter(|at| history[**at].call_ns <= first_return_ns).any(|&next| {
         let rest: Vec<usize> = left.iter().copied().filter(|at| *at != next).collect();
-        let after = carried_out(&history[next], lists.clone());
+        let after = apply(&history[next], lists.clone());
         after.is_some_and(|after| any_order(history, &rest, &after))
     })
 }
 
 /// Returns the lists after a transaction, if they explain what it read.
-fn carried_out(transaction: &Transaction, mut lists: Lists) -> Option<Lists> {
+fn apply(transaction: &Transaction, mut lists: Lists) -> Option<Lists> {
     for operation in &transaction.operations {
         let list = lists.entry(operation.key().to_owned()).or_default();
         match operation {
@@ -39,10 +40,10 @@ fn carried_out(transaction: &Transaction, mut lists: Lists) -> Option<Lists> {
     Some(lists)
 }
 
-/// Returns a history of a store that carries out single operations, and keeps nothing together.
-fn careless(random: &mut StdRng) -> Vec<Transaction> {
+/// Returns a history from a store that executes single operations without any isolation.
+fn unisolated_history(random: &mut StdRng) -> Vec<Transaction> {
     let count = random.random_range(2..=TRANSACTIONS_MAX);
-    let mut history: Vec<Transaction> = (0..count).map(|_| called(random)).collect();
+    let mut history: Vec<Transaction> = (0..count).map(|_| random_transaction(random)).collect();
     let mut lists = Lists::new();
     let mut element = 0;
     for _ in 0..random.random_range(count..=3 * count) {
@@ -64,7 +65,7 @@ fn careless(random: &mut StdRng) -> Vec<Transaction> {
     history
 }
 
-fn called(random: &mut StdRng) -> Transaction {
+fn random_transaction(random: &mut StdRng) -> Transaction {
     let call_ns = random.random_range(0..20);
     let outcome = match random.random_range(0..10) {
         0 => Outcome::Fail,
@@ -75,10 +76,10 @@ fn called(random: &mut StdRng) -> Transaction {
 }
 
 #[test]
-fn the_checker_agrees_with_trying_every_order() {
+fn checker_agrees_with_brute_force() {
     let mut verdicts = [0, 0];
     for seed in 0..HISTORIES {
-        let history = careless(&mut StdRng::seed_from_u64(seed));
+        let history = unisolated_history(&mut StdRng::seed_from_u64(seed));
         let possible: Vec<usize> =
             (0..history.len()).filter(|at| history[*at].outcome != Outcome::Fail).collect();
         let expected = any_order(&history, &possible, &Lists::new());
@@ -87,5 +88,5 @@ fn the_checker_agrees_with_trying_every_order() {
         assert_eq!(verdict.is_ok(), expected, "seed {seed}: {verdict}{}", lines.join("\n"));
         verdicts[usize::from(expected)] += 1;
     }
-    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "few of one kind: {verdicts:?}");
+    assert!(verdicts.iter().all(|count| count * 10 > HISTORIES), "too few valid or too few invalid histories: {verdicts:?}");
 }

@@ -1,4 +1,4 @@
-//! Public histories of transactions, each judged by its model, get the verdicts that are known.
+//! Tests that public transaction histories get their known verdicts.
 
 use super::*;
 use crate::check_linearizable;
@@ -24,55 +24,55 @@ fn is_only(kind: AnomalyKind, verdict: &TxnVerdict) {
 }
 
 #[test]
-fn lists_of_which_nobody_saw_an_element() {
+fn unobserved_appends_form_a_g2_cycle() {
     is_only(AnomalyKind::G2, &lists("list-append-gh-30.edn"));
 }
 
 #[test]
-fn registers_whose_order_is_not_known() {
+fn registers_with_unknown_write_order_are_accepted() {
     let verdict = registers("rw-register.edn");
     assert!(verdict.is_ok(), "{verdict}");
 }
 
 #[test]
-fn a_long_fork_is_a_cycle_too() {
+fn long_fork_is_g2() {
     is_only(AnomalyKind::G2, &registers("long-fork.edn"));
 }
 
 #[test]
-fn banks_keep_their_money() {
+fn bank_totals_are_constant() {
     for file in ["bank.edn", "bank-neg.edn"] {
         let reads = parse_balances(&read(file)).unwrap();
         assert!(!reads.is_empty());
-        assert_eq!(bank::first_wrong(&reads, true), None, "{file}");
+        assert_eq!(bank::first_invalid_read(&reads, true), None, "{file}");
     }
     let mut reads = parse_balances(&read("bank.edn")).unwrap();
     *reads[100].values_mut().next().unwrap() += 1;
-    assert_eq!(bank::first_wrong(&reads, true), Some(&reads[100]));
+    assert_eq!(bank::first_invalid_read(&reads, true), Some(&reads[100]));
 }
 
-/// The elements were added as `[key element]` and are shown without their key, so nothing that was added is
-/// there. Without the keys the history is right.
+/// The elements were added as `[key element]` but are read without the key, so no added element is found.
+/// With the keys removed, the history is valid.
 #[test]
-fn a_set_that_shows_other_elements() {
-    let is_right = |text: &str| {
+fn set_with_mismatched_elements_is_rejected() {
+    let is_valid = |text: &str| {
         let history = edn::parse(text, Subject::Set).unwrap();
         check_linearizable(&UniqueSet, &history).is_ok()
     };
     let text = read("set_full.edn");
-    assert!(!is_right(&text));
+    assert!(!is_valid(&text));
     let without_key = |line: &str| match line.split_once(":f :add, :value [0 ") {
         Some((before, after)) => format!("{before}:f :add, :value {}\n", after.replacen(']', "", 1)),
         None => format!("{line}\n"),
     };
-    assert!(is_right(&text.lines().map(without_key).collect::<String>()));
+    assert!(is_valid(&text.lines().map(without_key).collect::<String>()));
 }
 
 #[test]
-fn a_written_history_reads_back() {
-    let shape = TxnShape { transactions: 200, lists: 3, clients: 5, lost: 0.2, seed: 3 };
+fn edn_round_trip_preserves_history_and_verdict() {
+    let shape = TxnHistoryOptions { transactions: 200, lists: 3, clients: 5, lost: 0.2, seed: 3 };
     let mut history = generate(&shape);
-    // A lost append is seen in both.
+    // A lost append is still detected after the round trip.
     for broken in [false, true] {
         if broken {
             history.push(ok(u64::MAX - 3, u64::MAX - 2, "list-0-0:"));

@@ -1,25 +1,26 @@
-//! Transactions over lists of numbers. A list is a string: each element with a comma behind it.
+//! List-append transactions over the Redis protocol. A list is stored as a string of comma-terminated
+//! numbers.
 
 use std::net::SocketAddr;
 
 use tokio::time::Instant;
 
 use super::wire::Reply;
-use super::{Lost, Resp};
+use super::{SendError, RespClient};
 use crate::client::OPERATION_TIMEOUT;
 use quorate_checker::history::Outcome;
 
-/// Appends to lists or reads them, as its arguments say.
+/// Appends to each key, or reads it if its argument is empty.
 const SCRIPT: &str = "local lists = {} for at, key in ipairs(KEYS) do \
                       if ARGV[at] == '' then lists[at] = redis.call('GET', key) or '' \
                       else redis.call('APPEND', key, ARGV[at]) lists[at] = '' end end return lists";
 
-/// A list, and the element to append to it; without one it is read.
+/// A list's key and the element to append, or `None` to read the list.
 pub type ListOperation = (String, Option<u64>);
 
-/// By which commands operations happen together.
+/// The commands used to execute operations atomically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Together {
+pub enum TxnMethod {
     /// `EVAL`.
     Script,
     /// `MULTI`, the commands, `EXEC`.
@@ -30,33 +31,34 @@ pub enum Together {
     Single,
 }
 
-impl Resp {
-    /// Carries out operations together, once. Returns what is certain, and the list for each operation; that is
-    /// empty if nothing was read.
+impl RespClient {
+    /// Executes operations atomically, without retries. Returns the outcome and one list per operation, which
+    /// is empty for appends.
     pub async fn transact(
         &mut self,
         node: SocketAddr,
         operations: &[ListOperation],
-        how: Together,
+        method: TxnMethod,
     ) -> (Outcome, Vec<Vec<u64>>) {
         let changes = operations.iter().any(|(_, element)| element.is_some());
         let lost = if changes { Outcome::Unknown } else { Outcome::Fail };
-        match self.ask_all(node, &commands(operations, how)).await {
-            Err(Lost::NotSent(_)) => (Outcome::Fail, Vec::new()),
+        match self.send_all(node, &commands(operations, method)).await {
+            Err(SendError::NotSent(_)) => (Outcome::Fail, Vec::new()),
             Ok(Reply::Error(text)) if !text.starts_with("UNKNOWN ") => (Outcome::Fail, Vec::new()),
             Ok(Reply::Array(replies)) if replies.len() == operations.len() => lists(&replies, lost),
-            Ok(reply) if how == Together::Single => lists(&[reply], lost),
+            Ok(reply) if method == TxnMethod::Single => lists(&[reply], lost),
             _ => (lost, Vec::new()),
         }
     }
 
-    /// Sends commands over one connection, and returns the answer to the last one. Only that one has an effect.
-    async fn ask_all(&mut self, node: SocketAddr, commands: &[Vec<String>]) -> Result<Reply, Lost> {
+    /// Sends commands over one connection and returns the reply to the last one, which is the only one with
+    /// an effect.
+    async fn send_all(&mut self, node: SocketAddr, commands: &[Vec<String>]) -> Result<Reply, SendError> {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
-        let Some((last, before)) = commands.split_last() else { return Err(Lost::NotSent("nothing".into())) };
+        let Some((last, before)) = commands.split_last() else { return Err(SendError::NotSent("nothing".into())) };
         for command in before {
             self.send(node, command, deadline).await.map_err(|lost| match lost {
-                Lost::NotSent(why) | Lost::NoAnswer(why) => Lost::NotSent(why),
+                SendError::NotSent(why) | SendError::NoReply(why) => SendError::NotSent(why),
             })?;
         }
         self.send(node, last, deadline).await
@@ -73,25 +75,25 @@ fn lists(replies: &[Reply], lost: Outcome) -> (Outcome, Vec<Vec<u64>>) {
     all.map_or((lost, Vec::new()), |lists| (Outcome::Ok, lists))
 }
 
-fn commands(operations: &[ListOperation], how: Together) -> Vec<Vec<String>> {
+fn commands(operations: &[ListOperation], method: TxnMethod) -> Vec<Vec<String>> {
     let text = |element: &Option<u64>| element.map_or(String::new(), |element| format!("{element},"));
     let keys = || operations.iter().map(|(key, _)| key.clone());
     let single = |(key, element): &ListOperation| match element {
         Some(_) => vec!["APPEND".to_owned(), key.clone(), text(element)],
         None => vec!["GET".to_owned(), key.clone()],
     };
-    let word = |word: &str| vec![word.to_owned()];
-    match how {
-        Together::Script => {
+    let bare = |bare: &str| vec![bare.to_owned()];
+    match method {
+        TxnMethod::Script => {
             let head = ["EVAL".to_owned(), SCRIPT.to_owned(), operations.len().to_string()];
             let arguments = operations.iter().map(|(_, element)| text(element));
             vec![head.into_iter().chain(keys()).chain(arguments).collect()]
         }
-        Together::Multi => {
-            [word("MULTI")].into_iter().chain(operations.iter().map(single)).chain([word("EXEC")]).collect()
+        TxnMethod::Multi => {
+            [bare("MULTI")].into_iter().chain(operations.iter().map(single)).chain([bare("EXEC")]).collect()
         }
-        Together::Read => vec![word("MGET").into_iter().chain(keys()).collect()],
-        Together::Single => operations.iter().map(single).collect(),
+        TxnMethod::Read => vec![bare("MGET").into_iter().chain(keys()).collect()],
+        TxnMethod::Single => operations.iter().map(single).collect(),
     }
 }
 
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_without_a_whole_answer_is_open() {
+    fn malformed_reply_makes_the_outcome_unknown() {
         let bulk = |text: &str| Reply::Bulk(text.to_owned());
         let read = lists(&[bulk("1,20,"), Reply::Null, Reply::Int(3)], Outcome::Unknown);
         assert_eq!(read, (Outcome::Ok, vec![vec![1, 20], vec![], vec![]]));
@@ -110,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn each_form_has_its_commands() {
+    fn each_method_builds_its_commands() {
         let operations = [("a".to_owned(), None), ("b".to_owned(), Some(7))];
-        let told = |how| {
-            let all = commands(&operations, how);
-            all.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; ")
+        let render = |method| {
+            let all = commands(&operations, method);
+            all.iter().map(|args| args.join(" ")).collect::<Vec<_>>().join("; ")
         };
-        assert_eq!(told(Together::Multi), "MULTI; GET a; APPEND b 7,; EXEC");
-        assert_eq!(told(Together::Read), "MGET a b");
-        assert!(told(Together::Script).ends_with(" 2 a b  7,"));
+        assert_eq!(render(TxnMethod::Multi), "MULTI; GET a; APPEND b 7,; EXEC");
+        assert_eq!(render(TxnMethod::Read), "MGET a b");
+        assert!(render(TxnMethod::Script).ends_with(" 2 a b  7,"));
     }
 }

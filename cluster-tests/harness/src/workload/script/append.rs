@@ -1,33 +1,34 @@
-//! Lists to which everybody appends unique elements: all readers must see beginnings of one list.
+//! The list-append workload: clients append unique elements to shared lists, and every read must be a prefix
+//! of the same list.
 
 use std::collections::HashSet;
 
 use super::{Script, Step};
 use quorate_checker::history::{Input, Operation, Output};
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 use crate::workload::kind::Kind;
 
-/// Lists at one time.
+/// The number of lists in use at a time.
 const KEYS: u64 = 6;
-/// Bytes after which a list is left alone by those who saw them: every read of it carries the whole.
+/// The size at which clients stop appending to a list, since every read returns all of it.
 const LIST_BYTES_MAX: usize = 2000;
 /// Ends an element.
 pub(super) const END: char = ',';
 
-/// The script.
+/// The list-append script.
 #[derive(Debug, Default)]
 pub(super) struct Append {
     long: HashSet<String>,
 }
 
 impl Script for Append {
-    fn next(&mut self, draw: &mut Draw) -> Step {
-        let key = draw.key(Kind::Append, KEYS);
-        let appends = !self.long.contains(&key) && draw.percent(50);
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
+        let key = sampler.key(Kind::Append, KEYS);
+        let appends = !self.long.contains(&key) && sampler.percent(50);
         let input = if appends {
-            Input::Append { value: format!("{}{END}", draw.unique()) }
+            Input::Append { value: format!("{}{END}", sampler.unique()) }
         } else {
-            Input::Get(draw.consistency())
+            Input::Get(sampler.consistency())
         };
         Step::One(key, input)
     }

@@ -1,34 +1,35 @@
-//! Several keys in one request, of several groups: each operation has its own result and is judged alone.
+//! The batch workload: keys of several groups in one request. Each operation has its own result and is
+//! checked separately.
 
 use std::collections::{HashMap, HashSet};
 
 use super::{Script, Step};
 use quorate_checker::history::{Consistency, Expect, Input, Operation, Output};
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 use crate::workload::kind::Kind;
 
-/// Keys at one time; the first of them hold numbers, the rest values.
+/// The number of keys in use at a time. Each also has a counter variant.
 const KEYS: u64 = 24;
 /// Most operations of one batch.
 const OPERATIONS_MAX: u64 = 12;
-/// Versions a client keeps in mind.
+/// Maximum number of versions that a client remembers.
 const SEEN_MAX: usize = 64;
-/// Names of keys that hold numbers end in this.
+/// The suffix of counter keys.
 const NUMBER: &str = "n";
 
-/// The script.
+/// The batch script.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     seen: HashMap<String, u64>,
 }
 
 impl Script for Batch {
-    fn next(&mut self, draw: &mut Draw) -> Step {
-        let how = draw.consistency();
-        let count = 1 + draw.below(OPERATIONS_MAX);
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
+        let level = sampler.consistency();
+        let count = 1 + sampler.below(OPERATIONS_MAX);
         let mut keys = HashSet::new();
         let operations = (0..count).filter_map(|_| {
-            let (key, input) = self.one(how, draw);
+            let (key, input) = self.one(level, sampler);
             keys.insert(key.clone()).then_some((key, input))
         });
         Step::Batch(operations.collect())
@@ -45,21 +46,21 @@ impl Script for Batch {
 }
 
 impl Batch {
-    fn one(&self, how: Consistency, draw: &mut Draw) -> (String, Input) {
-        let mut key = draw.key(Kind::Batch, KEYS);
-        if draw.percent(20) {
+    fn one(&self, level: Consistency, sampler: &mut Sampler) -> (String, Input) {
+        let mut key = sampler.key(Kind::Batch, KEYS);
+        if sampler.percent(20) {
             key.push_str(NUMBER);
-            let input = if draw.percent(70) { Input::Incr { by: 1 } } else { Input::Get(how) };
+            let input = if sampler.percent(70) { Input::Incr { by: 1 } } else { Input::Get(level) };
             return (key, input);
         }
-        let input = match draw.below(100) {
-            0..40 => Input::Get(how),
+        let input = match sampler.below(100) {
+            0..40 => Input::Get(level),
             40..50 => Input::Delete,
             50..70 => {
                 let expect = self.seen.get(&key).map_or(Expect::Absent, |version| Expect::Version(*version));
-                Input::Cas { expect, value: draw.value(), ttl_ms: None }
+                Input::Cas { expect, value: sampler.value(), ttl_ms: None }
             }
-            _ => Input::Set { value: draw.value(), ttl_ms: None },
+            _ => Input::Set { value: sampler.value(), ttl_ms: None },
         };
         (key, input)
     }

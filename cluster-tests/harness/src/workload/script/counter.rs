@@ -1,27 +1,28 @@
-//! Everybody adds to and takes from a few numbers. An addition lost or done twice shows in every sum after it.
+//! The counter workload: clients increment and decrement a few counters. A lost or duplicated increment shows
+//! in every later value.
 
 use super::{Script, Step};
 use quorate_checker::history::Input;
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 use crate::workload::kind::Kind;
 
-/// Numbers at one time.
+/// The number of counters in use at a time.
 const KEYS: u64 = 4;
-/// Most that is added at once: sums then tell apart which additions are in them.
+/// The largest increment. A wide range makes a sum reveal which increments it includes.
 const BY_MAX: u64 = 1000;
 
-/// The script.
+/// The counter script.
 #[derive(Debug)]
 pub(super) struct Counter;
 
 impl Script for Counter {
-    fn next(&mut self, draw: &mut Draw) -> Step {
-        let key = draw.key(Kind::Counter, KEYS);
-        let by = 1 + draw.below(BY_MAX) as i64;
-        let input = match draw.below(100) {
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
+        let key = sampler.key(Kind::Counter, KEYS);
+        let by = 1 + sampler.below(BY_MAX) as i64;
+        let input = match sampler.below(100) {
             0..60 => Input::Incr { by },
             60..70 => Input::Incr { by: -by },
-            _ => Input::Get(draw.consistency()),
+            _ => Input::Get(sampler.consistency()),
         };
         Step::One(key, input)
     }

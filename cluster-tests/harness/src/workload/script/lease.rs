@@ -1,67 +1,67 @@
-//! Locks: taken if absent with a time to live, renewed and given up by version, or left to expire. The version is
-//! the fencing token. At any group time a lock has one holder at most.
+//! The lease workload: locks are acquired if absent with a TTL, then renewed or released by version, or left
+//! to expire. The version is the fencing token. At any group time a lock has at most one holder.
 
 use super::{Script, Step};
 use quorate_checker::history::{Expect, Input, Operation, Output};
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 use crate::workload::kind::Kind;
 
-/// Locks at one time: few, so that clients fight for them.
+/// The number of locks in use at a time. It is small, for high contention.
 const KEYS: u64 = 3;
 /// Shortest time to live, ms.
 const TTL_MS_MIN: u64 = 100;
 /// Longest time to live, ms.
 const TTL_MS_MAX: u64 = 2000;
-/// What is left of a lock that is given up, ms.
-const GIVEN_UP_MS: u64 = 1;
+/// The TTL that releases a lock, in ms.
+const RELEASE_TTL_MS: u64 = 1;
 
-/// The script: the lock this client holds, as far as it knows, with its token.
+/// The lease script. It tracks the lock that this client believes it holds, with its fencing token.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    held: Option<(String, u64)>,
+    lock: Option<(String, u64)>,
 }
 
 impl Script for Lease {
-    fn next(&mut self, draw: &mut Draw) -> Step {
-        let ttl_ms = draw.log_between(TTL_MS_MIN, TTL_MS_MAX);
-        let Some((key, token)) = &self.held else {
-            let key = draw.key(Kind::Lease, KEYS);
-            let input = match draw.below(100) {
-                0..60 => written(Expect::Absent, ttl_ms, draw),
-                _ => Input::Get(draw.consistency()),
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
+        let ttl_ms = sampler.log_between(TTL_MS_MIN, TTL_MS_MAX);
+        let Some((key, token)) = &self.lock else {
+            let key = sampler.key(Kind::Lease, KEYS);
+            let input = match sampler.below(100) {
+                0..60 => written(Expect::Absent, ttl_ms, sampler),
+                _ => Input::Get(sampler.consistency()),
             };
             return Step::One(key, input);
         };
         let (key, expect) = (key.clone(), Expect::Version(*token));
-        let input = match draw.below(100) {
-            0..50 => written(expect, ttl_ms, draw),
+        let input = match sampler.below(100) {
+            0..50 => written(expect, ttl_ms, sampler),
             50..60 => {
-                self.held = None;
-                written(expect, GIVEN_UP_MS, draw)
+                self.lock = None;
+                written(expect, RELEASE_TTL_MS, sampler)
             }
             60..65 => {
-                // Walks away: the lock must become free by itself, and not before its time.
-                self.held = None;
-                Input::Get(draw.consistency())
+                // Abandon the lock. It must expire, and not before its deadline.
+                self.lock = None;
+                Input::Get(sampler.consistency())
             }
-            _ => Input::Get(draw.consistency()),
+            _ => Input::Get(sampler.consistency()),
         };
         Step::One(key, input)
     }
 
     fn learn(&mut self, done: &Operation) {
         match (&done.input, &done.output) {
-            (Input::Cas { ttl_ms: Some(GIVEN_UP_MS), .. }, _) | (Input::Get(_), _) => {}
+            (Input::Cas { ttl_ms: Some(RELEASE_TTL_MS), .. }, _) | (Input::Get(_), _) => {}
             (Input::Cas { .. }, Some(Output::Written { version: Some(token), .. })) => {
-                self.held = Some((done.key.clone(), *token));
+                self.lock = Some((done.key.clone(), *token));
             }
-            // Somebody else's by now, or nobody can say: whoever is not sure holds nothing.
-            _ if self.held.as_ref().is_some_and(|(key, _)| *key == done.key) => self.held = None,
+            // The lock was lost or the outcome is unknown, so assume that this client no longer holds it.
+            _ if self.lock.as_ref().is_some_and(|(key, _)| *key == done.key) => self.lock = None,
             _ => {}
         }
     }
 }
 
-fn written(expect: Expect, ttl_ms: u64, draw: &mut Draw) -> Input {
-    Input::Cas { expect, value: draw.value(), ttl_ms: Some(ttl_ms) }
+fn written(expect: Expect, ttl_ms: u64, sampler: &mut Sampler) -> Input {
+    Input::Cas { expect, value: sampler.value(), ttl_ms: Some(ttl_ms) }
 }

@@ -1,4 +1,4 @@
-//! What one client does of each kind of work: a script chooses operations and learns from their answers.
+//! Workload scripts: for each kind, a script chooses a client's operations and tracks their results.
 
 mod append;
 mod batch;
@@ -15,7 +15,7 @@ mod ttl;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::random::Draw;
+use super::random::Sampler;
 use super::kind::Kind;
 use super::shared::Shared;
 use quorate_checker::history::{Input, Operation};
@@ -27,16 +27,16 @@ pub(super) enum Step {
     One(String, Input),
     /// Several keys in one request; no key twice.
     Batch(Vec<(String, Input)>),
-    /// Nothing, for a moment: what it wants to see is about to happen.
+    /// A short pause, until something that the script wants to observe is due.
     Wait(Duration),
 }
 
-/// One client's part in one kind of work.
+/// One client's behaviour for one workload kind.
 pub(super) trait Script: Send {
-    /// Chooses.
-    fn next(&mut self, draw: &mut Draw) -> Step;
+    /// Chooses the next step.
+    fn next(&mut self, sampler: &mut Sampler) -> Step;
 
-    /// Is told what came of each operation it chose.
+    /// Receives the result of each operation that the script chose.
     fn learn(&mut self, _done: &Operation) {}
 }
 
@@ -55,7 +55,7 @@ pub(super) fn of(kind: Kind, shared: &Arc<Shared>) -> Box<dyn Script> {
     }
 }
 
-/// The key this client saw last, with its version: what a compare-and-set can build on.
+/// The key and version that this client last observed, for use in a compare-and-set.
 #[derive(Debug, Default)]
 struct LastSeen(Option<(String, u64)>);
 

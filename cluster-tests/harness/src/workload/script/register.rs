@@ -1,28 +1,28 @@
-//! Writes and reads by halves; of the writes some are conditional or deletes.
+//! The register workload: half reads and half writes, some of which are conditional or deletes.
 
 use super::{LastSeen, Script, Step};
 use quorate_checker::history::{Expect, Input, Operation};
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 
-/// The script.
+/// The register script.
 #[derive(Debug, Default)]
 pub(super) struct Register {
     seen: LastSeen,
 }
 
 impl Script for Register {
-    fn next(&mut self, draw: &mut Draw) -> Step {
-        // Often the key seen last, so that compare-and-sets have a chance.
-        let again = if draw.percent(25) { self.seen.key() } else { None };
-        let key = again.unwrap_or_else(|| draw.register_key());
-        let input = match draw.below(100) {
-            0..50 => Input::Get(draw.consistency()),
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
+        // Prefer the last key observed, so that some compare-and-sets succeed.
+        let again = if sampler.percent(25) { self.seen.key() } else { None };
+        let key = again.unwrap_or_else(|| sampler.register_key());
+        let input = match sampler.below(100) {
+            0..50 => Input::Get(sampler.consistency()),
             50..58 => Input::Delete,
             58..72 => {
                 let expect = self.seen.of(&key).map_or(Expect::Absent, Expect::Version);
-                Input::Cas { expect, value: draw.value(), ttl_ms: None }
+                Input::Cas { expect, value: sampler.value(), ttl_ms: None }
             }
-            _ => Input::Set { value: draw.value(), ttl_ms: None },
+            _ => Input::Set { value: sampler.value(), ttl_ms: None },
         };
         Step::One(key, input)
     }

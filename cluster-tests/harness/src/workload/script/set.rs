@@ -1,43 +1,43 @@
-//! A set with one key for each element: elements are added once, by whoever draws the next number, and looked for
-//! again until the end of the run. An element that is gone was lost, whatever happened in between.
+//! The set workload, with one key per element. Each element is added once, by the client that gets its
+//! number, and is reread until the end of the run. A missing element is always a lost write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Script, Step};
 use quorate_checker::history::{Consistency, Expect, Input};
-use crate::workload::random::Draw;
+use crate::workload::random::Sampler;
 use crate::workload::shared::Shared;
 
-/// Most elements of one run: all of them are read through every node in the end.
+/// Maximum number of elements per run, since all are read through every node at the end.
 const ELEMENTS_MAX: u64 = 20_000;
-/// Elements looked for at once.
-const READ_AT_ONCE: u64 = 16;
+/// Elements read per batch.
+const BATCH_KEYS: u64 = 16;
 
-/// The script.
+/// The set script.
 #[derive(Debug)]
 pub(super) struct Set {
     shared: Arc<Shared>,
 }
 
 impl Set {
-    /// Of one client of many.
+    /// Creates the script of one client. All clients share the element counter.
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         Self { shared: shared.clone() }
     }
 }
 
 impl Script for Set {
-    fn next(&mut self, draw: &mut Draw) -> Step {
+    fn next(&mut self, sampler: &mut Sampler) -> Step {
         let added = self.shared.elements.load(Ordering::Relaxed);
-        if added == 0 || (added < ELEMENTS_MAX && draw.percent(60)) {
+        if added == 0 || (added < ELEMENTS_MAX && sampler.percent(60)) {
             let number = self.shared.elements.fetch_add(1, Ordering::Relaxed);
-            let input = Input::Cas { expect: Expect::Absent, value: draw.value(), ttl_ms: None };
-            return Step::One(draw.element(number), input);
+            let input = Input::Cas { expect: Expect::Absent, value: sampler.value(), ttl_ms: None };
+            return Step::One(sampler.element(number), input);
         }
-        let how = if draw.percent(70) { Consistency::Linearizable } else { Consistency::Lease };
-        let first = draw.below(added);
-        let some = (first..added.min(first + READ_AT_ONCE)).map(|n| (draw.element(n), Input::Get(how)));
-        Step::Batch(some.collect())
+        let level = if sampler.percent(70) { Consistency::Linearizable } else { Consistency::Lease };
+        let first = sampler.below(added);
+        let reads = (first..added.min(first + BATCH_KEYS)).map(|n| (sampler.element(n), Input::Get(level)));
+        Step::Batch(reads.collect())
     }
 }

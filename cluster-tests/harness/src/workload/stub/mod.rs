@@ -1,5 +1,5 @@
-//! A store in this process that speaks the API, right or wrong on purpose: the workloads and the checker are
-//! tried on it together.
+//! An in-process stub of the HTTP API with optional deliberate bugs, for end-to-end tests of the workloads
+//! and the checker.
 
 mod store;
 
@@ -20,44 +20,45 @@ use tokio::sync::Mutex;
 
 use self::store::Store;
 
-/// What the store does wrong, now and then.
+/// A bug that the stub exhibits periodically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Nothing.
+    /// No bug.
     None,
-    /// Acknowledges a write it does not carry out.
+    /// Acknowledges a write without applying it.
     LoseWrite,
-    /// Answers a read with the value before.
+    /// Returns the previous value for a read.
     StaleRead,
-    /// Answers a local read with the value before, and calls it fresh.
+    /// Returns the previous value for a local read, and reports it as fresh.
     StaleLocal,
-    /// Says `not_applied` of a write it carries out.
+    /// Applies a write but reports `not_applied`.
     FailButApply,
-    /// Says `not_applied` of a write and carries it out a moment later.
+    /// Reports `not_applied` for a write and applies it shortly afterwards.
     FailThenApply,
-    /// Closes the connection after carrying out a write: nothing wrong, but the client cannot know.
+    /// Closes the connection after applying a write. This is not a violation, but the outcome is unknown to
+    /// the client.
     HangUp,
-    /// Adds twice, and tells the sum of once.
+    /// Applies an increment twice but reports the result of applying it once.
     DoubleIncr,
-    /// Acknowledges an append it does not carry out.
+    /// Acknowledges an append without applying it.
     LoseAppend,
-    /// Carries an append out twice.
+    /// Applies an append twice.
     DoubleAppend,
-    /// Lets a key expire at half its time.
+    /// Expires keys after half their TTL.
     ExpireEarly,
-    /// Shows a key past its deadline.
+    /// Returns keys past their deadline.
     ExpireLate,
     /// Gives a lock to a second holder.
     TwoHolders,
-    /// Reports a batch done of which one write was not.
+    /// Acknowledges a batch but skips one of its writes.
     PartialBatch,
-    /// Hands out a huge value with one byte wrong.
+    /// Returns a huge value with one corrupted byte.
     Damage,
 }
 
 type Reply = Response<Full<Bytes>>;
 
-/// Serves a store with a fault; where.
+/// Starts a stub server with this fault and returns its address.
 pub(super) async fn serve(fault: Fault) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -65,14 +66,14 @@ pub(super) async fn serve(fault: Fault) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let store = store.clone();
-            let service = service_fn(move |request| answer(store.clone(), request));
+            let service = service_fn(move |request| handle(store.clone(), request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
     });
     address
 }
 
-async fn answer(store: Arc<Mutex<Store>>, request: Request<Incoming>) -> Result<Reply, String> {
+async fn handle(store: Arc<Mutex<Store>>, request: Request<Incoming>) -> Result<Reply, String> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
     let mut body = serde_json::from_slice::<Value>(&body).unwrap_or_default();
@@ -101,7 +102,7 @@ async fn answer(store: Arc<Mutex<Store>>, request: Request<Incoming>) -> Result<
     Ok(reply(result["status"].as_u64().unwrap() as u16, &result))
 }
 
-/// Says the headers' condition as a batch would.
+/// Translates conditional headers into the fields of a batch operation.
 fn condition(headers: &HeaderMap, item: &mut Value) {
     if headers.contains_key(IF_NONE_MATCH) {
         item["if_absent"] = true.into();

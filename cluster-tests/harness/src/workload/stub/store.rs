@@ -1,4 +1,4 @@
-//! The stub's store: operations in the form of a batch's, results in the form of a batch's.
+//! The stub server's store. Operations and results use the JSON format of the batch API.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
@@ -7,29 +7,29 @@ use serde_json::{Value, json};
 
 use super::Fault;
 
-/// Each this many operations the fault may strike.
+/// The fault is armed once per this many operations.
 const FAULT_INTERVAL: u64 = 20;
-/// By how much a store shows keys too long that does.
+/// How long the `ExpireLate` fault keeps keys past their deadline.
 const EXPIRES_LATE_MS: u64 = 200;
-/// A failed write that is carried out later is, after so many operations.
+/// The number of operations after which `FailThenApply` applies its write.
 const LATER: u64 = 30;
 /// Group time when the store begins, ms.
 const TIME_MS: u64 = 1_000_000;
 /// Bytes from which a value is huge.
 const HUGE_BYTES: usize = 10_000;
 
-/// The store.
+/// The stub's key-value store.
 #[derive(Debug)]
 pub(super) struct Store {
     fault: Fault,
-    began: Instant,
-    /// Group time: stands still while an operation is carried out.
+    started: Instant,
+    /// Group time, which is constant during an operation.
     now_ms: u64,
     operations: u64,
     armed: bool,
     version: u64,
     entries: HashMap<String, Entry>,
-    /// Operations to carry out later, and when.
+    /// Deferred operations, with the operation count at which to apply each.
     later: VecDeque<(u64, Value)>,
 }
 
@@ -49,11 +49,11 @@ struct Live {
 }
 
 impl Store {
-    /// An empty one.
+    /// Creates an empty store.
     pub(super) fn new(fault: Fault) -> Self {
         Self {
             fault,
-            began: Instant::now(),
+            started: Instant::now(),
             now_ms: TIME_MS,
             operations: 0,
             armed: false,
@@ -63,10 +63,10 @@ impl Store {
         }
     }
 
-    /// Carries out one operation; an error: the answer does not arrive.
+    /// Executes one operation. An error means that the response is lost.
     pub(super) fn one(&mut self, item: &Value, is_local: bool) -> Result<Value, String> {
         self.operations += 1;
-        self.now_ms = TIME_MS + self.began.elapsed().as_millis() as u64;
+        self.now_ms = TIME_MS + self.started.elapsed().as_millis() as u64;
         self.armed |= self.operations.is_multiple_of(FAULT_INTERVAL);
         while self.later.front().is_some_and(|(at, _)| *at <= self.operations) {
             if let Some((_, item)) = self.later.pop_front() {
@@ -76,25 +76,25 @@ impl Store {
         if item["op"] == "get" {
             return Ok(self.get(item, is_local));
         }
-        if self.strikes(Fault::FailThenApply) {
+        if self.triggers(Fault::FailThenApply) {
             self.later.push_back((self.operations + LATER, item.clone()));
             return Ok(not_applied(503, "no-leader"));
         }
         let result = self.write(item);
-        if self.strikes(Fault::HangUp) {
+        if self.triggers(Fault::HangUp) {
             return Err("hung up".into());
         }
         let done = result["status"] == 200;
-        if done && self.strikes(Fault::FailButApply) {
+        if done && self.triggers(Fault::FailButApply) {
             return Ok(not_applied(503, "no-leader"));
         }
         Ok(result)
     }
 
-    /// Carries out a batch.
+    /// Executes a batch.
     pub(super) fn batch(&mut self, items: &[Value], is_local: bool) -> Result<Vec<Value>, String> {
         let writes = items.iter().filter(|item| item["op"] == "set" && item["if_version"].is_null()).count();
-        let mut lost = writes > 1 && self.strikes(Fault::PartialBatch);
+        let mut lost = writes > 1 && self.triggers(Fault::PartialBatch);
         let mut results = Vec::new();
         for item in items {
             if lost && item["op"] == "set" && item["if_version"].is_null() && item["if_absent"].is_null() {
@@ -108,14 +108,14 @@ impl Store {
         Ok(results)
     }
 
-    /// Whether this fault strikes now; then not again for a while.
-    fn strikes(&mut self, fault: Fault) -> bool {
-        let strikes = self.fault == fault && self.armed;
-        self.armed &= !strikes;
-        strikes
+    /// Whether this fault triggers now. If so, it is disarmed until the next interval.
+    fn triggers(&mut self, fault: Fault) -> bool {
+        let triggered = self.fault == fault && self.armed;
+        self.armed &= !triggered;
+        triggered
     }
 
-    /// What lives under a key, as the store would have it.
+    /// A key's unexpired value, subject to the store's expiry faults.
     fn live(&self, key: &str) -> Option<Live> {
         let (now, live) = (self.now_ms, self.entries.get(key)?.now.clone()?);
         let deadline = match (live.deadline, self.fault) {
@@ -128,7 +128,7 @@ impl Store {
 
     fn get(&mut self, item: &Value, is_local: bool) -> Value {
         let key = item["key"].as_str().unwrap();
-        let stale = self.strikes(Fault::StaleRead) || (is_local && self.strikes(Fault::StaleLocal));
+        let stale = self.triggers(Fault::StaleRead) || (is_local && self.triggers(Fault::StaleLocal));
         let seen = match self.entries.get(key).cloned() {
             Some(Entry { before: Some(before), .. }) if stale => Some(before),
             _ => self.live(key),
@@ -139,7 +139,7 @@ impl Store {
             (miss["time_ms"], miss["staleness_ms"]) = (self.now_ms.into(), age.into());
             return miss;
         };
-        if value.as_str().is_some_and(|text| text.len() > HUGE_BYTES) && self.strikes(Fault::Damage) {
+        if value.as_str().is_some_and(|text| text.len() > HUGE_BYTES) && self.triggers(Fault::Damage) {
             let mut text = value.as_str().unwrap().to_owned();
             text.replace_range(HUGE_BYTES - 1..HUGE_BYTES, "!");
             value = text.into();
@@ -152,7 +152,7 @@ impl Store {
     fn write(&mut self, item: &Value) -> Value {
         let key = item["key"].as_str().unwrap().to_owned();
         let mut live = self.live(&key);
-        if item["if_absent"] == true && live.is_some() && self.strikes(Fault::TwoHolders) {
+        if item["if_absent"] == true && live.is_some() && self.triggers(Fault::TwoHolders) {
             live = None;
         }
         let current = live.as_ref().map(|live| live.version);
@@ -174,7 +174,7 @@ impl Store {
     fn delete(&mut self, key: String, live: Option<Live>) -> Value {
         self.version += u64::from(live.is_some());
         let deleted = live.is_some();
-        if !self.strikes(Fault::LoseWrite) {
+        if !self.triggers(Fault::LoseWrite) {
             self.entries.insert(key, Entry { now: None, before: live });
         }
         json!({"status": 200, "deleted": deleted, "version": self.version, "time_ms": self.now_ms})
@@ -183,37 +183,37 @@ impl Store {
     fn change(&mut self, op: String, key: String, live: Option<Live>, item: &Value) -> Value {
         self.version += 1;
         let (version, now) = (self.version, self.now_ms);
-        let kept = live.as_ref().and_then(|live| live.deadline);
+        let old_deadline = live.as_ref().and_then(|live| live.deadline);
         let given = item["ttl_ms"].as_u64().map(|ttl| now + ttl);
         let deadline = match &*op {
             "set" | "touch" => given,
             "persist" => None,
-            _ => kept,
+            _ => old_deadline,
         };
         let old = live.as_ref().map(|live| live.value.clone());
-        let (value, told) = self.value(&op, old, item);
-        let lost = self.strikes(Fault::LoseWrite) || (op == "append" && self.strikes(Fault::LoseAppend));
+        let (value, returned) = self.value(&op, old, item);
+        let lost = self.triggers(Fault::LoseWrite) || (op == "append" && self.triggers(Fault::LoseAppend));
         if !lost {
             let new = Live { value, version, deadline, written: now };
             self.entries.insert(key, Entry { now: Some(new), before: live.clone() });
         }
         let mut result = self.written(version, live.is_none(), deadline);
-        result["value"] = told;
+        result["value"] = returned;
         result
     }
 
-    /// The new value, and what is told of it.
+    /// The new value, and the value to report in the response.
     fn value(&mut self, op: &str, old: Option<Value>, item: &Value) -> (Value, Value) {
         match op {
             "set" => (item["value"].clone(), Value::Null),
             "incr" => {
                 let by = item["by"].as_i64().unwrap();
                 let sum = old.map_or(0, |old| old.as_i64().unwrap()) + by;
-                let twice = self.strikes(Fault::DoubleIncr);
+                let twice = self.triggers(Fault::DoubleIncr);
                 (json!(if twice { sum + by } else { sum }), sum.into())
             }
             "append" => {
-                let times = if self.strikes(Fault::DoubleAppend) { 2 } else { 1 };
+                let times = if self.triggers(Fault::DoubleAppend) { 2 } else { 1 };
                 let old = old.map_or(String::new(), |old| old.as_str().unwrap().to_owned());
                 ((old + &item["value"].as_str().unwrap().repeat(times)).into(), Value::Null)
             }

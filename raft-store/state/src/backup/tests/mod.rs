@@ -6,11 +6,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::arbitrary::{cases, commands, packed};
 use crate::command::{Command, Finish, Import, TxnId};
-use quorate_base::key::{ANSWERS, Key};
+use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
 use crate::map::{CopiedKey, Lookup, Position, TtlMap};
 use quorate_base::slot::{SLOTS, Slot};
 
-/// Returns all records of a map, beside a backup that knows the versions up to `known`.
+/// Returns all records of a map, as an incremental backup on top of the versions up to `known`.
 fn all(map: &TtlMap, known: impl Fn(Slot) -> u64 + Copy) -> Vec<BackupRecord> {
     let (mut all, mut from) = (Vec::new(), Some(Position::default()));
     while let Some(start) = from {
@@ -29,15 +29,16 @@ fn keys_of(records: Vec<BackupRecord>) -> Vec<CopiedKey> {
     records.into_iter().filter_map(key).collect()
 }
 
-/// Returns a map that has taken over these keys, a second later by both clocks, and knew other versions before.
+/// Returns a new map, with a different group time, that has imported these keys.
 fn restored(keys: Vec<CopiedKey>, wall_ms: u64) -> TtlMap {
     let mut map = TtlMap::owning_all();
     map.apply(&packed(77, wall_ms, &[Command::Import(Import { replaces: false, keys })])).unwrap();
     map
 }
 
-/// Returns the commands that end all transactions. Backups wait for that: a held key is there even after its deadline.
-fn decided() -> Vec<Command> {
+/// Returns commands that resolve all transactions. Backups wait for that, because a locked key outlives its
+/// deadline.
+fn resolve_all() -> Vec<Command> {
     (0..3).map(|id| Command::Finish(Finish { id: TxnId(id), commits: id == 0 })).collect()
 }
 
@@ -107,14 +108,14 @@ proptest! {
         entries in prop::collection::vec(commands(), 1..8),
     ) {
         let mut map = TtlMap::owning_all();
-        for (at, commands) in entries.iter().chain([&decided()]).enumerate() {
+        for (at, commands) in entries.iter().chain([&resolve_all()]).enumerate() {
             map.apply(&packed(at as u64 * 20, 1_000_000 + at as u64 * 20, commands)).unwrap();
         }
         let keys = keys_of(all(&map, |_| 0));
         let now_ms = map.wall_ms();
         let restored = restored(keys.clone(), now_ms);
         prop_assert_eq!(restored.validate(), Ok(()));
-        let is_clients = |key: &Key| key.namespace() < ANSWERS;
+        let is_clients = |key: &Key| key.namespace() < IDEMPOTENCY_RECORDS;
         let there = crate::command::arbitrary::keys().into_iter().filter(is_clients);
         for key in there {
             let (Lookup::Hit(old), new) = (map.get(&key), restored.get(&key)) else { continue };
@@ -129,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn a_later_backup_and_the_whole_one_give_the_map_together(
+    fn incremental_and_full_backup_merge_into_the_map(
         before in prop::collection::vec(commands(), 1..6),
         after in prop::collection::vec(commands(), 0..4),
     ) {
@@ -141,10 +142,10 @@ proptest! {
             }
         };
         apply(&mut map, &before);
-        apply(&mut map, &[decided()]);
-        let (whole, known) = (keys_of(all(&map, |_| 0)), map.version());
+        apply(&mut map, &[resolve_all()]);
+        let (full, known) = (keys_of(all(&map, |_| 0)), map.version());
         apply(&mut map, &after);
-        apply(&mut map, &[decided()]);
+        apply(&mut map, &[resolve_all()]);
         let (mut unchanged, mut keys) = (Unchanged::default(), Vec::new());
         for record in all(&map, |_| known) {
             match record {
@@ -153,7 +154,7 @@ proptest! {
             }
         }
         let version = |copied: &CopiedKey| copied.entry.as_ref().unwrap().version;
-        keys.extend(whole.into_iter().filter(|copied| unchanged.take(copied.key.slot(), version(copied))));
+        keys.extend(full.into_iter().filter(|copied| unchanged.take(copied.key.slot(), version(copied))));
         prop_assert!(unchanged.is_empty());
         let order = |copied: &CopiedKey| (Position::of(&copied.key), copied.key.clone());
         keys.sort_by_key(order);

@@ -5,7 +5,7 @@ use proptest::sample::{Index, select};
 
 use super::*;
 use quorate_base::codec::Decoder;
-use crate::rdb::DumpedValue;
+use crate::rdb::RdbValue;
 use crate::collection::{CollectionCall, CollectionCommand};
 use crate::command::{
     Condition, Content, Expiry, Invalidate, Invalidation, OnCollection, Prepare, Rejection, Reply, Set, Txn,
@@ -108,17 +108,17 @@ fn key(name: &str) -> Key {
 }
 
 fn call((name, template): (&str, &'static str), choices: &[Index]) -> Command {
-    let mut words = template.split(' ');
-    let command = CollectionCommand::find(words.next().unwrap().as_bytes()).unwrap();
+    let mut tokens = template.split(' ');
+    let command = CollectionCommand::find(tokens.next().unwrap().as_bytes()).unwrap();
     let mut choices = choices.iter();
     let mut choose = |among: &[&'static str]| *choices.next().unwrap().get(among);
-    let arguments = words.map(|word| match word {
+    let arguments = tokens.map(|token| match token {
         "I" => choose(&["0-0", "1-1", "2-0", "5-1", "6-0", "6-18446744073709551615", MAX_ID]),
         "N" => choose(&["0", "1", "3", "9223372036854775807"]),
         "S" => choose(&["0", "-0", "1", "inf", "-inf"]),
         "W" => choose(&["a", "a", "b", "", LONG_NAME]),
         "T" => "\x07\0\0\0\0\0\0\0",
-        word => word,
+        token => token,
     });
     let arguments = arguments.map(Bytes::from).collect();
     Command::OnCollection(OnCollection { key: key(name), call: CollectionCall { command, arguments } })
@@ -150,12 +150,12 @@ fn accepted(map: &TtlMap, step: &Step) -> Option<Command> {
         Step::Call(template, choices) => Some(call(*template, choices)),
         Step::Restore(name, mutations) => {
             let Content::Collection(collection) = entry_of(map, &key(name))?.content else { return None };
-            let mut dump = DumpedValue::Collection(collection).dump();
+            let mut dump = RdbValue::Collection(collection).dump();
             let version = dump.split_off(dump.len() - 10);
             mutate(&mut dump, mutations);
             dump.extend(&version[..2]);
             dump.extend(crc::Crc::<u64>::new(&crc::CRC_64_REDIS).checksum(&dump).to_le_bytes());
-            let DumpedValue::Collection(collection) = DumpedValue::load(&dump.into()).ok()? else {
+            let RdbValue::Collection(collection) = RdbValue::load(&dump.into()).ok()? else {
                 return None;
             };
             Some(set(name, Content::Collection(collection)))
@@ -190,9 +190,9 @@ fn assert_survives(map: &TtlMap) {
         assert_eq!(entry.validate(), Ok(()), "{key:?}");
         assert_eq!(entry_of(&copy, &key).map(|entry| entry.content).as_ref(), Some(&entry.content));
         if let Content::Collection(collection) = entry.content {
-            let (len, dump) = (collection.len(), DumpedValue::Collection(collection).dump());
-            let loaded = DumpedValue::load(&dump.into());
-            assert!(matches!(&loaded, Ok(DumpedValue::Collection(same)) if same.len() == len), "{loaded:?}");
+            let (len, dump) = (collection.len(), RdbValue::Collection(collection).dump());
+            let loaded = RdbValue::load(&dump.into());
+            assert!(matches!(&loaded, Ok(RdbValue::Collection(same)) if same.len() == len), "{loaded:?}");
         }
     }
 }
@@ -205,7 +205,7 @@ proptest! {
         let mut map = TtlMap::owning_all();
         for template in INITIAL {
             let reply = apply(&mut map, call(*template, &[]));
-            prop_assert!(matches!(reply, Reply::Answered(_)), "{template:?}: {reply:?}");
+            prop_assert!(matches!(reply, Reply::Collection(_)), "{template:?}: {reply:?}");
         }
         for step in &steps {
             let Some(command) = accepted(&map, step) else { continue };
@@ -238,7 +238,7 @@ fn invalidations_are_limited_in_bytes() {
     let mut invalidate = |batch: u32| {
         let prefix = |number: u32| Invalidation::Prefix(0, format!("{batch}{number:01000}").into());
         let all = (0..3000).map(prefix).collect();
-        apply(&mut map, Command::Invalidate(Invalidate { slots: SlotSet::all(), all }))
+        apply(&mut map, Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: all }))
     };
     assert_eq!(
         [0, 1, 2].map(&mut invalidate),
@@ -256,8 +256,8 @@ fn collections_count_towards_the_limit_for_prepared_transactions() {
         let call = CollectionCall { command, arguments: vec![element.clone()] };
         let push = Command::OnCollection(OnCollection { key: key(&id.to_string()), call });
         let txn = Txn { watched: Vec::new(), commands: vec![push] };
-        apply(&mut map, Command::Prepare(Prepare { id: TxnId(id), decider: 2, in_order: false, txn }))
+        apply(&mut map, Command::Prepare(Prepare { id: TxnId(id), coordinator: 2, in_order: false, txn }))
     };
     assert!((0..3).all(|id| matches!(prepare(id), Reply::Many(_))));
-    assert_eq!(prepare(3), Reply::Rejected(Rejection::Held));
+    assert_eq!(prepare(3), Reply::Rejected(Rejection::Locked));
 }

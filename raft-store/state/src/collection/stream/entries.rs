@@ -1,52 +1,52 @@
-//! The commands on the entries of a stream. Those about consumers are in `stream_groups`.
+//! Stream commands that add, remove and read entries, without consumer groups.
 
 use bytes::Bytes;
 
 use crate::collection::CollectionReply;
-use crate::collection::arguments::{exactly, integer, is, refused, syntax, wrong_number};
-use crate::collection::call::{CollectionCommand, CommandAnswer, Run};
+use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error, arity_error};
+use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use super::{EntryStream, StreamEntry, StreamId};
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
-/// The commands of this file. `xread` is the part of the command of that name that is about one stream, and `xlast` answers the
-/// largest id so far.
+/// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
+/// ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xadd", Run::EditStream(xadd)),
-    CollectionCommand::new("xdel", Run::EditStream(xdel)),
-    CollectionCommand::new("xtrim", Run::EditStream(xtrim)),
-    CollectionCommand::new("xsetid", Run::EditStream(xsetid)),
-    CollectionCommand::new("xlen", Run::LookAtStream(xlen)),
-    CollectionCommand::new("xrange", Run::LookAtStream(xrange)),
-    CollectionCommand::new("xrevrange", Run::LookAtStream(xrevrange)),
-    CollectionCommand::new("xread", Run::LookAtStream(xread)),
-    CollectionCommand::new("xlast", Run::LookAtStream(xlast)),
+    CollectionCommand::new("xadd", Handler::WriteStream(xadd)),
+    CollectionCommand::new("xdel", Handler::WriteStream(xdel)),
+    CollectionCommand::new("xtrim", Handler::WriteStream(xtrim)),
+    CollectionCommand::new("xsetid", Handler::WriteStream(xsetid)),
+    CollectionCommand::new("xlen", Handler::ReadStream(xlen)),
+    CollectionCommand::new("xrange", Handler::ReadStream(xrange)),
+    CollectionCommand::new("xrevrange", Handler::ReadStream(xrevrange)),
+    CollectionCommand::new("xread", Handler::ReadStream(xread)),
+    CollectionCommand::new("xlast", Handler::ReadStream(xlast)),
 ];
 
 /// The bytes that an entry id is charged in a reply: the length of a typical id as text.
 pub(crate) const ID_REPLY_BYTES: usize = 16;
 
-/// Reads an id that a client names.
+/// Parses an ID argument.
 pub(crate) fn id(text: &[u8]) -> Result<StreamId, Rejection> {
     StreamId::parse(text, 0).ok_or_else(invalid_id)
 }
 
 fn invalid_id() -> Rejection {
-    refused("Invalid stream ID specified as stream command argument")
+    redis_error("Invalid stream ID specified as stream command argument")
 }
 
-/// Rejects a command because of what the stream holds. The text begins with Redis's code.
-pub(crate) fn unfit(why: &'static str) -> Rejection {
-    Rejection::Unfit(why.into())
+/// Rejects a command because of the stream's state. The message begins with the Redis error code.
+pub(crate) fn state_error(message: &'static str) -> Rejection {
+    Rejection::InvalidState(message.into())
 }
 
-/// Takes the last argument away: the time, which the node adds.
+/// Splits off the last argument: the current time, which the proposing node appends.
 pub(crate) fn take_time(arguments: &[Bytes]) -> Result<(u64, &[Bytes]), Rejection> {
-    let (time, others) = arguments.split_last().ok_or_else(syntax)?;
-    Ok((u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax)?), others))
+    let (time, others) = arguments.split_last().ok_or_else(syntax_error)?;
+    Ok((u64::from_le_bytes(*time.first_chunk().ok_or_else(syntax_error)?), others))
 }
 
-pub(crate) fn entry_reply((id, fields): StreamEntry, budget: &mut ReplyBudget) -> CommandAnswer {
+pub(crate) fn entry_reply((id, fields): StreamEntry, budget: &mut ReplyBudget) -> CommandResult {
     budget.charge(ID_REPLY_BYTES)?;
     let fields = CollectionReply::copy_all(fields.iter(), budget)?;
     Ok(CollectionReply::List(vec![id_reply(id), CollectionReply::List(fields)]))
@@ -64,22 +64,22 @@ pub(crate) fn id_reply(id: StreamId) -> CollectionReply {
 }
 
 /// `XADD [NOMKSTREAM] [trimming] id field value …`.
-fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn xadd(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let (options, rest) = TrimOptions::read(arguments, true)?;
-    let requested = rest.first().map(|text| NewId::read(text)).transpose()?;
+    let (options, rest) = TrimOptions::parse(arguments, true)?;
+    let requested = rest.first().map(|text| NewId::parse(text)).transpose()?;
     options.check_limit()?;
     let fields = rest.get(1..).unwrap_or_default();
     let Some(requested) = requested.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)) else {
-        return Err(wrong_number("xadd"));
+        return Err(arity_error("xadd"));
     };
     if requested == NewId::Exact(StreamId::ZERO) {
-        return Err(refused("The ID specified in XADD must be greater than 0-0"));
+        return Err(redis_error("The ID specified in XADD must be greater than 0-0"));
     }
     if options.must_exist && stream.is_absent {
         return Ok(CollectionReply::Null);
     }
-    let id = requested.after(stream.last, now_ms)?;
+    let id = requested.after(stream.last_id, now_ms)?;
     stream.add(id, fields);
     options.trim(stream);
     Ok(id_reply(id))
@@ -96,7 +96,7 @@ enum NewId {
 }
 
 impl NewId {
-    fn read(text: &[u8]) -> Result<Self, Rejection> {
+    fn parse(text: &[u8]) -> Result<Self, Rejection> {
         match text.strip_suffix(b"-*") {
             _ if text == b"*" => Ok(Self::Now),
             Some(ms) if !ms.contains(&b'-') => Ok(Self::NextIn(id(ms)?.ms)),
@@ -107,7 +107,7 @@ impl NewId {
     /// Returns the ID of the new entry, which must be greater than `last`.
     fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, Rejection> {
         let Some(next) = last.next() else {
-            return Err(unfit("ERR The stream has exhausted the last possible ID, unable to add more items"));
+            return Err(state_error("ERR The stream has exhausted the last possible ID, unable to add more items"));
         };
         let id = match self {
             Self::Now => next.max(StreamId { ms: now_ms, seq: 0 }),
@@ -116,7 +116,7 @@ impl NewId {
             Self::Exact(id) => id,
         };
         if id <= last {
-            return Err(unfit(
+            return Err(state_error(
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
         }
@@ -127,7 +127,7 @@ impl NewId {
 /// The options of `XTRIM`, and those of `XADD` before the ID.
 #[derive(Debug, Default)]
 struct TrimOptions {
-    kept: Option<KeptByTrimming>,
+    strategy: Option<TrimStrategy>,
     is_approximate: bool,
     /// The most entries to remove; 0 means no limit.
     limit: Option<usize>,
@@ -136,26 +136,26 @@ struct TrimOptions {
 }
 
 #[derive(Debug)]
-enum KeptByTrimming {
-    Newest(usize),
-    From(StreamId),
+enum TrimStrategy {
+    MaxLen(usize),
+    MinId(StreamId),
 }
 
 impl TrimOptions {
     /// Parses options in any order, up to the first argument that is not one. Returns the remaining arguments too.
-    fn read(mut rest: &[Bytes], is_xadd: bool) -> Result<(Self, &[Bytes]), Rejection> {
+    fn parse(mut rest: &[Bytes], is_xadd: bool) -> Result<(Self, &[Bytes]), Rejection> {
         let mut options = Self::default();
         loop {
             rest = match rest {
-                [by, after @ ..] if !after.is_empty() && (is(by, "maxlen") || is(by, "minid")) => {
-                    options.read_threshold(by, after)?
+                [by, after @ ..] if !after.is_empty() && (is_keyword(by, "maxlen") || is_keyword(by, "minid")) => {
+                    options.parse_threshold(by, after)?
                 }
-                [word, count, after @ ..] if is(word, "limit") => {
+                [option, count, after @ ..] if is_keyword(option, "limit") => {
                     let count = usize::try_from(integer(count)?);
-                    options.limit = Some(count.map_err(|_| refused("The LIMIT argument must be >= 0."))?);
+                    options.limit = Some(count.map_err(|_| redis_error("The LIMIT argument must be >= 0."))?);
                     after
                 }
-                [word, after @ ..] if is_xadd && is(word, "nomkstream") => {
+                [option, after @ ..] if is_xadd && is_keyword(option, "nomkstream") => {
                     options.must_exist = true;
                     after
                 }
@@ -165,9 +165,9 @@ impl TrimOptions {
     }
 
     /// Parses `[=|~] threshold`. Returns the remaining arguments.
-    fn read_threshold<'a>(&mut self, by: &[u8], arguments: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
-        if self.kept.is_some() {
-            return Err(refused(
+    fn parse_threshold<'a>(&mut self, by: &[u8], arguments: &'a [Bytes]) -> Result<&'a [Bytes], Rejection> {
+        if self.strategy.is_some() {
+            return Err(redis_error(
                 "syntax error, MAXLEN and MINID options at the same time are not compatible",
             ));
         }
@@ -176,24 +176,24 @@ impl TrimOptions {
                 self.is_approximate = sign == "~";
                 (threshold, rest)
             }
-            _ => arguments.split_first().ok_or_else(syntax)?,
+            _ => arguments.split_first().ok_or_else(syntax_error)?,
         };
-        self.kept = Some(if is(by, "minid") {
-            KeptByTrimming::From(id(threshold)?)
+        self.strategy = Some(if is_keyword(by, "minid") {
+            TrimStrategy::MinId(id(threshold)?)
         } else {
             let len = usize::try_from(integer(threshold)?);
-            KeptByTrimming::Newest(len.map_err(|_| refused("The MAXLEN argument must be >= 0."))?)
+            TrimStrategy::MaxLen(len.map_err(|_| redis_error("The MAXLEN argument must be >= 0."))?)
         });
         Ok(rest)
     }
 
     fn check_limit(&self) -> Result<(), Rejection> {
         match self.limit {
-            Some(1..) if self.kept.is_none() => {
-                Err(refused("syntax error, LIMIT cannot be used without specifying a trimming strategy"))
+            Some(1..) if self.strategy.is_none() => {
+                Err(redis_error("syntax error, LIMIT cannot be used without specifying a trimming strategy"))
             }
             Some(_) if !self.is_approximate => {
-                Err(refused("syntax error, LIMIT cannot be used without the special ~ option"))
+                Err(redis_error("syntax error, LIMIT cannot be used without the special ~ option"))
             }
             _ => Ok(()),
         }
@@ -201,10 +201,10 @@ impl TrimOptions {
 
     /// Removes the oldest entries. Returns how many.
     fn trim(&self, stream: &mut EntryStream) -> usize {
-        let excess = match self.kept {
+        let excess = match self.strategy {
             None => return 0,
-            Some(KeptByTrimming::Newest(len)) => stream.len().saturating_sub(len),
-            Some(KeptByTrimming::From(id)) => stream.index_of(id),
+            Some(TrimStrategy::MaxLen(len)) => stream.len().saturating_sub(len),
+            Some(TrimStrategy::MinId(id)) => stream.index_of(id),
         };
         let count = excess.min(self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX));
         stream.trim(count);
@@ -212,19 +212,19 @@ impl TrimOptions {
     }
 }
 
-fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    let (options, rest) = TrimOptions::read(arguments, false)?;
+fn xtrim(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let (options, rest) = TrimOptions::parse(arguments, false)?;
     if !rest.is_empty() {
-        return Err(syntax());
+        return Err(syntax_error());
     }
-    if options.kept.is_none() && options.limit.unwrap_or(0) == 0 {
-        return Err(refused("syntax error, XTRIM must be called with a trimming strategy"));
+    if options.strategy.is_none() && options.limit.unwrap_or(0) == 0 {
+        return Err(redis_error("syntax error, XTRIM must be called with a trimming strategy"));
     }
     options.check_limit()?;
     Ok(CollectionReply::count(options.trim(stream)))
 }
 
-fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     if stream.is_absent {
         return Ok(CollectionReply::Int(0));
     }
@@ -233,89 +233,89 @@ fn xdel(stream: &mut EntryStream, ids: &[Bytes], _: &mut ReplyBudget) -> Command
 }
 
 /// `XSETID last [ENTRIESADDED count] [MAXDELETEDID id]`.
-fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    let (last, options) = arguments.split_first().ok_or_else(syntax)?;
+fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let (last, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, odd) = options.as_chunks::<2>();
     let (last, mut added, mut deleted) = (id(last)?, None, StreamId::ZERO);
-    for [word, value] in pairs {
-        match word {
-            word if is(word, "entriesadded") => {
+    for [option, value] in pairs {
+        match option {
+            option if is_keyword(option, "entriesadded") => {
                 let count = u64::try_from(integer(value)?);
-                added = Some(count.map_err(|_| refused("entries_added must be positive"))?);
+                added = Some(count.map_err(|_| redis_error("entries_added must be positive"))?);
             }
-            word if is(word, "maxdeletedid") => {
+            option if is_keyword(option, "maxdeletedid") => {
                 deleted = id(value)?;
                 if deleted > last {
-                    return Err(refused(
+                    return Err(redis_error(
                         "The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                     ));
                 }
             }
-            _ => return Err(syntax()),
+            _ => return Err(syntax_error()),
         }
     }
     if !odd.is_empty() {
-        return Err(syntax());
+        return Err(syntax_error());
     }
     if stream.is_absent {
         return Err(Rejection::Missing);
     }
-    let top = stream.len().checked_sub(1).and_then(|top| stream.from(top).next());
+    let top = stream.len().checked_sub(1).and_then(|top| stream.iter_from(top).next());
     if top.is_some_and(|(top, _)| top > last) {
-        return Err(unfit("ERR The ID specified in XSETID is smaller than the target stream top item"));
+        return Err(state_error("ERR The ID specified in XSETID is smaller than the target stream top item"));
     }
     if added.is_some_and(|added| added < stream.len() as u64) {
-        return Err(unfit(
+        return Err(state_error(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    stream.last = last;
-    stream.added = added.unwrap_or(stream.added);
+    stream.last_id = last;
+    stream.entries_added = added.unwrap_or(stream.entries_added);
     if deleted != StreamId::ZERO {
-        stream.deleted = deleted;
+        stream.max_deleted_id = deleted;
     }
     Ok(CollectionReply::Done)
 }
 
-fn xlen(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn xlen(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::count(stream.len()))
 }
 
-fn xrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let [start, end, options @ ..] = arguments else { return Err(syntax()) };
+fn xrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let [start, end, options @ ..] = arguments else { return Err(syntax_error()) };
     range(stream, start, end, options, false, budget)
 }
 
-fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
-    let [end, start, options @ ..] = arguments else { return Err(syntax()) };
+fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
+    let [end, start, options @ ..] = arguments else { return Err(syntax_error()) };
     range(stream, start, end, options, true, budget)
 }
 
-/// The entries behind an id, at most `count` of them. 0 stands for all.
-fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+/// Returns up to `count` entries after an ID. A count of 0 means no limit.
+fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [after, count] = exactly(arguments)?;
     let first = id(after)?.next().map_or(stream.len(), |next| stream.index_of(next));
-    entry_replies(stream.from(first).take(count_of(count)?), budget).map(CollectionReply::List)
+    entry_replies(stream.iter_from(first).take(parse_count(count)?), budget).map(CollectionReply::List)
 }
 
-fn xlast(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    Ok(id_reply(stream.last))
+fn xlast(stream: &EntryStream, _: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    Ok(id_reply(stream.last_id))
 }
 
-/// Reads the most entries to answer. 0 stands for all, and so do negative numbers.
-pub(crate) fn count_of(argument: &[u8]) -> Result<usize, Rejection> {
+/// Parses a `COUNT` argument. Zero or a negative number means no limit.
+pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, Rejection> {
     Ok(usize::try_from(integer(argument)?).ok().filter(|count| *count > 0).unwrap_or(usize::MAX))
 }
 
-/// Reads the ends of a range of ids, both included.
-pub(crate) fn ends(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Rejection> {
+/// Parses an ID range into inclusive start and end IDs.
+pub(crate) fn parse_id_range(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Rejection> {
     let start = match start {
         b"-" => StreamId::ZERO,
         b"+" => StreamId::MAX,
         [b'(', id @ ..] => StreamId::parse(id, 0)
             .ok_or_else(invalid_id)?
             .next()
-            .ok_or_else(|| refused("invalid start ID for the interval"))?,
+            .ok_or_else(|| redis_error("invalid start ID for the interval"))?,
         id => StreamId::parse(id, 0).ok_or_else(invalid_id)?,
     };
     let end = match end {
@@ -323,8 +323,8 @@ pub(crate) fn ends(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Rej
         b"+" => StreamId::MAX,
         [b'(', id @ ..] => StreamId::parse(id, u64::MAX)
             .ok_or_else(invalid_id)?
-            .before()
-            .ok_or_else(|| refused("invalid end ID for the interval"))?,
+            .previous()
+            .ok_or_else(|| redis_error("invalid end ID for the interval"))?,
         id => StreamId::parse(id, u64::MAX).ok_or_else(invalid_id)?,
     };
     Ok((start, end))
@@ -337,23 +337,23 @@ fn range(
     options: &[Bytes],
     is_reversed: bool,
     budget: &mut ReplyBudget,
-) -> CommandAnswer {
-    let (start, end) = ends(start, end)?;
+) -> CommandResult {
+    let (start, end) = parse_id_range(start, end)?;
     let mut count = usize::MAX;
     for option in options.chunks(2) {
         match option {
-            [word, number] if is(word, "count") => count = usize::try_from(integer(number)?).unwrap_or(0),
-            _ => return Err(syntax()),
+            [option, number] if is_keyword(option, "count") => count = usize::try_from(integer(number)?).unwrap_or(0),
+            _ => return Err(syntax_error()),
         }
     }
     if count == 0 && !stream.is_absent {
-        return Ok(CollectionReply::NoList);
+        return Ok(CollectionReply::NullArray);
     }
     let first = stream.index_of(start);
     let after = end.next().map_or(stream.len(), |next| stream.index_of(next));
     let len = after.saturating_sub(first);
     let first = if is_reversed { after - len.min(count) } else { first };
-    let mut entries = entry_replies(stream.from(first).take(len.min(count)), budget)?;
+    let mut entries = entry_replies(stream.iter_from(first).take(len.min(count)), budget)?;
     if is_reversed {
         entries.reverse();
     }

@@ -1,25 +1,25 @@
-//! The commands about the groups of consumers of a stream.
+//! Consumer group commands for streams.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::collection::CollectionReply;
-use crate::collection::arguments::{exactly, integer, is, refused, syntax};
-use crate::collection::call::{CollectionCommand, CommandAnswer, Run};
+use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
+use crate::collection::call::{CollectionCommand, CommandResult, Handler};
 use super::{ConsumerGroup, EntryStream, PendingEntry, StreamId};
-use super::entries::{ID_REPLY_BYTES, count_of, ends, entry_reply, id, id_reply, take_time, unfit};
+use super::entries::{ID_REPLY_BYTES, parse_count, parse_id_range, entry_reply, id, id_reply, take_time, state_error};
 use crate::budget::ReplyBudget;
 use crate::command::Rejection;
 
-/// The commands of this file. `xreadgroup` is the part of the command of that name that is about one stream.
+/// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    CollectionCommand::new("xgroup", Run::EditStream(xgroup)),
-    CollectionCommand::new("xreadgroup", Run::EditStream(xreadgroup)),
-    CollectionCommand::new("xack", Run::EditStream(xack)),
-    CollectionCommand::new("xclaim", Run::EditStream(xclaim)),
-    CollectionCommand::new("xautoclaim", Run::EditStream(xautoclaim)),
-    CollectionCommand::new("xpending", Run::LookAtStream(xpending)),
+    CollectionCommand::new("xgroup", Handler::WriteStream(xgroup)),
+    CollectionCommand::new("xreadgroup", Handler::WriteStream(xreadgroup)),
+    CollectionCommand::new("xack", Handler::WriteStream(xack)),
+    CollectionCommand::new("xclaim", Handler::WriteStream(xclaim)),
+    CollectionCommand::new("xautoclaim", Handler::WriteStream(xautoclaim)),
+    CollectionCommand::new("xpending", Handler::ReadStream(xpending)),
 ];
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.
@@ -32,12 +32,12 @@ const CLAIMED_MAX: usize = usize::MAX >> 5;
 const CREATE_ARGUMENTS_MAX: usize = 4;
 /// The longest part of an argument that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
-/// How many pending entries `XAUTOCLAIM` looks at for each one that it may claim.
+/// The number of pending entries that `XAUTOCLAIM` scans for each one that it may claim.
 const PENDING_SCANNED: usize = 10;
 
 /// Parses an integer argument that has its own error message.
 fn integer_or(argument: &[u8], message: &'static str) -> Result<i64, Rejection> {
-    integer(argument).map_err(|_| refused(message))
+    integer(argument).map_err(|_| redis_error(message))
 }
 
 /// Returns the error for invalid arguments of a subcommand of `command`.
@@ -45,37 +45,37 @@ pub(crate) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> Rejection {
     let subcommand = String::from_utf8_lossy(subcommand);
     let message =
         format!("unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.");
-    Rejection::Refused(message.into())
+    Rejection::InvalidArgument(message.into())
 }
 
 /// `XGROUP subcommand group …`.
-fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
+fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let [what, name, rest @ ..] = arguments else { return Err(syntax()) };
-    if !makes_stream(what, rest.get(1..).unwrap_or_default())? && stream.is_absent {
-        return Err(unfit(
+    let [subcommand, name, rest @ ..] = arguments else { return Err(syntax_error()) };
+    if !parse_mkstream(subcommand, rest.get(1..).unwrap_or_default())? && stream.is_absent {
+        return Err(state_error(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
              option to create an empty stream automatically.",
         ));
     }
-    if is(what, "destroy") {
+    if is_keyword(subcommand, "destroy") {
         let before = stream.groups.len();
         stream.groups.retain(|group| group.name != *name);
         return Ok(CollectionReply::flag(stream.groups.len() < before));
     }
-    let last_id = stream.last;
-    if is(what, "create") {
+    let last_id = stream.last_id;
+    if is_keyword(subcommand, "create") {
         return match rest {
-            _ if rest.len() > CREATE_ARGUMENTS_MAX => Err(subcommand_syntax("XGROUP", what)),
+            _ if rest.len() > CREATE_ARGUMENTS_MAX => Err(subcommand_syntax("XGROUP", subcommand)),
             [last, ..] if last == "$" => create(stream, name, last_id),
             [last, ..] => create(stream, name, id(last)?),
-            [] => Err(syntax()),
+            [] => Err(syntax_error()),
         };
     }
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
     match rest {
-        [last] | [last, _, _] if is(what, "setid") => {
-            group.last = match &last[..] {
+        [last] | [last, _, _] if is_keyword(subcommand, "setid") => {
+            group.last_delivered = match &last[..] {
                 b"$" => last_id,
                 b"-" => StreamId::ZERO,
                 b"+" => StreamId::MAX,
@@ -83,70 +83,70 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             };
             Ok(CollectionReply::Done)
         }
-        [consumer] if is(what, "createconsumer") => {
-            Ok(CollectionReply::flag(!group.consumers.has(consumer) && group.see(consumer, now_ms)))
+        [consumer] if is_keyword(subcommand, "createconsumer") => {
+            Ok(CollectionReply::flag(!group.consumers.contains(consumer) && group.touch_consumer(consumer, now_ms)))
         }
-        [consumer] if is(what, "delconsumer") => {
+        [consumer] if is_keyword(subcommand, "delconsumer") => {
             let pending: Vec<_> =
-                group.from(StreamId::ZERO).filter(|entry| entry.consumer == *consumer).collect();
+                group.pending_from(StreamId::ZERO).filter(|entry| entry.consumer == *consumer).collect();
             for entry in &pending {
                 group.remove(entry.id);
             }
             group.consumers.remove(consumer);
             Ok(CollectionReply::count(pending.len()))
         }
-        _ => Err(subcommand_syntax("XGROUP", what)),
+        _ => Err(subcommand_syntax("XGROUP", subcommand)),
     }
 }
 
 /// Returns whether the options of an `XGROUP` call are valid. Redis checks them before the key, and the ID after it.
 pub(crate) fn has_valid_options(arguments: &[Bytes]) -> bool {
     match take_time(arguments) {
-        Ok((_, [what, _group, _id, options @ ..])) => makes_stream(what, options).is_ok(),
+        Ok((_, [subcommand, _group, _id, options @ ..])) => parse_mkstream(subcommand, options).is_ok(),
         _ => true,
     }
 }
 
-/// Reads the options of `XGROUP CREATE` and `XGROUP SETID`. Returns whether the stream may be created. The number behind
-/// `ENTRIESREAD` follows from the stream, so it is only checked.
-fn makes_stream(subcommand: &[u8], mut options: &[Bytes]) -> Result<bool, Rejection> {
-    let mut makes_stream = false;
-    while let [word, after @ ..] = options {
+/// Parses the options of `XGROUP CREATE` and `XGROUP SETID`. Returns whether `MKSTREAM` is present.
+/// `ENTRIESREAD` is only validated, because the value is derived from the stream.
+fn parse_mkstream(subcommand: &[u8], mut options: &[Bytes]) -> Result<bool, Rejection> {
+    let mut has_mkstream = false;
+    while let [option, after @ ..] = options {
         options = match after {
-            after if is(word, "mkstream") && is(subcommand, "create") => {
-                makes_stream = true;
+            after if is_keyword(option, "mkstream") && is_keyword(subcommand, "create") => {
+                has_mkstream = true;
                 after
             }
-            [count, after @ ..] if is(word, "entriesread") => match integer(count)? {
+            [count, after @ ..] if is_keyword(option, "entriesread") => match integer(count)? {
                 -1.. => after,
-                _ => return Err(refused("value for ENTRIESREAD must be positive or -1")),
+                _ => return Err(redis_error("value for ENTRIESREAD must be positive or -1")),
             },
             _ => return Err(subcommand_syntax("XGROUP", subcommand)),
         };
     }
-    Ok(makes_stream)
+    Ok(has_mkstream)
 }
 
-fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandAnswer {
+fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandResult {
     let at = stream.groups.partition_point(|group| group.name < *name);
     if stream.groups.get(at).is_some_and(|group| group.name == *name) {
-        return Err(unfit("BUSYGROUP Consumer Group name already exists"));
+        return Err(state_error("BUSYGROUP Consumer Group name already exists"));
     }
     let name = Bytes::copy_from_slice(name);
-    stream.groups.insert(at, ConsumerGroup { name, last, ..ConsumerGroup::default() });
+    stream.groups.insert(at, ConsumerGroup { name, last_delivered: last, ..ConsumerGroup::default() });
     stream.is_absent = false;
     Ok(CollectionReply::Done)
 }
 
-/// The part of `XREADGROUP` about one stream: group, consumer, id or `>`, count (0 for all), whether nothing is pending.
-/// The reply is null if there are no new entries.
-fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+/// The single-stream step of `XREADGROUP`. Arguments: group, consumer, ID or `>`, count (0 for no limit), and
+/// the `NOACK` flag. The reply is null if there are no new entries.
+fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let [name, consumer, from, count, forgets] = exactly(arguments)?;
-    let count = count_of(count)?;
-    let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let [name, consumer, from, count, no_ack] = exactly(arguments)?;
+    let count = parse_count(count)?;
+    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
     if from == "$" {
-        return Err(refused(
+        return Err(redis_error(
             "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
              specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
         ));
@@ -157,24 +157,24 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     {
         return redeliver(stream, name, consumer, (start, count), now_ms, budget);
     }
-    let first = group.last.next().map_or(stream.len(), |next| stream.index_of(next));
+    let first = group.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
     let (mut ids, mut entries) = (Vec::new(), Vec::new());
-    for entry in stream.from(first).take(count) {
+    for entry in stream.iter_from(first).take(count) {
         ids.push(entry.0);
         entries.push(entry_reply(entry, budget)?);
     }
     if entries.is_empty() {
         return Ok(CollectionReply::Null);
     }
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-    group.see(consumer, now_ms);
+    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    group.touch_consumer(consumer, now_ms);
     for id in &ids {
-        group.last = *id;
-        if forgets != "1" {
+        group.last_delivered = *id;
+        if no_ack != "1" {
             // Each pending entry stores the name of its consumer.
             budget.charge(consumer.len())?;
             let consumer = Bytes::copy_from_slice(consumer);
-            group.put(&PendingEntry { id: *id, delivered_ms: now_ms, times: 1, consumer });
+            group.insert(&PendingEntry { id: *id, delivered_ms: now_ms, delivery_count: 1, consumer });
         }
     }
     Ok(CollectionReply::List(entries))
@@ -189,30 +189,30 @@ fn redeliver(
     (start, count): (StreamId, usize),
     now_ms: u64,
     budget: &mut ReplyBudget,
-) -> CommandAnswer {
-    let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+) -> CommandResult {
+    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
     let (mut replies, mut delivered) = (Vec::new(), Vec::new());
-    for entry in group.from(start).filter(|entry| entry.consumer == consumer).take(count) {
+    for entry in group.pending_from(start).filter(|entry| entry.consumer == consumer).take(count) {
         let Some(found) = stream.get(entry.id) else {
             budget.charge(ID_REPLY_BYTES)?;
-            replies.push(CollectionReply::List(vec![id_reply(entry.id), CollectionReply::NoList]));
+            replies.push(CollectionReply::List(vec![id_reply(entry.id), CollectionReply::NullArray]));
             continue;
         };
         replies.push(entry_reply(found, budget)?);
         // Each pending entry stores the name of its consumer.
         budget.charge(consumer.len())?;
-        delivered.push(PendingEntry { delivered_ms: now_ms, times: entry.times.saturating_add(1), ..entry });
+        delivered.push(PendingEntry { delivered_ms: now_ms, delivery_count: entry.delivery_count.saturating_add(1), ..entry });
     }
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-    group.see(consumer, now_ms);
+    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    group.touch_consumer(consumer, now_ms);
     for entry in &delivered {
-        group.put(entry);
+        group.insert(entry);
     }
     Ok(CollectionReply::List(replies))
 }
 
-fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandAnswer {
-    let [name, ids @ ..] = arguments else { return Err(syntax()) };
+fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
+    let [name, ids @ ..] = arguments else { return Err(syntax_error()) };
     let Some(group) = stream.group_mut(name) else { return Ok(CollectionReply::Int(0)) };
     let ids = ids.iter().map(|text| id(text)).collect::<Result<Vec<_>, _>>()?;
     Ok(CollectionReply::count(ids.into_iter().filter(|id| group.remove(*id)).count()))
@@ -222,48 +222,48 @@ fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> C
 #[derive(Debug, Default)]
 struct ClaimOptions {
     delivered_ms: Option<u64>,
-    times: Option<u64>,
+    delivery_count: Option<u64>,
     is_forced: bool,
     only_ids: bool,
     last: Option<StreamId>,
 }
 
 impl ClaimOptions {
-    fn read(mut rest: &[Bytes], now_ms: u64) -> Result<Self, Rejection> {
+    fn parse(mut rest: &[Bytes], now_ms: u64) -> Result<Self, Rejection> {
         let mut options = Self::default();
         loop {
             rest = match rest {
                 [] => return Ok(options),
-                [word, after @ ..] if is(word, "force") => {
+                [option, after @ ..] if is_keyword(option, "force") => {
                     options.is_forced = true;
                     after
                 }
-                [word, after @ ..] if is(word, "justid") => {
+                [option, after @ ..] if is_keyword(option, "justid") => {
                     options.only_ids = true;
                     after
                 }
-                [word, idle, after @ ..] if is(word, "idle") => {
+                [option, idle, after @ ..] if is_keyword(option, "idle") => {
                     let idle = integer_or(idle, "Invalid IDLE option argument for XCLAIM")?;
                     options.delivered_ms = u64::try_from(idle).ok().and_then(|idle| now_ms.checked_sub(idle));
                     after
                 }
-                [word, time, after @ ..] if is(word, "time") => {
+                [option, time, after @ ..] if is_keyword(option, "time") => {
                     let time = integer_or(time, "Invalid TIME option argument for XCLAIM")?;
                     options.delivered_ms = u64::try_from(time).ok().filter(|time| *time <= now_ms);
                     after
                 }
-                [word, times, after @ ..] if is(word, "retrycount") => {
-                    let times = integer_or(times, "Invalid RETRYCOUNT option argument for XCLAIM")?;
-                    options.times = u64::try_from(times).ok();
+                [option, delivery_count, after @ ..] if is_keyword(option, "retrycount") => {
+                    let delivery_count = integer_or(delivery_count, "Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    options.delivery_count = u64::try_from(delivery_count).ok();
                     after
                 }
-                [word, last, after @ ..] if is(word, "lastid") => {
+                [option, last, after @ ..] if is_keyword(option, "lastid") => {
                     options.last = Some(id(last)?);
                     after
                 }
-                [word, ..] => {
-                    let word = String::from_utf8_lossy(&word[..word.len().min(QUOTED_BYTES_MAX)]);
-                    return Err(Rejection::Refused(format!("Unrecognized XCLAIM option '{word}'").into()));
+                [option, ..] => {
+                    let option = String::from_utf8_lossy(&option[..option.len().min(QUOTED_BYTES_MAX)]);
+                    return Err(Rejection::InvalidArgument(format!("Unrecognized XCLAIM option '{option}'").into()));
                 }
             };
         }
@@ -271,16 +271,16 @@ impl ClaimOptions {
 }
 
 /// `XCLAIM group consumer min-idle-time id … options`.
-fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax()) };
-    stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let [name, consumer, idle, rest @ ..] = arguments else { return Err(syntax_error()) };
+    stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
     let idle_ms = u64::try_from(integer_or(idle, "Invalid min-idle-time argument for XCLAIM")?).unwrap_or(0);
     let ids: Vec<StreamId> = rest.iter().map_while(|text| StreamId::parse(text, 0)).collect();
-    let options = ClaimOptions::read(&rest[ids.len()..], now_ms)?;
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
-    if let Some(last) = options.last.filter(|last| *last > group.last) {
-        group.last = last;
+    let options = ClaimOptions::parse(&rest[ids.len()..], now_ms)?;
+    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
+    if let Some(last) = options.last.filter(|last| *last > group.last_delivered) {
+        group.last_delivered = last;
     }
     let mut claimed = Vec::new();
     for id in ids {
@@ -289,7 +289,8 @@ fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudge
     Ok(CollectionReply::List(claimed))
 }
 
-/// Gives a pending entry to another consumer, if it was pending for long enough. An entry that was deleted is pending no more.
+/// Transfers a pending entry to `consumer` if it has been idle long enough. A deleted entry is removed from
+/// the pending list.
 fn claim(
     stream: &mut EntryStream,
     name: &[u8],
@@ -300,7 +301,7 @@ fn claim(
     budget: &mut ReplyBudget,
 ) -> Result<Option<CollectionReply>, Rejection> {
     let found = stream.get(id);
-    let group = stream.group_mut(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let group = stream.group_mut(name).ok_or_else(|| state_error(NO_GROUP))?;
     let pending = group.get(id);
     let Some(found) = found else {
         group.remove(id);
@@ -308,46 +309,46 @@ fn claim(
     };
     let before = match pending {
         Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < idle_ms => return Ok(None),
-        Some(pending) => pending.times,
+        Some(pending) => pending.delivery_count,
         // Redis counts the creation of the pending entry as a delivery.
         None if options.is_forced => 1,
         None => return Ok(None),
     };
-    let times = options.times.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
+    let delivery_count = options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
     let delivered_ms = options.delivered_ms.unwrap_or(now_ms);
     // Each pending entry stores the name of its consumer.
     budget.charge(consumer.len())?;
-    group.put(&PendingEntry { id, delivered_ms, times, consumer: Bytes::copy_from_slice(consumer) });
-    group.see(consumer, now_ms);
+    group.insert(&PendingEntry { id, delivered_ms, delivery_count, consumer: Bytes::copy_from_slice(consumer) });
+    group.touch_consumer(consumer, now_ms);
     Ok(Some(if options.only_ids { id_reply(id) } else { entry_reply(found, budget)? }))
 }
 
 /// `XAUTOCLAIM group consumer min-idle-time start [COUNT count] [JUSTID]`.
-fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax()) };
+    let [name, consumer, idle, start, rest @ ..] = arguments else { return Err(syntax_error()) };
     let idle = integer_or(idle, "Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (idle_ms, start) = (u64::try_from(idle).unwrap_or(0), ends(start, b"+")?.0);
+    let (idle_ms, start) = (u64::try_from(idle).unwrap_or(0), parse_id_range(start, b"+")?.0);
     let (mut count, mut options, mut rest) = (100, ClaimOptions::default(), rest);
-    while let [word, after @ ..] = rest {
+    while let [option, after @ ..] = rest {
         rest = match after {
-            _ if is(word, "justid") => {
+            _ if is_keyword(option, "justid") => {
                 options.only_ids = true;
                 after
             }
-            [number, after @ ..] if is(word, "count") => {
+            [number, after @ ..] if is_keyword(option, "count") => {
                 let number = integer(number).ok().and_then(|number| usize::try_from(number).ok());
                 let number = number.filter(|number| (1..=CLAIMED_MAX).contains(number));
-                count = number.ok_or_else(|| refused("COUNT must be > 0"))?;
+                count = number.ok_or_else(|| redis_error("COUNT must be > 0"))?;
                 after
             }
-            _ => return Err(syntax()),
+            _ => return Err(syntax_error()),
         };
     }
-    let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
-    let looked_at: Vec<_> = group.from(start).take(count.saturating_mul(PENDING_SCANNED)).collect();
+    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+    let scanned: Vec<_> = group.pending_from(start).take(count.saturating_mul(PENDING_SCANNED)).collect();
     let (mut next, mut claimed, mut deleted) = (StreamId::ZERO, Vec::new(), Vec::new());
-    for entry in &looked_at {
+    for entry in &scanned {
         if claimed.len() + deleted.len() >= count {
             next = entry.id;
             break;
@@ -360,10 +361,10 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     }
     if next == StreamId::ZERO
         && let Some(last) =
-            looked_at.last().filter(|_| looked_at.len() == count.saturating_mul(PENDING_SCANNED))
+            scanned.last().filter(|_| scanned.len() == count.saturating_mul(PENDING_SCANNED))
     {
-        let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
-        next = last.id.next().and_then(|next| group.from(next).next()).map_or(next, |entry| entry.id);
+        let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
+        next = last.id.next().and_then(|next| group.pending_from(next).next()).map_or(next, |entry| entry.id);
     }
     Ok(CollectionReply::List(vec![
         id_reply(next),
@@ -373,40 +374,40 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
 }
 
 /// `XPENDING group [[IDLE min-idle-time] start end count [consumer]]`.
-fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandAnswer {
+fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
-    let [name, rest @ ..] = arguments else { return Err(syntax()) };
+    let [name, rest @ ..] = arguments else { return Err(syntax_error()) };
     let (idle_ms, rest) = match rest {
-        [] => return pending_summary(stream.group(name).ok_or_else(|| unfit(NO_GROUP))?, budget),
-        _ if !(3..=6).contains(&rest.len()) => return Err(syntax()),
-        [word, idle, rest @ ..] if is(word, "idle") => (u64::try_from(integer(idle)?).unwrap_or(0), rest),
+        [] => return pending_summary(stream.group(name).ok_or_else(|| state_error(NO_GROUP))?, budget),
+        _ if !(3..=6).contains(&rest.len()) => return Err(syntax_error()),
+        [option, idle, rest @ ..] if is_keyword(option, "idle") => (u64::try_from(integer(idle)?).unwrap_or(0), rest),
         rest => (0, rest),
     };
-    let [start, end, count, rest @ ..] = rest else { return Err(syntax()) };
+    let [start, end, count, rest @ ..] = rest else { return Err(syntax_error()) };
     let (count, consumer) = (usize::try_from(integer(count)?).unwrap_or(0), rest.first());
-    let (start, end) = ends(start, end)?;
-    let group = stream.group(name).ok_or_else(|| unfit(NO_GROUP))?;
+    let (start, end) = parse_id_range(start, end)?;
+    let group = stream.group(name).ok_or_else(|| state_error(NO_GROUP))?;
     let idle = |entry: &PendingEntry| now_ms.saturating_sub(entry.delivered_ms);
-    let is_meant =
+    let is_match =
         |entry: &PendingEntry| idle(entry) >= idle_ms && consumer.is_none_or(|name| entry.consumer == *name);
-    let entries = group.from(start).take_while(|entry| entry.id <= end).filter(is_meant).take(count);
+    let entries = group.pending_from(start).take_while(|entry| entry.id <= end).filter(is_match).take(count);
     let mut replies = Vec::new();
     for entry in entries {
         budget.charge(PENDING_REPLY_BYTES + entry.consumer.len())?;
-        let [idle, times] = [idle(&entry), entry.times].map(|number| CollectionReply::count(number as usize));
+        let [idle, delivery_count] = [idle(&entry), entry.delivery_count].map(|number| CollectionReply::count(number as usize));
         replies.push(CollectionReply::List(vec![
             id_reply(entry.id),
             CollectionReply::Bytes(entry.consumer),
             idle,
-            times,
+            delivery_count,
         ]));
     }
     Ok(CollectionReply::List(replies))
 }
 
-fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandAnswer {
+fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandResult {
     let (mut counts, mut ends) = (BTreeMap::<Bytes, usize>::new(), None);
-    for entry in group.from(StreamId::ZERO) {
+    for entry in group.pending_from(StreamId::ZERO) {
         *counts.entry(entry.consumer).or_default() += 1;
         ends = Some((ends.map_or(entry.id, |(first, _)| first), entry.id));
     }
@@ -416,7 +417,7 @@ fn pending_summary(group: &ConsumerGroup, budget: &mut ReplyBudget) -> CommandAn
             CollectionReply::Int(0),
             none(),
             none(),
-            CollectionReply::NoList,
+            CollectionReply::NullArray,
         ]));
     };
     for name in counts.keys() {

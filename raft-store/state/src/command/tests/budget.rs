@@ -4,7 +4,7 @@ use super::*;
 use crate::budget::ReplyBudget;
 use crate::collection::{CollectionCall, CollectionCommand};
 use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX};
-use crate::map::{LifetimeTable, Trial};
+use crate::map::{TtlPolicies, DryRun};
 
 const MIB: usize = 1 << 20;
 const OVER_BUDGET: Reply = Reply::Rejected(Rejection::OverBudget);
@@ -24,18 +24,18 @@ fn numbered(number: usize) -> Key {
     Key::new(0, number.to_string().as_bytes()).unwrap()
 }
 
-fn transaction(bench: &mut Bench, commands: Vec<Command>) -> Vec<Reply> {
-    let Reply::Many(replies) = bench.run(Command::Txn(Txn { watched: vec![], commands })) else { panic!() };
+fn transaction(fixture: &mut Fixture, commands: Vec<Command>) -> Vec<Reply> {
+    let Reply::Many(replies) = fixture.run(Command::Txn(Txn { watched: vec![], commands })) else { panic!() };
     replies
 }
 
 #[test]
 fn oversized_read_in_a_transaction_fails_and_the_write_is_applied() {
-    let mut bench = Bench::new();
-    bench.run(on_k("sadd", &[&"x".repeat(10_000)]));
-    let part = crate::map::ValuePart::Answer(call("srandmember", &["-1000000", SUFFIX]));
-    let replies = transaction(&mut bench, vec![on_k("sadd", &["y"]), Command::Get(Get { key: k(), part })]);
-    assert!(matches!(replies[0], Reply::Answered(_)));
+    let mut fixture = Fixture::new();
+    fixture.run(on_k("sadd", &[&"x".repeat(10_000)]));
+    let part = crate::map::ValuePart::Call(call("srandmember", &["-1000000", SUFFIX]));
+    let replies = transaction(&mut fixture, vec![on_k("sadd", &["y"]), Command::Get(Get { key: k(), part })]);
+    assert!(matches!(replies[0], Reply::Collection(_)));
     assert!(replies[1].data_bytes() < 100);
 }
 
@@ -66,68 +66,68 @@ fn data_that_a_transaction_generates_is_limited() {
         &|to| Command::Copy(Copy { from: k(), to, replace: true }),
     ];
     for generate in generators {
-        let mut bench = Bench::new();
-        bench.run(set(&"x".repeat(MIB)));
-        let replies = transaction(&mut bench, (0..100).map(numbered).map(generate).collect());
+        let mut fixture = Fixture::new();
+        fixture.run(set(&"x".repeat(MIB)));
+        let replies = transaction(&mut fixture, (0..100).map(numbered).map(generate).collect());
         assert_eq!(replies.iter().filter(|reply| **reply != OVER_BUDGET).count(), REPLY_BYTES_MAX / MIB - 1);
-        assert!(bench.0.bytes() < (REPLY_BYTES_MAX + MIB) as u64);
+        assert!(fixture.0.bytes() < (REPLY_BYTES_MAX + MIB) as u64);
     }
 }
 
 #[test]
 fn claim_that_would_store_a_long_consumer_name_many_times_is_rejected() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let ids: Vec<String> = (1..=200).map(|seq| format!("1-{seq}")).collect();
-    transaction(&mut bench, ids.iter().map(|id| on_k("xadd", &[id, "f", "v", SUFFIX])).collect());
-    bench.run(on_k("xgroup", &["create", "g", "0", SUFFIX]));
+    transaction(&mut fixture, ids.iter().map(|id| on_k("xadd", &[id, "f", "v", SUFFIX])).collect());
+    fixture.run(on_k("xgroup", &["create", "g", "0", SUFFIX]));
     let consumer = "c".repeat(MIB);
     let mut arguments = vec!["g", &consumer, "0"];
     arguments.extend(ids.iter().map(String::as_str));
     arguments.extend(["force", "justid", SUFFIX]);
-    assert_eq!(bench.refused(on_k("xclaim", &arguments)), Rejection::OverBudget);
+    assert_eq!(fixture.rejected(on_k("xclaim", &arguments)), Rejection::OverBudget);
     let read = on_k("xreadgroup", &["g", &consumer, ">", "0", "0", SUFFIX]);
-    assert_eq!(bench.refused(read), Rejection::OverBudget);
+    assert_eq!(fixture.rejected(read), Rejection::OverBudget);
 }
 
 #[test]
 fn commands_after_a_full_entry_budget_are_left_for_a_retry() {
-    let mut bench = Bench::new();
-    bench.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 2)));
-    let get = || Command::Get(Get::whole(k()));
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(ENTRY_BUDGET_BYTES / 2)));
+    let get = || Command::Get(Get::full(k()));
     let commands = [get(), get(), get(), delete(Condition::None), Command::SkipVersions(SkipVersions)];
-    let replies = bench.0.apply(&arbitrary::packed(2_000, 0, &commands)).unwrap().replies;
+    let replies = fixture.0.apply(&arbitrary::packed(2_000, 0, &commands)).unwrap().replies;
     assert!(matches!(replies[..2], [Reply::Found(Some(_)), Reply::Found(Some(_))]));
-    assert_eq!(replies[2..4], [Reply::Rejected(Rejection::Held), Reply::Rejected(Rejection::Held)]);
+    assert_eq!(replies[2..4], [Reply::Rejected(Rejection::Locked), Reply::Rejected(Rejection::Locked)]);
     assert_eq!(replies[4], Reply::Done, "internal commands are never retried, so they must be applied");
-    assert_eq!(bench.entry().value.len(), ENTRY_BUDGET_BYTES / 2);
+    assert_eq!(fixture.entry().value.len(), ENTRY_BUDGET_BYTES / 2);
 }
 
 #[test]
 fn commit_of_a_script_never_exceeds_the_budget() {
-    let mut trial = Trial::new(1_000, &LifetimeTable::new());
+    let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
     for key in (0..70).map(numbered) {
-        trial.add(&key, None, 1_000);
-        trial.run(&Command::SetRange(SetRange {
+        scratch.add(&key, None, 1_000);
+        scratch.run(&Command::SetRange(SetRange {
             key,
             offset: MIB as u64,
             value: "x".into(),
             len_max: u64::MAX,
         }));
     }
-    let replies = transaction(&mut Bench::new(), trial.commands());
+    let replies = transaction(&mut Fixture::new(), scratch.commands());
     assert_eq!(replies.iter().filter(|reply| matches!(reply, Reply::Written(_))).count(), 70);
 }
 
 #[test]
 fn prepared_collections_count_towards_the_snapshot_header_limit() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let element = "x".repeat(25 * MIB);
     let mut prepare = |number: usize| {
         let push =
             Command::OnCollection(OnCollection { key: numbered(number), call: call("rpush", &[&element]) });
         let txn = Txn { watched: vec![], commands: vec![push] };
-        bench.run(Command::Prepare(Prepare { id: TxnId(number as u128), decider: 2, in_order: true, txn }))
+        fixture.run(Command::Prepare(Prepare { id: TxnId(number as u128), coordinator: 2, in_order: true, txn }))
     };
     assert!(matches!(prepare(1), Reply::Many(_)));
-    assert_eq!(prepare(2), Reply::Rejected(Rejection::Held));
+    assert_eq!(prepare(2), Reply::Rejected(Rejection::Locked));
 }

@@ -1,26 +1,26 @@
-//! Commands, packed entries and replies as bytes: fixed, reversible, and never believed blindly.
+//! Encoding tests for commands, batches and replies: stable formats, round trips and malformed input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use quorate_base::limits::{PACKED_BYTES_TARGET, PACKED_COMMANDS_MAX};
+use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use crate::map::{Entry, lookup, put_lookup};
 
 #[test]
-fn a_packer_is_full_by_count_or_by_bytes() {
-    let mut packer = Packer::new();
-    assert!(packer.is_empty() && !packer.is_full());
-    (0..PACKED_COMMANDS_MAX).for_each(|_| packer.push(&delete(Condition::None)));
-    assert!(packer.is_full());
-    assert_eq!(packer.finish(1, 2).len(), PACKED_COMMANDS_MAX);
-    assert!(packer.is_empty() && !packer.is_full(), "finish leaves the packer empty");
-    packer.push(&set(&"x".repeat(PACKED_BYTES_TARGET)));
-    assert!(packer.is_full());
+fn batch_is_full_by_count_or_bytes() {
+    let mut builder = BatchBuilder::new();
+    assert!(builder.is_empty() && !builder.is_full());
+    (0..BATCH_COMMANDS_MAX).for_each(|_| builder.push(&delete(Condition::None)));
+    assert!(builder.is_full());
+    assert_eq!(builder.finish(1, 2).len(), BATCH_COMMANDS_MAX);
+    assert!(builder.is_empty() && !builder.is_full(), "finish resets the builder");
+    builder.push(&set(&"x".repeat(BATCH_BYTES_TARGET)));
+    assert!(builder.is_full());
 }
 
 #[test]
-fn the_bytes_of_a_packed_entry_are_fixed() {
+fn batch_encoding_is_stable() {
     let entry = arbitrary::packed(2, 3, &[delete(Condition::Version(4))]);
     let expected: &[u8] = &[
         1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, // header
@@ -30,9 +30,9 @@ fn the_bytes_of_a_packed_entry_are_fixed() {
     assert_eq!((entry.time_ms(), entry.wall_ms(), entry.len()), (2, 3, 1));
 }
 
-/// Logs outlive the program that wrote them: a change of these bytes needs a new format number.
+/// Logs outlive the binary that wrote them, so changing these bytes requires a new format version.
 #[test]
-fn the_bytes_of_each_command_are_fixed() {
+fn command_encoding_is_stable() {
     let media = Content::Media(Bytes::from_static(b"a/b"));
     let cases: [(Command, &[u8]); 6] = [
         (
@@ -54,20 +54,20 @@ fn the_bytes_of_each_command_are_fixed() {
 }
 
 #[test]
-fn the_bytes_of_each_command_of_the_redis_protocol_are_fixed() {
+fn redis_command_encoding_is_stable() {
     let j = || Key::new(7, b"j").unwrap();
     let value = || Bytes::from_static(b"ab");
     let cases: [(Command, &[u8]); 11] = [
         (
             Command::Txn(Txn {
                 watched: vec![(k(), Condition::AbsentSince(5)), (j(), Condition::Version(2))],
-                commands: vec![Command::Get(Get::whole(j())), delete(Condition::None)],
+                commands: vec![Command::Get(Get::full(j())), delete(Condition::None)],
             }),
             b"\x12\x02\x03\0\0k\x04\x05\0\0\0\0\0\0\0\x03\0\x07j\x03\x02\0\0\0\0\0\0\0\x02\x1c\x03\0\x07j\0\x02\x03\0\0k\0",
         ),
-        (Command::Get(Get::whole(k())), b"\x1c\x03\0\0k\0"),
-        (expire(0, ExpireOnly::Always), b"\x0a\x03\0\0k\0\0"),
-        (expire(300, ExpireOnly::Sooner), b"\x0a\x03\0\0k\xac\x02\x04"),
+        (Command::Get(Get::full(k())), b"\x1c\x03\0\0k\0"),
+        (expire(0, ExpireCondition::Always), b"\x0a\x03\0\0k\0\0"),
+        (expire(300, ExpireCondition::Sooner), b"\x0a\x03\0\0k\xac\x02\x04"),
         (
             Command::SetRange(SetRange { key: k(), offset: 300, value: value(), len_max: 5 }),
             b"\x0b\x03\0\0k\xac\x02\x05\x02ab",
@@ -79,19 +79,19 @@ fn the_bytes_of_each_command_of_the_redis_protocol_are_fixed() {
         (Command::IncrFloat(IncrFloat { key: k(), by: value() }), b"\x0d\x03\0\0k\x02ab"),
         (Command::Rename(Rename { from: k(), to: j(), if_absent: true }), b"\x0e\x03\0\0k\x03\0\x07j\x01"),
         (Command::Copy(Copy { from: k(), to: j(), replace: false }), b"\x0f\x03\0\0k\x03\0\x07j\0"),
-        (Command::Flush(Flush::all_of(Some(300))), b"\x21\xac\x02\0"),
-        (Command::Flush(Flush::all_of(None)), b"\x21\x80\x80\x04\0"),
+        (Command::Flush(Flush::all_slots(Some(300))), b"\x21\xac\x02\0"),
+        (Command::Flush(Flush::all_slots(None)), b"\x21\x80\x80\x04\0"),
     ];
     for (command, bytes) in cases {
         assert_eq!(&encode_commands(std::slice::from_ref(&command))[..], bytes, "{command:?}");
         assert_eq!(decode_commands(Bytes::from_static(bytes), 1), Ok(vec![command]));
     }
     let rules = [
-        ExpireOnly::Always,
-        ExpireOnly::WithoutDeadline,
-        ExpireOnly::WithDeadline,
-        ExpireOnly::Later,
-        ExpireOnly::Sooner,
+        ExpireCondition::Always,
+        ExpireCondition::WithoutDeadline,
+        ExpireCondition::WithDeadline,
+        ExpireCondition::Later,
+        ExpireCondition::Sooner,
     ];
     for (rule, number) in rules.into_iter().zip(0..) {
         assert_eq!(encode_commands(&[expire(5, rule)])[6], number, "{rule:?}");
@@ -99,15 +99,15 @@ fn the_bytes_of_each_command_of_the_redis_protocol_are_fixed() {
 }
 
 #[test]
-fn the_bytes_of_a_transaction_over_groups_are_fixed() {
+fn two_phase_commit_encoding_is_stable() {
     let (id, j) = (TxnId(1 << 64 | 2), Key::new(7, b"j").unwrap());
     let txn = || Txn {
         watched: vec![(k(), Condition::Absent)],
-        commands: vec![Command::Get(Get::whole(j.clone()))],
+        commands: vec![Command::Get(Get::full(j.clone()))],
     };
     let cases: [(Command, &[u8]); 5] = [
         (
-            Command::Prepare(Prepare { id, decider: 3, in_order: true, txn: txn() }),
+            Command::Prepare(Prepare { id, coordinator: 3, in_order: true, txn: txn() }),
             b"\x13\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x01\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
         ),
         (
@@ -115,7 +115,7 @@ fn the_bytes_of_a_transaction_over_groups_are_fixed() {
             b"\x14\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01",
         ),
         (
-            Command::Decide(Decide { id, begun_ms: 4, participants: vec![1, 5], in_order: false, txn: txn() }),
+            Command::Decide(Decide { id, start_ms: 4, participants: vec![1, 5], in_order: false, txn: txn() }),
             b"\x15\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x02\x01\0\0\0\x05\0\0\0\0\x01\x03\0\0k\x01\x01\x1c\x03\0\x07j\0",
         ),
         (Command::Resolve(Resolve { id }), b"\x16\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0"),
@@ -127,13 +127,13 @@ fn the_bytes_of_a_transaction_over_groups_are_fixed() {
     }
 }
 
-fn expire(ttl_ms: u64, only: ExpireOnly) -> Command {
+fn expire(ttl_ms: u64, only: ExpireCondition) -> Command {
     Command::Expire(Expire { key: k(), ttl_ms, only })
 }
 
-/// Nodes of two versions talk to each other while a cluster is brought to the next one.
+/// Nodes of two versions exchange replies during a rolling upgrade.
 #[test]
-fn the_bytes_of_each_reply_are_fixed() {
+fn reply_encoding_is_stable() {
     let found = Entry {
         value: "v".into(),
         len: 1,
@@ -146,7 +146,7 @@ fn the_bytes_of_each_reply_are_fixed() {
     let cases: [(Reply, &[u8]); 11] = [
         (Reply::Done, b"\x02"),
         (Reply::Rejected(Rejection::NotOwner), b"\x03\x06"),
-        (Reply::Rejected(Rejection::Unmet), b"\x03\x07"),
+        (Reply::Rejected(Rejection::ConditionNotMet), b"\x03\x07"),
         (Reply::Rejected(Rejection::NotAFloat), b"\x03\x08"),
         (Reply::Many(vec![Reply::Bit(true), Reply::Found(None)]), b"\x04\x02\x06\x01\x05\0"),
         (
@@ -156,7 +156,7 @@ fn the_bytes_of_each_reply_are_fixed() {
         (Reply::Bit(false), b"\x06\0"),
         (Reply::Length(300), b"\x07\xac\x02"),
         (Reply::Decided(true), b"\x09\x01"),
-        (Reply::Rejected(Rejection::Held), b"\x03\x09"),
+        (Reply::Rejected(Rejection::Locked), b"\x03\x09"),
         (Reply::Rejected(Rejection::Aborted), b"\x03\x0a"),
     ];
     for (expected, bytes) in cases {
@@ -167,70 +167,70 @@ fn the_bytes_of_each_reply_are_fixed() {
     }
 }
 
-/// Logs from before slots could move hold it in another form.
+/// Logs written before slot migration existed use another format.
 #[test]
-fn an_old_flush_is_still_read() {
+fn legacy_flush_is_decoded() {
     let read = decode_commands(Bytes::from_static(b"\x10\xac\x02"), 1).unwrap();
-    assert_eq!(read, [Command::Flush(Flush::all_of(Some(300)))]);
+    assert_eq!(read, [Command::Flush(Flush::all_slots(Some(300)))]);
 }
 
-/// So that neither reading nor applying one can go deeper than one step.
+/// This limits the recursion depth of decoding and applying to one level.
 #[test]
-fn a_transaction_holds_commands_with_keys_only() {
-    let holding = |command: Command| {
+fn transaction_nests_only_key_commands() {
+    let nesting = |command: Command| {
         let txn = Command::Txn(Txn { watched: vec![], commands: vec![command] });
         decode_commands(encode_commands(&[txn]), 1)
     };
-    assert!(holding(delete(Condition::None)).is_ok());
+    assert!(nesting(delete(Condition::None)).is_ok());
     let slots = [0u16].into_iter().collect();
     for command in [
         Command::Txn(Txn { watched: vec![], commands: vec![] }),
-        Command::Flush(Flush::all_of(None)),
+        Command::Flush(Flush::all_slots(None)),
         Command::AssignSlots(AssignSlots { epoch: 1, slots }),
     ] {
-        assert!(matches!(holding(command), Err(DecodeError::Unknown { what: "command", .. })));
+        assert!(matches!(nesting(command), Err(DecodeError::Unknown { what: "command", .. })));
     }
     let nested = Bytes::from_static(b"\x04\x01\x04\0");
     assert!(matches!(reply(&mut Decoder::new(nested)), Err(DecodeError::Unknown { what: "reply", .. })));
 }
 
 #[test]
-fn a_broken_header_or_batch_is_refused() {
+fn malformed_header_or_batch_is_rejected() {
     let good = arbitrary::packed(2, 3, &[delete(Condition::None)]);
     let changed = |at: usize, to: u8| {
         let mut bytes = good.as_bytes().to_vec();
         bytes[at] = to;
-        PackedEntry::from_bytes(bytes.into())
+        CommandBatch::from_bytes(bytes.into())
     };
     assert!(matches!(changed(0, 2), Err(DecodeError::Unknown { .. })));
     assert_eq!(changed(17, 200), Err(DecodeError::Invalid("number of commands")));
-    assert!(PackedEntry::from_bytes(good.as_bytes().slice(..20)).is_err());
+    assert!(CommandBatch::from_bytes(good.as_bytes().slice(..20)).is_err());
 
-    let mut packer = Packer::new();
+    let mut builder = BatchBuilder::new();
     let batch = encode_commands(&[delete(Condition::None)]);
-    assert!(packer.push_received(&batch, 2).is_err());
-    assert!(packer.push_received(&Bytes::from_static(&[99]), 1).is_err());
-    assert!(packer.is_empty() && packer.finish(1, 1).is_empty(), "a refused batch leaves no trace");
+    assert!(builder.push_received(&batch, 2).is_err());
+    assert!(builder.push_received(&Bytes::from_static(&[99]), 1).is_err());
+    assert!(builder.is_empty() && builder.finish(1, 1).is_empty(), "a rejected batch must add nothing");
 }
 
 proptest! {
     #![proptest_config(arbitrary::cases(256))]
 
     #[test]
-    fn commands_survive_packing_and_forwarding(first in arbitrary::commands(), second in arbitrary::commands()) {
+    fn commands_round_trip_through_batching_and_forwarding(first in arbitrary::commands(), second in arbitrary::commands()) {
         let encoded = encode_commands(&second);
         prop_assert_eq!(&decode_commands(encoded.clone(), second.len()).unwrap(), &second);
-        let mut packer = Packer::new();
-        first.iter().for_each(|command| packer.push(command));
-        packer.push_received(&encoded, second.len() as u32).unwrap();
-        let entry = PackedEntry::from_bytes(packer.finish(5, 6).as_bytes().clone()).unwrap();
+        let mut builder = BatchBuilder::new();
+        first.iter().for_each(|command| builder.push(command));
+        builder.push_received(&encoded, second.len() as u32).unwrap();
+        let entry = CommandBatch::from_bytes(builder.finish(5, 6).as_bytes().clone()).unwrap();
         let read: Vec<Command> = entry.commands().collect::<Result<_, _>>().unwrap();
         prop_assert_eq!((entry.len(), entry.is_empty()), (read.len(), read.is_empty()));
         prop_assert_eq!(read, [first, second].concat());
     }
 
     #[test]
-    fn replies_survive_their_encoding(expected in arbitrary::replies()) {
+    fn replies_round_trip(expected in arbitrary::replies()) {
         let mut out = Vec::new();
         put_replies(&mut out, &expected);
         let mut input = Decoder::new(out.into());
@@ -239,7 +239,7 @@ proptest! {
     }
 
     #[test]
-    fn look_ups_survive_their_encoding(expected in arbitrary::lookup()) {
+    fn lookups_round_trip(expected in arbitrary::lookup()) {
         let mut out = Vec::new();
         put_lookup(&mut out, &expected);
         let mut input = Decoder::new(out.into());
@@ -256,20 +256,20 @@ proptest! {
         let mut framed = vec![1; 17];
         framed.extend_from_slice(&(count as u32).to_le_bytes());
         framed.extend_from_slice(&bytes);
-        if let Ok(entry) = PackedEntry::from_bytes(framed.into()) {
+        if let Ok(entry) = CommandBatch::from_bytes(framed.into()) {
             let mut map = TtlMap::owning_all();
             let _ = map.apply(&entry);
             prop_assert_eq!(map.validate(), Ok(()));
         }
     }
 
-    /// Every cut of a good batch is an error, never a shorter batch.
+    /// Every truncation of a valid batch is an error, never a shorter batch.
     #[test]
-    fn a_cut_batch_is_refused(commands in arbitrary::commands(), at in any::<prop::sample::Index>()) {
+    fn truncated_batch_is_rejected(commands in arbitrary::commands(), at in any::<prop::sample::Index>()) {
         let encoded = encode_commands(&commands);
         if !encoded.is_empty() {
-            let cut = encoded.slice(..at.index(encoded.len()));
-            prop_assert!(decode_commands(cut, commands.len()).is_err());
+            let truncated = encoded.slice(..at.index(encoded.len()));
+            prop_assert!(decode_commands(truncated, commands.len()).is_err());
         }
     }
 }

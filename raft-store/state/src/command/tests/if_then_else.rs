@@ -1,4 +1,4 @@
-//! Branches: one of two lists of commands, chosen and carried out in one step.
+//! Tests of the atomic if-then-else command.
 
 use super::*;
 use quorate_base::limits::TXN_COMMANDS_MAX;
@@ -8,39 +8,39 @@ fn branch(compared: Vec<(Key, Condition)>, then: Vec<Command>, otherwise: Vec<Co
     Command::Branch(Branch { compared, then, otherwise })
 }
 
-fn run(bench: &mut Bench, compared: &[Condition]) -> bool {
+fn run(fixture: &mut Fixture, compared: &[Condition]) -> bool {
     let compared = compared.iter().map(|condition| (k(), *condition)).collect();
     let (then, otherwise) = (vec![incr(1, Some(0))], vec![incr(100, Some(0)), incr(100, None)]);
-    match bench.run(branch(compared, then, otherwise)) {
+    match fixture.run(branch(compared, then, otherwise)) {
         Reply::Branched { succeeded, replies } => {
             assert_eq!(replies.len(), if succeeded { 1 } else { 2 });
             succeeded
         }
-        other => panic!("not carried out: {other:?}"),
+        other => panic!("the branch was not executed: {other:?}"),
     }
 }
 
 #[test]
-fn all_that_is_compared_must_hold_for_the_first_branch() {
-    let mut bench = Bench::new();
-    assert!(run(&mut bench, &[]));
-    assert_eq!(bench.entry().value, "1");
-    let version = bench.entry().version;
-    assert!(run(&mut bench, &[Condition::Present, Condition::Version(version)]));
-    assert_eq!(bench.entry().value, "2");
-    assert!(!run(&mut bench, &[Condition::Present, Condition::Version(version)]));
-    assert_eq!(bench.entry().value, "202", "both commands of the other branch");
-    assert!(!run(&mut bench, &[Condition::Absent]));
-    bench.run(delete(Condition::None));
-    assert!(run(&mut bench, &[Condition::Absent]));
-    assert_eq!(bench.entry().value, "1");
+fn then_branch_requires_all_conditions() {
+    let mut fixture = Fixture::new();
+    assert!(run(&mut fixture, &[]));
+    assert_eq!(fixture.entry().value, "1");
+    let version = fixture.entry().version;
+    assert!(run(&mut fixture, &[Condition::Present, Condition::Version(version)]));
+    assert_eq!(fixture.entry().value, "2");
+    assert!(!run(&mut fixture, &[Condition::Present, Condition::Version(version)]));
+    assert_eq!(fixture.entry().value, "202", "both commands of the other branch");
+    assert!(!run(&mut fixture, &[Condition::Absent]));
+    fixture.run(delete(Condition::None));
+    assert!(run(&mut fixture, &[Condition::Absent]));
+    assert_eq!(fixture.entry().value, "1");
 }
 
 #[test]
-fn a_rejected_command_hinders_no_other() {
-    let mut bench = Bench::new();
+fn rejected_command_does_not_stop_others() {
+    let mut fixture = Fixture::new();
     let then = vec![delete(Condition::Version(7)), set("v"), incr(1, None)];
-    let Reply::Branched { succeeded: true, replies } = bench.run(branch(vec![], then, vec![])) else {
+    let Reply::Branched { succeeded: true, replies } = fixture.run(branch(vec![], then, vec![])) else {
         panic!("nothing was compared")
     };
     assert_eq!(replies[0], Reply::Rejected(Rejection::VersionMismatch { current: None }));
@@ -48,29 +48,29 @@ fn a_rejected_command_hinders_no_other() {
     assert_eq!(replies[2], Reply::Rejected(Rejection::NotANumber));
 }
 
-/// The branch that is not taken counts as well: which one it is, is known only when it is applied.
+/// This includes the branch that is not taken, because the choice is only known at apply time.
 #[test]
-fn every_key_must_be_the_groups() {
-    let mut bench = Bench::new();
+fn group_must_own_every_key() {
+    let mut fixture = Fixture::new();
     let slots: SlotSet = [k().slot()].into_iter().collect();
-    bench.run(Command::AssignSlots(AssignSlots { epoch: 1, slots }));
+    fixture.run(Command::AssignSlots(AssignSlots { epoch: 1, slots }));
     let far = || Key::new(0, b"far").unwrap();
-    let get_far = || vec![Command::Get(Get::whole(far()))];
+    let get_far = || vec![Command::Get(Get::full(far()))];
     for command in [
         branch(vec![(far(), Condition::Absent)], vec![set("v")], vec![]),
         branch(vec![], vec![set("v")], get_far()),
         branch(vec![], [vec![set("v")], get_far()].concat(), vec![]),
     ] {
         assert!(command.keys().any(|key| *key == far()));
-        assert_eq!(bench.run(command), Reply::Rejected(Rejection::NotOwner));
+        assert_eq!(fixture.run(command), Reply::Rejected(Rejection::NotOwner));
     }
     let too_many = branch(vec![], vec![], vec![set("v"); TXN_COMMANDS_MAX + 1]);
-    assert_eq!(bench.run(too_many), Reply::Rejected(Rejection::TooLarge));
-    assert_eq!(bench.0.stats().items, 0);
+    assert_eq!(fixture.run(too_many), Reply::Rejected(Rejection::TooLarge));
+    assert_eq!(fixture.0.stats().items, 0);
 }
 
 #[test]
-fn its_bytes_are_fixed_and_hold_no_transaction() {
+fn encoding_is_stable_and_rejects_nesting() {
     let command = branch(vec![(k(), Condition::Version(2))], vec![delete(Condition::None)], vec![]);
     let bytes = encode_commands(std::slice::from_ref(&command));
     assert_eq!(&bytes[..], b"\x11\x01\x03\0\0k\x03\x02\0\0\0\0\0\0\0\x01\x02\x03\0\0k\0\0");
@@ -78,8 +78,8 @@ fn its_bytes_are_fixed_and_hold_no_transaction() {
     for nested in
         [branch(vec![], vec![command.clone()], vec![]), branch(vec![], vec![], vec![command.clone()])]
     {
-        let refused = decode_commands(encode_commands(&[nested]), 1);
-        assert!(matches!(refused, Err(DecodeError::Unknown { what: "command", .. })));
+        let rejected = decode_commands(encode_commands(&[nested]), 1);
+        assert!(matches!(rejected, Err(DecodeError::Unknown { what: "command", .. })));
     }
     let txn = Command::Txn(Txn { watched: vec![], commands: vec![command] });
     assert!(decode_commands(encode_commands(&[txn]), 1).is_err());

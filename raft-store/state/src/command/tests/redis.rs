@@ -1,9 +1,9 @@
-//! The commands of the Redis protocol, but for transactions.
+//! Tests of the Redis commands, except transactions.
 
 use super::*;
 
-impl Bench {
-    /// The map as an entry for `command` finds it: 10 ms later.
+impl Fixture {
+    /// Returns the deadline that the next command, 10 ms later, sets for a TTL of `ms`.
     fn deadline_in(&self, ms: u64) -> Option<u64> {
         Some(self.0.time_ms() + 10 + ms)
     }
@@ -18,7 +18,7 @@ fn other() -> Key {
     Key::new(7, b"other").unwrap()
 }
 
-fn expire(ttl_ms: u64, only: ExpireOnly) -> Command {
+fn expire(ttl_ms: u64, only: ExpireCondition) -> Command {
     Command::Expire(Expire { key: k(), ttl_ms, only })
 }
 
@@ -44,83 +44,83 @@ fn copy(from: Key, to: Key, replace: bool) -> Command {
 }
 
 #[test]
-fn get_answers_what_is_visible() {
-    let mut bench = Bench::new();
-    let get = || Command::Get(Get::whole(k()));
-    assert_eq!(bench.run(get()), Reply::Found(None));
-    bench.run(set_full("v", Content::Text, Expiry::AfterMs(25), Condition::None));
-    let entry = bench.entry();
-    assert_eq!(bench.run(get()), Reply::Found(Some(Box::new(entry))));
-    bench.run(get());
-    assert_eq!((bench.run(get()), bench.0.version()), (Reply::Found(None), 1));
+fn get_returns_only_visible_entries() {
+    let mut fixture = Fixture::new();
+    let get = || Command::Get(Get::full(k()));
+    assert_eq!(fixture.run(get()), Reply::Found(None));
+    fixture.run(set_full("v", Content::Text, Expiry::AfterMs(25), Condition::None));
+    let entry = fixture.entry();
+    assert_eq!(fixture.run(get()), Reply::Found(Some(Box::new(entry))));
+    fixture.run(get());
+    assert_eq!((fixture.run(get()), fixture.0.version()), (Reply::Found(None), 1));
 }
 
 #[test]
-fn expire_compares_deadlines_and_none_is_the_latest() {
-    use ExpireOnly::*;
-    let mut bench = Bench::new();
-    assert_eq!(bench.refused(expire(5, Always)), Rejection::Missing);
-    bench.run(set("v"));
-    let before = bench.entry();
-    assert_eq!(bench.refused(expire(500, WithDeadline)), Rejection::Unmet);
-    assert_eq!(bench.refused(expire(500, Later)), Rejection::Unmet, "nothing is later than never");
-    assert_eq!(bench.refused(expire(u64::MAX, Later)), Rejection::Unmet);
-    let deadline = bench.deadline_in(500);
-    assert_eq!(bench.written(expire(500, Sooner)).deadline, deadline);
-    assert_eq!(bench.entry(), Entry { version: 2, deadline, ..before });
-    assert_eq!(bench.refused(expire(600, WithoutDeadline)), Rejection::Unmet);
-    assert_eq!(bench.refused(expire(400, Later)), Rejection::Unmet);
-    assert_eq!(bench.refused(expire(600, Sooner)), Rejection::Unmet);
+fn expire_conditions_treat_no_deadline_as_latest() {
+    use ExpireCondition::*;
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.rejected(expire(5, Always)), Rejection::Missing);
+    fixture.run(set("v"));
+    let before = fixture.entry();
+    assert_eq!(fixture.rejected(expire(500, WithDeadline)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(expire(500, Later)), Rejection::ConditionNotMet, "nothing is later than never");
+    assert_eq!(fixture.rejected(expire(u64::MAX, Later)), Rejection::ConditionNotMet);
+    let deadline = fixture.deadline_in(500);
+    assert_eq!(fixture.written(expire(500, Sooner)).deadline, deadline);
+    assert_eq!(fixture.entry(), Entry { version: 2, deadline, ..before });
+    assert_eq!(fixture.rejected(expire(600, WithoutDeadline)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(expire(400, Later)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(expire(600, Sooner)), Rejection::ConditionNotMet);
     for (ttl_ms, only) in [(600, Later), (300, Sooner), (200, WithDeadline), (900, Always)] {
-        let deadline = bench.deadline_in(ttl_ms);
-        assert_eq!(bench.written(expire(ttl_ms, only)).deadline, deadline, "{only:?}");
+        let deadline = fixture.deadline_in(ttl_ms);
+        assert_eq!(fixture.written(expire(ttl_ms, only)).deadline, deadline, "{only:?}");
     }
-    bench.run(persist(Condition::None));
-    let deadline = bench.deadline_in(100);
-    assert_eq!(bench.written(expire(100, WithoutDeadline)).deadline, deadline);
-    assert_eq!(bench.refused(expire(90, Later)), Rejection::Unmet, "an equal deadline is not later");
-    assert_eq!(bench.refused(expire(80, Sooner)), Rejection::Unmet, "nor sooner");
-    assert_eq!(bench.entry().deadline, deadline);
+    fixture.run(persist(Condition::None));
+    let deadline = fixture.deadline_in(100);
+    assert_eq!(fixture.written(expire(100, WithoutDeadline)).deadline, deadline);
+    assert_eq!(fixture.rejected(expire(90, Later)), Rejection::ConditionNotMet, "an equal deadline is not later");
+    assert_eq!(fixture.rejected(expire(80, Sooner)), Rejection::ConditionNotMet, "nor sooner");
+    assert_eq!(fixture.entry().deadline, deadline);
 }
 
 #[test]
-fn expire_of_nothing_deletes() {
-    let mut bench = Bench::new();
-    bench.run(set("v"));
-    assert_eq!(bench.refused(expire(0, ExpireOnly::Later)), Rejection::Unmet);
-    let reply = bench.run(expire(0, ExpireOnly::Always));
+fn expire_with_zero_ttl_deletes() {
+    let mut fixture = Fixture::new();
+    fixture.run(set("v"));
+    assert_eq!(fixture.rejected(expire(0, ExpireCondition::Later)), Rejection::ConditionNotMet);
+    let reply = fixture.run(expire(0, ExpireCondition::Always));
     assert_eq!(reply, Reply::Deleted { deleted: true, version: 2 });
-    assert_eq!((bench.0.get(&k()), bench.0.stats().items), (Lookup::Miss, 0));
-    assert_eq!(bench.0.stats().expired_total, 0, "it was deleted, not expired");
+    assert_eq!((fixture.0.get(&k()), fixture.0.stats().items), (Lookup::Miss, 0));
+    assert_eq!(fixture.0.stats().expired_total, 0, "it was deleted, not expired");
 }
 
 #[test]
 fn set_range_pads_with_zeros_and_keeps_the_deadline() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.run(set_range(9, b"")), Reply::Length(0));
-    assert_eq!(bench.0.get(&k()), Lookup::Miss);
-    assert_eq!(bench.written(set_range(3, b"ab")).len, 5);
-    assert_eq!((&bench.entry().value[..], bench.entry().content), (&b"\0\0\0ab"[..], Content::Octets));
-    bench.run(touch(500, Condition::None));
-    let before = bench.entry();
-    assert_eq!(bench.written(set_range(1, b"xyz")).len, 5, "what is behind stays");
-    let entry = bench.entry();
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.run(set_range(9, b"")), Reply::Length(0));
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+    assert_eq!(fixture.written(set_range(3, b"ab")).len, 5);
+    assert_eq!((&fixture.entry().value[..], fixture.entry().content), (&b"\0\0\0ab"[..], Content::Octets));
+    fixture.run(touch(500, Condition::None));
+    let before = fixture.entry();
+    assert_eq!(fixture.written(set_range(1, b"xyz")).len, 5, "later bytes are preserved");
+    let entry = fixture.entry();
     assert_eq!(
         (&entry.value[..], entry.deadline, entry.created_ms),
         (&b"\0xyzb"[..], before.deadline, before.created_ms)
     );
     assert!(entry.modified_ms > before.modified_ms && entry.version > before.version);
-    assert_eq!(bench.run(set_range(1 << 50, b"")), Reply::Length(5));
-    assert_eq!(bench.entry(), entry, "no bytes change nothing");
+    assert_eq!(fixture.run(set_range(1 << 50, b"")), Reply::Length(5));
+    assert_eq!(fixture.entry(), entry, "an empty write changes nothing");
 }
 
 #[test]
-fn an_edited_value_is_called_what_it_still_is() {
-    let mut bench = Bench::new();
+fn edit_downgrades_content_type_when_needed() {
+    let mut fixture = Fixture::new();
     let mut after = |content, command| {
-        bench.run(set_full("text", content, Expiry::Never, Condition::None));
-        bench.run(command);
-        bench.entry().content
+        fixture.run(set_full("text", content, Expiry::Never, Condition::None));
+        fixture.run(command);
+        fixture.entry().content
     };
     let media = Content::Media(Bytes::from_static(b"a/b"));
     assert_eq!(after(Content::Text, set_range(0, b"T")), Content::Text);
@@ -132,100 +132,100 @@ fn an_edited_value_is_called_what_it_still_is() {
 }
 
 #[test]
-fn no_edit_leaves_too_much() {
-    let mut bench = Bench::new();
+fn edits_respect_length_limit() {
+    let mut fixture = Fixture::new();
     let ceiling = VALUE_BYTES_CEILING as u64;
     for offset in [ceiling, 512 << 20, SetRange::AT_END - 1] {
-        assert_eq!(bench.refused(set_range(offset, b"v")), Rejection::TooLarge);
-        assert_eq!(bench.refused(set_bit(offset.max(8 * ceiling), true)), Rejection::TooLarge);
+        assert_eq!(fixture.rejected(set_range(offset, b"v")), Rejection::TooLarge);
+        assert_eq!(fixture.rejected(set_bit(offset.max(8 * ceiling), true)), Rejection::TooLarge);
     }
-    assert_eq!(bench.written(set_range(ceiling - 1, b"v")).len, ceiling);
-    assert_eq!(bench.refused(set_range(SetRange::AT_END, b"v")), Rejection::TooLarge);
-    bench.run(delete(Condition::None));
-    assert_eq!(bench.written(set_range(SetRange::AT_END, b"v")).len, 1);
-    bench.run(delete(Condition::None));
+    assert_eq!(fixture.written(set_range(ceiling - 1, b"v")).len, ceiling);
+    assert_eq!(fixture.rejected(set_range(SetRange::AT_END, b"v")), Rejection::TooLarge);
+    fixture.run(delete(Condition::None));
+    assert_eq!(fixture.written(set_range(SetRange::AT_END, b"v")).len, 1);
+    fixture.run(delete(Condition::None));
     let short = |len_max| Command::SetBit(SetBit { key: k(), offset: 16, bit: true, len_max });
-    assert_eq!(bench.refused(short(2)), Rejection::TooLarge);
-    assert_eq!(bench.run(short(3)), Reply::Bit(false));
+    assert_eq!(fixture.rejected(short(2)), Rejection::TooLarge);
+    assert_eq!(fixture.run(short(3)), Reply::Bit(false));
     let value = Bytes::from_static(b"ab");
     let short = |len_max| Command::SetRange(SetRange { key: k(), offset: 2, value: value.clone(), len_max });
-    assert_eq!(bench.refused(short(3)), Rejection::TooLarge);
-    assert_eq!(bench.written(short(4)).len, 4);
+    assert_eq!(fixture.rejected(short(3)), Rejection::TooLarge);
+    assert_eq!(fixture.written(short(4)).len, 4);
 }
 
 #[test]
-fn set_bit_counts_from_the_highest_bit() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.run(set_bit(7, true)), Reply::Bit(false));
-    assert_eq!(bench.run(set_bit(8, true)), Reply::Bit(false));
-    assert_eq!(&bench.entry().value[..], b"\x01\x80");
-    assert_eq!(bench.run(set_bit(7, false)), Reply::Bit(true));
-    let entry = bench.entry();
+fn set_bit_counts_from_most_significant_bit() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.run(set_bit(7, true)), Reply::Bit(false));
+    assert_eq!(fixture.run(set_bit(8, true)), Reply::Bit(false));
+    assert_eq!(&fixture.entry().value[..], b"\x01\x80");
+    assert_eq!(fixture.run(set_bit(7, false)), Reply::Bit(true));
+    let entry = fixture.entry();
     assert_eq!(&entry.value[..], b"\0\x80");
-    assert_eq!(bench.run(set_bit(8, true)), Reply::Bit(true));
-    assert_eq!(bench.entry(), entry, "a bit that stays as it is changes nothing");
-    bench.run(set_bit(23, false));
-    assert_eq!(&bench.entry().value[..], b"\0\x80\0", "a bit behind the end is written even if it is 0");
+    assert_eq!(fixture.run(set_bit(8, true)), Reply::Bit(true));
+    assert_eq!(fixture.entry(), entry, "a bit that stays as it is changes nothing");
+    fixture.run(set_bit(23, false));
+    assert_eq!(&fixture.entry().value[..], b"\0\x80\0", "a bit past the end is written even if it is 0");
 }
 
 #[test]
 fn incr_float_adds_and_keeps_content_and_deadline() {
-    let mut bench = Bench::new();
-    let first = bench.written(incr_float("1.50"));
+    let mut fixture = Fixture::new();
+    let first = fixture.written(incr_float("1.50"));
     assert_eq!((first.value.as_deref(), first.len, first.created), (Some(&b"1.5"[..]), 3, true));
-    assert_eq!(bench.entry().content, Content::Json);
-    bench.run(set_full("3.0e3", Content::Text, Expiry::AfterMs(500), Condition::None));
-    let before = bench.entry();
-    assert_eq!(bench.written(incr_float("200")).value.as_deref(), Some(&b"3200"[..]));
-    let entry = bench.entry();
+    assert_eq!(fixture.entry().content, Content::Json);
+    fixture.run(set_full("3.0e3", Content::Text, Expiry::AfterMs(500), Condition::None));
+    let before = fixture.entry();
+    assert_eq!(fixture.written(incr_float("200")).value.as_deref(), Some(&b"3200"[..]));
+    let entry = fixture.entry();
     assert_eq!((entry.content, entry.deadline), (Content::Text, before.deadline));
     assert_eq!((&entry.value[..], entry.version), (&b"3200"[..], before.version + 1));
-    assert_eq!(bench.refused(incr_float(" 1")), Rejection::NotAFloat);
-    assert_eq!(bench.refused(incr_float("+inf")), Rejection::Overflow);
-    bench.run(set(" 11"));
-    assert_eq!(bench.refused(incr_float("1")), Rejection::NotAFloat);
-    bench.run(set("1\0"));
-    assert_eq!(bench.refused(incr_float("1")), Rejection::NotAFloat);
+    assert_eq!(fixture.rejected(incr_float(" 1")), Rejection::NotAFloat);
+    assert_eq!(fixture.rejected(incr_float("+inf")), Rejection::Overflow);
+    fixture.run(set(" 11"));
+    assert_eq!(fixture.rejected(incr_float("1")), Rejection::NotAFloat);
+    fixture.run(set("1\0"));
+    assert_eq!(fixture.rejected(incr_float("1")), Rejection::NotAFloat);
 }
 
 #[test]
-fn rename_moves_all_but_the_version() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.refused(rename(k(), other(), false)), Rejection::Missing);
-    assert_eq!(bench.refused(rename(k(), k(), false)), Rejection::Missing);
-    bench.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
-    let before = bench.entry();
-    let there = bench.written(rename(k(), other(), true));
+fn rename_preserves_entry_but_bumps_version() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.rejected(rename(k(), other(), false)), Rejection::Missing);
+    assert_eq!(fixture.rejected(rename(k(), k(), false)), Rejection::Missing);
+    fixture.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
+    let before = fixture.entry();
+    let there = fixture.written(rename(k(), other(), true));
     let expected = Written { version: 2, created: true, deadline: before.deadline, value: None, len: 1 };
-    assert_eq!((there, bench.0.get(&k())), (expected, Lookup::Miss));
-    let moved = Entry { version: 2, modified_ms: bench.0.time_ms(), ..before.clone() };
-    assert_eq!(bench.at(&other()), Some(moved));
-    let back = bench.written(rename(other(), k(), true));
-    assert!(back.version > before.version, "a key that was away is not what it was");
-    let stats = bench.0.stats();
-    assert_eq!((stats.items, stats.expired_total, bench.0.next_deadline()), (1, 0, before.deadline));
+    assert_eq!((there, fixture.0.get(&k())), (expected, Lookup::Miss));
+    let moved = Entry { version: 2, modified_ms: fixture.0.time_ms(), ..before.clone() };
+    assert_eq!(fixture.at(&other()), Some(moved));
+    let back = fixture.written(rename(other(), k(), true));
+    assert!(back.version > before.version, "a key that is renamed back gets a new version");
+    let stats = fixture.0.stats();
+    assert_eq!((stats.items, stats.expired_total, fixture.0.next_deadline()), (1, 0, before.deadline));
 }
 
 #[test]
-fn rename_replaces_if_it_may() {
-    let mut bench = Bench::new();
-    bench.run(set("old"));
-    bench.run(copy(k(), other(), false));
-    bench.run(set_full("new", Content::Octets, Expiry::AfterMs(500), Condition::None));
-    assert_eq!(bench.refused(rename(k(), other(), true)), Rejection::Unmet);
-    let entry = bench.entry();
-    assert_eq!(bench.refused(rename(k(), k(), true)), Rejection::Unmet);
-    assert_eq!(bench.written(rename(k(), k(), false)).version, entry.version);
-    assert_eq!(bench.entry(), entry);
-    assert!(!bench.written(rename(k(), other(), false)).created);
-    assert_eq!(bench.at(&other()).map(|entry| entry.value), Some("new".into()));
-    assert_eq!(bench.0.stats().items, 1);
+fn rename_overwrites_unless_if_absent() {
+    let mut fixture = Fixture::new();
+    fixture.run(set("old"));
+    fixture.run(copy(k(), other(), false));
+    fixture.run(set_full("new", Content::Octets, Expiry::AfterMs(500), Condition::None));
+    assert_eq!(fixture.rejected(rename(k(), other(), true)), Rejection::ConditionNotMet);
+    let entry = fixture.entry();
+    assert_eq!(fixture.rejected(rename(k(), k(), true)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.written(rename(k(), k(), false)).version, entry.version);
+    assert_eq!(fixture.entry(), entry);
+    assert!(!fixture.written(rename(k(), other(), false)).created);
+    assert_eq!(fixture.at(&other()).map(|entry| entry.value), Some("new".into()));
+    assert_eq!(fixture.0.stats().items, 1);
 }
 
 #[test]
-fn an_expired_target_is_absent() {
-    let mut bench = Bench::new();
-    let brief = || {
+fn expired_destination_counts_as_absent() {
+    let mut fixture = Fixture::new();
+    let short_lived = || {
         Command::Set(Set {
             key: other(),
             value: "x".into(),
@@ -234,30 +234,30 @@ fn an_expired_target_is_absent() {
             condition: Condition::None,
         })
     };
-    for (command, gone) in [(rename(k(), other(), true), 1), (copy(k(), other(), false), 2)] {
-        bench.run(set("v"));
-        let entry = arbitrary::packed(bench.0.time_ms() + 10, 0, &[brief()]);
-        bench.0.apply(&entry).unwrap();
-        assert!(bench.written(command).created);
-        bench.run(Command::Delete(Delete { key: other(), condition: Condition::None }));
-        assert_eq!(bench.0.stats().expired_total, gone);
+    for (command, expired) in [(rename(k(), other(), true), 1), (copy(k(), other(), false), 2)] {
+        fixture.run(set("v"));
+        let entry = arbitrary::packed(fixture.0.time_ms() + 10, 0, &[short_lived()]);
+        fixture.0.apply(&entry).unwrap();
+        assert!(fixture.written(command).created);
+        fixture.run(Command::Delete(Delete { key: other(), condition: Condition::None }));
+        assert_eq!(fixture.0.stats().expired_total, expired);
     }
 }
 
 #[test]
 fn copy_writes_value_content_and_deadline() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.refused(copy(k(), other(), true)), Rejection::Missing);
-    bench.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
-    let from = bench.entry();
-    assert!(bench.written(copy(k(), other(), false)).created);
-    let now = bench.0.time_ms();
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.rejected(copy(k(), other(), true)), Rejection::Missing);
+    fixture.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
+    let from = fixture.entry();
+    assert!(fixture.written(copy(k(), other(), false)).created);
+    let now = fixture.0.time_ms();
     let copied = Entry { version: 2, created_ms: now, modified_ms: now, ..from.clone() };
-    assert_eq!((bench.at(&other()), bench.entry()), (Some(copied), from));
-    assert_eq!(bench.refused(copy(k(), other(), false)), Rejection::Unmet);
-    assert_eq!(bench.refused(copy(k(), k(), true)), Rejection::Unmet);
-    bench.run(set("w"));
-    assert!(!bench.written(copy(k(), other(), true)).created);
-    let replaced = bench.at(&other()).unwrap();
+    assert_eq!((fixture.at(&other()), fixture.entry()), (Some(copied), from));
+    assert_eq!(fixture.rejected(copy(k(), other(), false)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(copy(k(), k(), true)), Rejection::ConditionNotMet);
+    fixture.run(set("w"));
+    assert!(!fixture.written(copy(k(), other(), true)).created);
+    let replaced = fixture.at(&other()).unwrap();
     assert_eq!((&replaced.value[..], replaced.deadline, replaced.created_ms), (&b"w"[..], None, now));
 }

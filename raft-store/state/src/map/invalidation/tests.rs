@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::arbitrary::packed;
-use crate::command::{Command, Delete, Evict, Expiry, ForgetInvalidated, Reply, Set, Txn};
+use crate::command::{Command, Delete, Evict, Expiry, PurgeInvalidations, Reply, Set, Txn};
 use crate::map::Lookup;
 
 fn key(name: &str) -> Key {
@@ -20,7 +20,7 @@ fn apply(map: &mut TtlMap, command: Command) -> Reply {
 
 fn invalidate(map: &mut TtlMap, one: Invalidation) {
     assert_eq!(
-        apply(map, Command::Invalidate(Invalidate { slots: SlotSet::all(), all: vec![one] })),
+        apply(map, Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: vec![one] })),
         Reply::Done
     );
 }
@@ -38,7 +38,7 @@ fn present<'n>(map: &TtlMap, names: &[&'n str]) -> Vec<&'n str> {
 }
 
 #[test]
-fn what_is_covered_is_gone_at_once_and_what_comes_later_stays() {
+fn invalidation_hides_only_earlier_entries() {
     let mut map = TtlMap::owning_all();
     let names = ["user:1", "user:2", "team:1"];
     apply(&mut map, set("user:1", &["red"], Condition::None));
@@ -54,7 +54,7 @@ fn what_is_covered_is_gone_at_once_and_what_comes_later_stays() {
 }
 
 #[test]
-fn the_dead_are_found_and_removed_and_then_forgotten() {
+fn invalidated_entries_are_collected_then_purged() {
     let mut map = TtlMap::owning_all();
     let names: Vec<String> = (0..500).map(|number| format!("k{number}")).collect();
     for (number, name) in names.iter().enumerate() {
@@ -72,34 +72,34 @@ fn the_dead_are_found_and_removed_and_then_forgotten() {
     assert_eq!((found, map.items(), map.stats().evicted_total), (100, 400, 0));
     assert!(map.has_invalidated());
     let version = map.version();
-    apply(&mut map, Command::ForgetInvalidated(ForgetInvalidated { version, epoch: 0 }));
+    apply(&mut map, Command::PurgeInvalidations(PurgeInvalidations { version, epoch: 0 }));
     assert!(!map.has_invalidated());
 }
 
 #[test]
-fn nobody_writes_what_was_fetched_before() {
+fn invalidation_rejects_stale_fill() {
     let mut map = TtlMap::owning_all();
-    let turn = || {
+    let lease = || {
         let (value, content, expiry) = (Bytes::from_static(b"me"), Content::Octets, Expiry::AfterMs(50));
-        Command::Set(Set { key: key("a").fill_turn(), value, content, expiry, condition: Condition::Absent })
+        Command::Set(Set { key: key("a").fill_lease(), value, content, expiry, condition: Condition::Absent })
     };
-    let is_free = |map: &TtlMap| map.get(&key("a").fill_turn()) == Lookup::Miss;
-    apply(&mut map, turn());
+    let is_free = |map: &TtlMap| map.get(&key("a").fill_lease()) == Lookup::Miss;
+    apply(&mut map, lease());
     let since = map.version();
     invalidate(&mut map, tag("red"));
-    assert!(!is_free(&map), "nobody knows yet that the value will have this tag");
+    assert!(!is_free(&map), "the value's tags are not known yet, so the lease stays");
     let late = apply(&mut map, set("a", &["red"], Condition::TagsSince(since)));
     assert!(matches!(late, Reply::Rejected(Rejection::VersionMismatch { .. })), "{late:?}");
     let since = map.version() + 1;
     assert!(matches!(apply(&mut map, set("a", &["red"], Condition::TagsSince(since))), Reply::Written(_)));
     apply(&mut map, Command::Delete(Delete { key: key("a"), condition: Condition::None }));
-    apply(&mut map, turn());
+    apply(&mut map, lease());
     invalidate(&mut map, prefix("a"));
     assert!(is_free(&map));
 }
 
 #[test]
-fn an_invalidation_goes_along_with_its_slots() {
+fn invalidation_migrates_with_its_slots() {
     let (mut old, mut new) = (TtlMap::owning_all(), TtlMap::owning_all());
     apply(&mut old, set("a", &["red"], Condition::None));
     invalidate(&mut new, tag("red"));
@@ -107,20 +107,20 @@ fn an_invalidation_goes_along_with_its_slots() {
     let slots: SlotSet = [key("a").slot()].into_iter().collect();
     // Each slot has only the history of its own group.
     let all = old.invalidated_in(&slots);
-    assert_eq!(all, [KeepInvalidated { slots: slots.clone(), all: vec![(tag("red"), old.version())] }]);
-    all.into_iter().for_each(|one| drop(apply(&mut new, Command::KeepInvalidated(one))));
+    assert_eq!(all, [ImportInvalidations { slots: slots.clone(), invalidations: vec![(tag("red"), old.version())] }]);
+    all.into_iter().for_each(|one| drop(apply(&mut new, Command::ImportInvalidations(one))));
     assert!(new.has_invalidated());
 }
 
 #[test]
-fn a_transaction_that_holds_such_a_key_comes_first() {
+fn invalidation_waits_for_locked_keys() {
     use crate::command::{Finish, Prepare, TxnId};
     let mut map = TtlMap::owning_all();
     let txn = Txn { watched: Vec::new(), commands: vec![set("a", &["red"], Condition::None)] };
-    apply(&mut map, Command::Prepare(Prepare { id: TxnId(1), decider: 2, in_order: false, txn }));
-    let all = |one| Command::Invalidate(Invalidate { slots: SlotSet::all(), all: vec![one] });
+    apply(&mut map, Command::Prepare(Prepare { id: TxnId(1), coordinator: 2, in_order: false, txn }));
+    let all = |one| Command::Invalidate(Invalidate { slots: SlotSet::all(), invalidations: vec![one] });
     for one in [tag("red"), prefix("a")] {
-        assert_eq!(apply(&mut map, all(one)), Reply::Rejected(Rejection::Held));
+        assert_eq!(apply(&mut map, all(one)), Reply::Rejected(Rejection::Locked));
     }
     assert_eq!(apply(&mut map, all(prefix("b"))), Reply::Done);
     apply(&mut map, Command::Finish(Finish { id: TxnId(1), commits: true }));

@@ -1,46 +1,46 @@
-//! Notes which keys of some slots change. Who copies the slots to another group sends these keys again.
+//! Tracks dirty keys during a slot migration, so that the source can send them again.
 //!
-//! This is not part of the replicated state. A map that takes the place of this one notes nothing.
+//! This is not replicated state. A map that replaces this one tracks nothing.
 
 use std::collections::BTreeSet;
 
-use crate::map::{At, SlotSet, TtlMap};
+use crate::map::{KeyLocation, SlotSet, TtlMap};
 use quorate_base::key::Key;
-use quorate_base::limits::CHANGED_KEYS_MAX;
+use quorate_base::limits::DIRTY_KEYS_MAX;
 
-/// The keys of some slots that have changed since somebody last asked.
+/// The keys of the migrating slots that changed since they were last taken.
 #[derive(Debug)]
-pub(crate) struct ChangedKeys {
+pub(crate) struct DirtyKeys {
     slots: SlotSet,
     keys: BTreeSet<Key>,
-    /// Whether a whole slot was emptied at once, or more keys have changed than are kept.
+    /// Whether an entire slot was emptied, or more keys changed than can be tracked.
     is_incomplete: bool,
 }
 
 impl TtlMap {
-    /// Notes from now on which keys of these slots change. Without any slots, notes nothing any more.
-    pub fn note_changes(&mut self, slots: Option<SlotSet>) {
-        self.changed = slots.map(|slots| ChangedKeys { slots, keys: BTreeSet::new(), is_incomplete: false });
+    /// Starts tracking dirty keys in these slots, or stops tracking if `slots` is `None`.
+    pub fn track_dirty_keys(&mut self, slots: Option<SlotSet>) {
+        self.dirty_keys = slots.map(|slots| DirtyKeys { slots, keys: BTreeSet::new(), is_incomplete: false });
     }
 
-    /// Returns the keys that have changed since the last call, or `None` if they are not all known.
-    pub fn take_changes(&mut self) -> Option<BTreeSet<Key>> {
-        let changed = self.changed.as_mut().filter(|changed| !changed.is_incomplete)?;
-        Some(std::mem::take(&mut changed.keys))
+    /// Returns the keys changed since the last call, or `None` if tracking is off or incomplete.
+    pub fn take_dirty_keys(&mut self) -> Option<BTreeSet<Key>> {
+        let dirty = self.dirty_keys.as_mut().filter(|dirty| !dirty.is_incomplete)?;
+        Some(std::mem::take(&mut dirty.keys))
     }
 
-    /// Notes that a key changes, if somebody wants to know.
-    pub(crate) fn note_change(&mut self, at: At<'_>) {
-        if let Some(changed) = self.changed.as_mut().filter(|changed| changed.slots.contains(at.slot)) {
-            changed.keys.insert(at.key.to_key());
-            changed.is_incomplete |= changed.keys.len() > CHANGED_KEYS_MAX;
+    /// Marks a key as dirty, if its slot is tracked.
+    pub(crate) fn mark_dirty(&mut self, at: KeyLocation<'_>) {
+        if let Some(dirty) = self.dirty_keys.as_mut().filter(|dirty| dirty.slots.contains(at.slot)) {
+            dirty.keys.insert(at.key.to_key());
+            dirty.is_incomplete |= dirty.keys.len() > DIRTY_KEYS_MAX;
         }
     }
 
-    /// Notes that all keys of these slots go at once.
-    pub(crate) fn note_emptied(&mut self, slots: &SlotSet) {
-        if let Some(changed) = &mut self.changed {
-            changed.is_incomplete |= slots.iter().any(|slot| changed.slots.contains(slot));
+    /// Records that these slots were emptied in bulk.
+    pub(crate) fn mark_slots_emptied(&mut self, slots: &SlotSet) {
+        if let Some(dirty) = &mut self.dirty_keys {
+            dirty.is_incomplete |= slots.iter().any(|slot| dirty.slots.contains(slot));
         }
     }
 }

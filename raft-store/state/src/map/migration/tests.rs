@@ -1,16 +1,16 @@
-//! Two groups, one of which takes a slot from the other.
+//! Tests of migrating one slot between two groups.
 
 use bytes::Bytes;
 
 use super::*;
 use crate::command::arbitrary::packed;
 use crate::command::{
-    AssignSlots, Command, Condition, Content, Delete, Expiry, Finish, GiveSlots, Reply, Resolve, Set,
+    AssignSlots, Command, Condition, Content, Delete, Expiry, Finish, ReleaseSlots, Reply, Resolve, Set,
 };
 use crate::map::Lookup;
 
 const ID: TxnId = TxnId(5);
-/// By how much the clock of the new owner is ahead, ms.
+/// How far the destination's clock is ahead, in ms.
 const AHEAD_MS: u64 = 70_000;
 
 fn key(name: &str) -> Key {
@@ -42,40 +42,40 @@ fn slot() -> SlotSet {
     [key("").slot()].into_iter().collect()
 }
 
-/// Returns the map that owns the slot, with some keys, and the one that gets it, which has begun a copy.
-fn begun() -> (TtlMap, TtlMap) {
+/// Returns the source with some keys, and the destination with those keys staged.
+fn start_migration() -> (TtlMap, TtlMap) {
     let (mut from, mut to) = (owning(SlotSet::all()), owning(SlotSet::none()));
     for name in ["changed", "deleted", "kept"] {
         apply(&mut from, 100, set(name, Expiry::AfterMs(500), Condition::Absent));
     }
-    from.note_changes(Some(slot()));
+    from.track_dirty_keys(Some(slot()));
     let copied = copied_by(&from, |from| {
-        let (first, next) = from.copy_part(&slot(), Position::default(), 1);
-        let (rest, end) = from.copy_part(&slot(), next.unwrap(), usize::MAX);
+        let (first, next) = from.copy_chunk(&slot(), Position::default(), 1);
+        let (rest, end) = from.copy_chunk(&slot(), next.unwrap(), usize::MAX);
         assert_eq!((first.len(), rest.len(), end), (1, 2, None));
         [first, rest].concat()
     });
-    let copy = |begins, keys| Command::CopySlots(CopySlots { id: ID, begins, keys });
+    let copy = |begins, keys| Command::CopySlots(CopySlots { id: ID, start: begins, keys });
     assert_eq!(apply(&mut to, 100 + AHEAD_MS, copy(Some(slot()), Vec::new())), Reply::Done);
     assert_eq!(apply(&mut to, 100 + AHEAD_MS, copy(None, copied)), Reply::Done);
     (from, to)
 }
 
-/// Returns what `copy` returns, by the clock of the new owner.
+/// Converts the result of `copy` to the destination's clock.
 fn copied_by(from: &TtlMap, copy: impl Fn(&TtlMap) -> Vec<CopiedKey>) -> Vec<CopiedKey> {
     copy(from).into_iter().map(|copied| copied.shifted(AHEAD_MS as i64)).collect()
 }
 
-fn give() -> Command {
-    Command::GiveSlots(GiveSlots { id: ID, decider: 2, slots: slot() })
+fn release() -> Command {
+    Command::ReleaseSlots(ReleaseSlots { id: ID, coordinator: 2, slots: slot() })
 }
 
-fn take(from: &mut TtlMap) -> Command {
-    let changed = from.take_changes().unwrap();
+fn acquire(from: &mut TtlMap) -> Command {
+    let changed = from.take_dirty_keys().unwrap();
     let keys = copied_by(from, |from| from.copy_keys(changed.clone()));
-    let (version, removed) = (from.version(), from.removed_from(&slot()));
-    let slots = from.given_by(ID).unwrap();
-    Command::TakeSlots(TakeSlots { id: ID, begun_ms: AHEAD_MS, from: 1, slots, version, removed, keys })
+    let (version, removed) = (from.version(), from.tombstone_versions(&slot()));
+    let slots = from.released_slots(ID).unwrap();
+    Command::AcquireSlots(AcquireSlots { id: ID, start_ms: AHEAD_MS, from: 1, slots, version, removed, keys })
 }
 
 fn entry(map: &TtlMap, name: &str) -> Option<Entry> {
@@ -83,21 +83,21 @@ fn entry(map: &TtlMap, name: &str) -> Option<Entry> {
 }
 
 #[test]
-fn a_slot_changes_hands_with_all_its_keys_versions_and_deadlines() {
-    let (mut from, mut to) = begun();
+fn migration_preserves_keys_versions_and_deadlines() {
+    let (mut from, mut to) = start_migration();
     apply(&mut from, 110, set("changed", Expiry::AfterMs(700), Condition::None));
     apply(&mut from, 110, delete("deleted"));
     apply(&mut from, 110, set("added", Expiry::Never, Condition::None));
-    assert_eq!(to.get(&key("kept")), Lookup::NotOwner, "nobody sees a copy");
+    assert_eq!(to.get(&key("kept")), Lookup::NotOwner, "staged keys are invisible");
     let before = ["changed", "deleted", "kept", "added"].map(|name| entry(&from, name));
     let watched = from.version();
 
-    assert_eq!(apply(&mut from, 120, give()), Reply::Reassigned(2));
+    assert_eq!(apply(&mut from, 120, release()), Reply::Reassigned(2));
     assert_eq!(from.get(&key("kept")), Lookup::NotOwner);
     assert_eq!(apply(&mut from, 120, delete("kept")), Reply::Rejected(Rejection::NotOwner));
-    let take = take(&mut from);
-    assert_eq!(apply(&mut to, 120 + AHEAD_MS, take.clone()), Reply::Reassigned(2));
-    assert_eq!(apply(&mut to, 120 + AHEAD_MS, take), Reply::Rejected(Rejection::Aborted), "it happens once");
+    let commit = acquire(&mut from);
+    assert_eq!(apply(&mut to, 120 + AHEAD_MS, commit.clone()), Reply::Reassigned(2));
+    assert_eq!(apply(&mut to, 120 + AHEAD_MS, commit), Reply::Rejected(Rejection::Aborted), "a migration commits at most once");
     apply(&mut from, 130, Command::Finish(Finish { id: ID, commits: true }));
     assert_eq!((from.stats().items, from.next_deadline(), from.has_txns()), (0, None, false));
 
@@ -109,81 +109,81 @@ fn a_slot_changes_hands_with_all_its_keys_versions_and_deadlines() {
     };
     let after = ["changed", "deleted", "kept", "added"].map(|name| entry(&to, name));
     assert_eq!(after, before.map(|entry| entry.map(shifted)));
-    let locks = to.residents(Position::default(), None).filter(|resident| resident.is_lock).count();
-    assert_eq!(locks, 1, "a lock is still one");
-    // Who found a key absent before may rely on that, and who writes gets a larger version.
+    let locks = to.eviction_candidates(Position::default(), None).filter(|resident| resident.is_lock).count();
+    assert_eq!(locks, 1, "the lock flag is preserved");
+    // An `AbsentSince` from the source is still valid, and a write gets a higher version.
     let condition = Condition::AbsentSince(watched);
     let Reply::Written(written) = apply(&mut to, 130 + AHEAD_MS, set("deleted", Expiry::Never, condition))
     else {
-        panic!("nobody wrote it since")
+        panic!("the key was not written since")
     };
     assert!(written.version > watched);
 }
 
 #[test]
-fn slots_that_nobody_takes_are_served_again() {
-    let (mut from, mut to) = begun();
+fn aborted_migration_returns_slots_to_source() {
+    let (mut from, mut to) = start_migration();
     let before = entry(&from, "kept");
-    apply(&mut from, 120, give());
+    apply(&mut from, 120, release());
     assert_eq!(apply(&mut to, 121 + AHEAD_MS, Command::Resolve(Resolve { id: ID })), Reply::Decided(false));
-    let take = take(&mut from);
-    assert_eq!(apply(&mut to, 122 + AHEAD_MS, take), Reply::Rejected(Rejection::Aborted));
-    let give_up = Command::Finish(Finish { id: ID, commits: false });
-    apply(&mut from, 130, give_up.clone());
+    let commit = acquire(&mut from);
+    assert_eq!(apply(&mut to, 122 + AHEAD_MS, commit), Reply::Rejected(Rejection::Aborted));
+    let abort = Command::Finish(Finish { id: ID, commits: false });
+    apply(&mut from, 130, abort.clone());
     assert_eq!((entry(&from, "kept"), from.owned().1.len()), (before, SlotSet::all().len()));
-    apply(&mut to, 130 + AHEAD_MS, give_up);
+    apply(&mut to, 130 + AHEAD_MS, abort);
     assert_eq!(to.stats().items, 0, "the copy is gone");
 }
 
 #[test]
-fn a_group_ends_only_without_slots_and_gets_none_afterwards() {
-    let (mut from, _) = begun();
+fn group_is_removed_only_when_empty_and_gets_no_slots_afterwards() {
+    let (mut from, _) = start_migration();
     let last = |slots| Command::AssignSlots(AssignSlots { epoch: AssignSlots::LAST, slots });
-    assert_eq!(apply(&mut from, 110, last(SlotSet::none())), Reply::Rejected(Rejection::Held));
+    assert_eq!(apply(&mut from, 110, last(SlotSet::none())), Reply::Rejected(Rejection::Locked));
     assert!(entry(&from, "kept").is_some());
     let mut empty = owning(SlotSet::none());
     assert_eq!(apply(&mut empty, 110, last(SlotSet::none())), Reply::Done);
-    let begins = Command::CopySlots(CopySlots { id: ID, begins: Some(slot()), keys: Vec::new() });
+    let begins = Command::CopySlots(CopySlots { id: ID, start: Some(slot()), keys: Vec::new() });
     assert_eq!(apply(&mut empty, 120, begins), Reply::Rejected(Rejection::Aborted));
 }
 
 #[test]
-fn a_new_group_gets_its_first_slots_before_any_others() {
-    let mut founded = TtlMap::new();
-    let begins = Command::CopySlots(CopySlots { id: ID, begins: Some(slot()), keys: Vec::new() });
-    assert_eq!(apply(&mut founded, 1, begins.clone()), Reply::Rejected(Rejection::Aborted));
+fn new_group_rejects_migration_before_initial_assignment() {
+    let mut new_group = TtlMap::new();
+    let begins = Command::CopySlots(CopySlots { id: ID, start: Some(slot()), keys: Vec::new() });
+    assert_eq!(apply(&mut new_group, 1, begins.clone()), Reply::Rejected(Rejection::Aborted));
     let first = SlotSet::all().without(&slot());
-    apply(&mut founded, 1, Command::AssignSlots(AssignSlots { epoch: 1, slots: first.clone() }));
-    assert_eq!((founded.owned().1.len(), apply(&mut founded, 1, begins)), (first.len(), Reply::Done));
+    apply(&mut new_group, 1, Command::AssignSlots(AssignSlots { epoch: 1, slots: first.clone() }));
+    assert_eq!((new_group.owned().1.len(), apply(&mut new_group, 1, begins)), (first.len(), Reply::Done));
 }
 
 #[test]
-fn a_newer_copy_ends_an_older_one() {
-    let (from, mut to) = begun();
+fn newer_copy_aborts_older_copy() {
+    let (from, mut to) = start_migration();
     let begins = Some(slot());
-    let newer = Command::CopySlots(CopySlots { id: TxnId(6), begins: begins.clone(), keys: Vec::new() });
+    let newer = Command::CopySlots(CopySlots { id: TxnId(6), start: begins.clone(), keys: Vec::new() });
     assert_eq!(apply(&mut to, AHEAD_MS, newer), Reply::Done);
     assert_eq!(to.stats().items, 0);
     let keys = from.copy_keys([key("kept")]);
-    let late = Command::CopySlots(CopySlots { id: ID, begins: None, keys });
+    let late = Command::CopySlots(CopySlots { id: ID, start: None, keys });
     assert_eq!(apply(&mut to, AHEAD_MS, late), Reply::Rejected(Rejection::Aborted));
     assert_eq!(to.overdue(0), []);
-    to.apply(&packed(2 * AHEAD_MS + SLOTS_COPY_KEPT_MS, 0, &[])).unwrap();
-    assert_eq!(to.overdue(0), [crate::map::Overdue::Copied(TxnId(6))]);
+    to.apply(&packed(2 * AHEAD_MS + STAGED_SLOTS_TTL_MS, 0, &[])).unwrap();
+    assert_eq!(to.overdue(0), [crate::map::OverdueTxn::AbandonedCopy(TxnId(6))]);
     let mut own = owning(SlotSet::all());
-    let own_slot = Command::CopySlots(CopySlots { id: ID, begins, keys: Vec::new() });
+    let own_slot = Command::CopySlots(CopySlots { id: ID, start: begins, keys: Vec::new() });
     assert_eq!(apply(&mut own, 1, own_slot), Reply::Rejected(Rejection::Aborted));
 }
 
 #[test]
-fn changes_are_noted_until_a_whole_slot_goes_at_once() {
-    let (mut from, _) = begun();
-    assert_eq!(from.take_changes(), Some(BTreeSet::new()));
+fn dirty_keys_are_tracked_until_slot_is_flushed() {
+    let (mut from, _) = start_migration();
+    assert_eq!(from.take_dirty_keys(), Some(BTreeSet::new()));
     apply(&mut from, 110, delete("kept"));
     // One expires, which takes another log entry.
     apply(&mut from, 900, set("new", Expiry::Never, Condition::None));
     let changed = ["changed", "deleted", "kept", "new"].map(key);
-    assert_eq!(from.take_changes(), Some(BTreeSet::from(changed)));
-    apply(&mut from, 900, Command::Flush(crate::command::Flush::all_of(None)));
-    assert_eq!(from.take_changes(), None);
+    assert_eq!(from.take_dirty_keys(), Some(BTreeSet::from(changed)));
+    apply(&mut from, 900, Command::Flush(crate::command::Flush::all_slots(None)));
+    assert_eq!(from.take_dirty_keys(), None);
 }

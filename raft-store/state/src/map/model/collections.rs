@@ -1,12 +1,12 @@
-//! What the model knows of collections. Their commands are tested against plain vectors and maps, and beside Redis; here it is
-//! about the key around them.
+//! Collections in the reference model. Only the handling of their keys is modelled; the commands themselves
+//! are tested against vectors, maps and Redis.
 
 use bytes::Bytes;
 
 use super::Model;
 use crate::budget::ReplyBudget;
 use crate::collection::CollectionKind;
-use crate::command::{Command, Condition, Content, MovePart, OnCollection, Rejection, Reply};
+use crate::command::{Command, Condition, Content, MoveElement, OnCollection, Rejection, Reply};
 use quorate_base::key::Key;
 use crate::map::Entry;
 
@@ -19,21 +19,21 @@ pub(super) fn is_of(entry: &Entry, kind: CollectionKind) -> bool {
 }
 
 impl Model {
-    /// Returns the entry of a key for a command on a plain value.
-    pub(super) fn current_plain(&self, key: &Key, on: Condition) -> Result<Option<Entry>, Rejection> {
+    /// Returns a key's entry for a string command.
+    pub(super) fn current_string(&self, key: &Key, on: Condition) -> Result<Option<Entry>, Rejection> {
         let entry = self.current(key, on)?;
         if entry.as_ref().is_some_and(is_collection) { Err(Rejection::WrongType) } else { Ok(entry) }
     }
 
-    pub(super) fn move_part(&mut self, c: &MovePart) -> Result<Reply, Rejection> {
+    pub(super) fn move_element(&mut self, c: &MoveElement) -> Result<Reply, Rejection> {
         let (from, to) = (self.current(&c.from, Condition::None)?, self.current(&c.to, Condition::None)?);
-        let has_part = from.is_some_and(|from| is_of(&from, c.take.command.kind()));
-        if has_part && to.is_some_and(|to| !is_of(&to, c.give.0.kind())) {
+        let has_element = from.is_some_and(|from| is_of(&from, c.pop.command.kind()));
+        if has_element && to.is_some_and(|to| !is_of(&to, c.push.0.kind())) {
             return Err(Rejection::WrongType);
         }
-        let Command::OnCollection(take) = c.taking() else { unreachable!("it is about a collection") };
+        let Command::OnCollection(take) = c.pop_command() else { unreachable!("the pop is a collection command") };
         let taken = self.on_collection(&take)?;
-        if let Some((_, Command::OnCollection(give))) = c.giving(&taken) {
+        if let Some((_, Command::OnCollection(give))) = c.push_command(&taken) {
             self.on_collection(&give)?;
         }
         Ok(taken)
@@ -43,22 +43,22 @@ impl Model {
         let old = self.current(&c.key, Condition::None)?;
         let before = match old.as_ref().map(|old| &old.content) {
             None => c.call.command.kind().empty(),
-            Some(Content::Collection(held)) => held.clone(),
+            Some(Content::Collection(collection)) => collection.clone(),
             Some(_) => return Err(Rejection::WrongType),
         };
         let mut after = before.clone();
-        let answer = c.call.edit(&mut after, &mut ReplyBudget::default())?;
+        let reply = c.call.execute(&mut after, &mut ReplyBudget::default())?;
         if after.is_empty() && old.is_some() {
             self.remove(&c.key);
             self.version += 1;
-        } else if !after.is_as(&before.mark()) {
-            let deadline = old.as_ref().map_or_else(|| self.usual(&c.key), |old| old.deadline);
+        } else if !after.is_unchanged_since(&before.fingerprint()) {
+            let deadline = old.as_ref().map_or_else(|| self.default_deadline(&c.key), |old| old.deadline);
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
             let (value, content) = (Bytes::new(), Content::Collection(after));
             let modified_ms = self.time_ms;
             let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
             self.store(&c.key, entry, None)?;
         }
-        Ok(Reply::Answered(answer.encode()))
+        Ok(Reply::Collection(reply.encode()))
     }
 }

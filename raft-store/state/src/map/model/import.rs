@@ -1,4 +1,4 @@
-//! Entries from elsewhere in the model.
+//! Imports in the reference model.
 
 use super::*;
 
@@ -8,32 +8,32 @@ impl Model {
             if !self.owned.contains(copied.key.slot()) {
                 return Err(Rejection::NotOwner);
             }
-            if self.is_held(&copied.key) {
-                return Err(Rejection::Held);
+            if self.is_locked(&copied.key) {
+                return Err(Rejection::Locked);
             }
             check_copied(&SlotSet::all(), std::slice::from_ref(copied))?;
         }
         let entries = || c.keys.iter().filter_map(|copied| copied.entry.as_ref());
         self.version = entries().map(|entry| entry.version).fold(self.version, u64::max);
-        let (mut written, mut kept) = (0, 0);
+        let (mut written, mut skipped) = (0, 0);
         for copied in &c.keys {
-            let (key, is_there) = (&copied.key, self.visible(&copied.key).is_some());
-            if is_there && !c.replaces {
-                kept += 1;
+            let (key, exists) = (&copied.key, self.visible(&copied.key).is_some());
+            if exists && !c.replaces {
+                skipped += 1;
                 continue;
             }
-            let here = |time_ms: u64| (time_ms + self.time_ms).saturating_sub(self.wall_ms);
+            let to_group_time = |time_ms: u64| (time_ms + self.time_ms).saturating_sub(self.wall_ms);
             let entry = copied.entry.clone().map(|entry| {
-                let modified_ms = here(entry.modified_ms).min(self.time_ms);
-                let created_ms = here(entry.created_ms).min(modified_ms);
-                Entry { deadline: entry.deadline.map(here), created_ms, modified_ms, ..entry }
+                let modified_ms = to_group_time(entry.modified_ms).min(self.time_ms);
+                let created_ms = to_group_time(entry.created_ms).min(modified_ms);
+                Entry { deadline: entry.deadline.map(to_group_time), created_ms, modified_ms, ..entry }
             });
-            match entry.filter(|entry| !self.is_due(entry)) {
+            match entry.filter(|entry| !self.is_expired(entry)) {
                 Some(entry) => {
                     self.store(key, entry, None)?;
                     written += 1;
                 }
-                None if is_there => {
+                None if exists => {
                     self.remove(key);
                     self.version += 1;
                     written += u64::from(copied.entry.is_none());
@@ -41,6 +41,6 @@ impl Model {
                 None => {}
             }
         }
-        Ok(Reply::Imported { written, kept })
+        Ok(Reply::Imported { written, skipped })
     }
 }

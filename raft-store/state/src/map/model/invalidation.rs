@@ -1,34 +1,34 @@
-//! Invalidations, and answers to requests that come again, in the model.
+//! Invalidations and idempotent requests in the reference model.
 
 use super::*;
 use quorate_base::codec::Decoder;
-use quorate_base::key::FILL_TURNS;
-use quorate_base::limits::ANSWERS_KEPT_MS;
+use quorate_base::key::FILL_LEASES;
+use quorate_base::limits::IDEMPOTENCY_TTL_MS;
 
 impl Model {
     pub(super) fn invalidate(&mut self, c: &Invalidate) -> Result<Reply, Rejection> {
         if c.slots.iter().any(|slot| !self.owned.contains(slot)) {
             return Err(Rejection::NotOwner);
         }
-        let mut held = self.held().into_iter();
-        if held.any(|(key, entry)| c.all.iter().any(|one| covers(one, &key, entry.as_ref()))) {
-            return Err(Rejection::Held);
+        let mut locked = self.locked_entries().into_iter();
+        if locked.any(|(key, entry)| c.invalidations.iter().any(|one| covers(one, &key, entry.as_ref()))) {
+            return Err(Rejection::Locked);
         }
         self.version += 1;
-        let noted = c.all.iter().map(|one| (c.slots.clone(), one.clone(), self.version));
-        self.invalidated.extend(noted);
+        let recorded = c.invalidations.iter().map(|one| (c.slots.clone(), one.clone(), self.version));
+        self.invalidated.extend(recorded);
         Ok(Reply::Done)
     }
 
-    pub(super) fn keep_invalidated(&mut self, c: &KeepInvalidated) -> Result<Reply, Rejection> {
-        let noted = c.all.iter().map(|(one, version)| (c.slots.clone(), one.clone(), *version));
-        self.invalidated.extend(noted);
+    pub(super) fn import_invalidations(&mut self, c: &ImportInvalidations) -> Result<Reply, Rejection> {
+        let recorded = c.invalidations.iter().map(|(one, version)| (c.slots.clone(), one.clone(), *version));
+        self.invalidated.extend(recorded);
         Ok(Reply::Done)
     }
 
-    pub(super) fn forget_invalidated(&mut self, c: &ForgetInvalidated) -> Result<Reply, Rejection> {
+    pub(super) fn purge_invalidations(&mut self, c: &PurgeInvalidations) -> Result<Reply, Rejection> {
         // Of several invalidations of the same kind only the last is remembered.
-        if c.epoch == self.epoch && !self.moves_slots() {
+        if c.epoch == self.epoch && !self.is_migrating() {
             self.invalidated.retain(|(_, _, version)| *version > c.version);
         }
         Ok(Reply::Done)
@@ -56,37 +56,37 @@ impl Model {
         }
     }
 
-    pub(super) fn once(&mut self, c: &Once) -> Result<Reply, Rejection> {
-        if !self.owned.contains(c.answer.slot()) {
+    pub(super) fn idempotent(&mut self, c: &Idempotent) -> Result<Reply, Rejection> {
+        if !self.owned.contains(c.reply_key.slot()) {
             return Err(Rejection::NotOwner);
         }
-        if let Some(known) = self.visible(&c.answer) {
-            let mut kept = Decoder::new(known.value.clone());
-            let request = u128::from(kept.u64().unwrap()) << 64 | u128::from(kept.u64().unwrap());
-            let answer = reply(&mut kept).unwrap().shifted(known.modified_ms as i64);
-            return if request == c.request { Ok(answer) } else { Err(Rejection::Reused) };
+        if let Some(known) = self.visible(&c.reply_key) {
+            let mut stored = Decoder::new(known.value.clone());
+            let request = u128::from(stored.u64().unwrap()) << 64 | u128::from(stored.u64().unwrap());
+            let result = reply(&mut stored).unwrap().shifted(known.modified_ms as i64);
+            return if request == c.request_digest { Ok(result) } else { Err(Rejection::IdempotencyKeyReused) };
         }
-        let answer = self.command(&Command::Branch(c.branch.clone()))?;
-        let Reply::Branched { replies, .. } = &answer else { panic!("{answer:?}") };
+        let result = self.command(&Command::Branch(c.branch.clone()))?;
+        let Reply::Branched { replies, .. } = &result else { panic!("{result:?}") };
         if replies.iter().any(|reply| !matches!(reply, Reply::Rejected(_))) {
             let mut value =
-                [((c.request >> 64) as u64).to_le_bytes(), (c.request as u64).to_le_bytes()].concat();
-            put_reply(&mut value, &answer.clone().shifted(-(self.time_ms as i64)));
-            let (created_ms, deadline) = (self.time_ms, Some(self.after(ANSWERS_KEPT_MS)));
+                [((c.request_digest >> 64) as u64).to_le_bytes(), (c.request_digest as u64).to_le_bytes()].concat();
+            put_reply(&mut value, &result.clone().shifted(-(self.time_ms as i64)));
+            let (created_ms, deadline) = (self.time_ms, Some(self.after(IDEMPOTENCY_TTL_MS)));
             let (value, content, modified_ms) = (value.into(), Content::Octets, created_ms);
             let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
-            self.store(&c.answer, entry, None)?;
+            self.store(&c.reply_key, entry, None)?;
         }
-        Ok(answer)
+        Ok(result)
     }
 }
 
-/// Returns whether an invalidation is about a key with this entry.
+/// Returns whether an invalidation covers a key with this entry.
 fn covers(one: &Invalidation, key: &Key, entry: Option<&Entry>) -> bool {
     let tags = entry.and_then(|entry| entry.content.tags());
     let is_covered = match one {
         Invalidation::Prefix(_, prefix) => key.user_key().starts_with(prefix),
-        Invalidation::Tag(_, tag) => tags.is_some_and(|tags| tags.iter().any(|own| own == tag)),
+        Invalidation::Tag(_, tag) => tags.is_some_and(|tags| tags.iter().any(|other| other == tag)),
     };
-    one.namespace() == key.namespace() & !FILL_TURNS && is_covered
+    one.namespace() == key.namespace() & !FILL_LEASES && is_covered
 }

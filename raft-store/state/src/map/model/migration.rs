@@ -1,54 +1,54 @@
-//! Slots that change hands in the model.
+//! Slot migration in the reference model.
 
 use super::*;
 use crate::map::CopiedKey;
 
 impl Model {
-    /// Returns whether slots are on their way to this group or from it.
-    pub(super) fn moves_slots(&self) -> bool {
-        self.coming.is_some() || self.prepared.values().any(|txn| txn.slots.is_some())
+    /// Returns whether slots are migrating to or from this group.
+    pub(super) fn is_migrating(&self) -> bool {
+        self.incoming.is_some() || self.prepared.values().any(|txn| txn.slots.is_some())
     }
 
     pub(super) fn copy_slots(&mut self, c: &CopySlots) -> Result<Reply, Rejection> {
-        let coming = c.begins.clone().map(|slots| (c.id, slots)).or(self.coming.clone());
-        let (_, slots) = coming.clone().filter(|(id, _)| *id == c.id).ok_or(Rejection::Aborted)?;
+        let incoming = c.start.clone().map(|slots| (c.id, slots)).or(self.incoming.clone());
+        let (_, slots) = incoming.clone().filter(|(id, _)| *id == c.id).ok_or(Rejection::Aborted)?;
         check_copied(&slots, &c.keys)?;
-        if c.begins.is_some() {
-            let own: Vec<_> = self.prepared.values().filter_map(|txn| txn.slots.as_ref()).collect();
+        if c.start.is_some() {
+            let released: Vec<_> = self.prepared.values().filter_map(|txn| txn.slots.as_ref()).collect();
             if self.epoch == 0
                 || slots
                     .iter()
-                    .any(|slot| own.iter().any(|own| own.contains(slot)) || self.owned.contains(slot))
+                    .any(|slot| released.iter().any(|released| released.contains(slot)) || self.owned.contains(slot))
             {
                 return Err(Rejection::Aborted);
             }
-            self.drop_copy(|_| true);
+            self.drop_staged(|_| true);
         }
-        self.coming = coming;
-        c.keys.iter().for_each(|copied| self.keep_copied(copied));
+        self.incoming = incoming;
+        c.keys.iter().for_each(|copied| self.stage_key(copied));
         Ok(Reply::Done)
     }
 
-    pub(super) fn give_slots(&mut self, c: &GiveSlots) -> Result<Reply, Rejection> {
+    pub(super) fn release_slots(&mut self, c: &ReleaseSlots) -> Result<Reply, Rejection> {
         if c.slots.iter().any(|slot| !self.owned.contains(slot)) {
             return Err(Rejection::NotOwner);
         }
-        let free: SlotSet = c.slots.iter().filter(|slot| !self.holds_in(*slot)).collect();
-        if free.is_empty() {
-            return Err(Rejection::Held);
+        let unlocked: SlotSet = c.slots.iter().filter(|slot| !self.has_locks_in(*slot)).collect();
+        if unlocked.is_empty() {
+            return Err(Rejection::Locked);
         }
         if self.prepared.contains_key(&c.id) {
             return Err(Rejection::Aborted);
         }
         self.epoch += 1;
-        self.owned = self.owned.iter().filter(|slot| !free.contains(*slot)).collect();
-        self.prepared.insert(c.id, ModelTxn::of_slots(free));
+        self.owned = self.owned.iter().filter(|slot| !unlocked.contains(*slot)).collect();
+        self.prepared.insert(c.id, ModelTxn::of_slots(unlocked));
         Ok(Reply::Reassigned(self.epoch))
     }
 
-    pub(super) fn end_giving(&mut self, slots: Option<SlotSet>, are_taken: bool) {
+    pub(super) fn finish_release(&mut self, slots: Option<SlotSet>, is_committed: bool) {
         let Some(slots) = slots else { return };
-        if are_taken {
+        if is_committed {
             self.entries.retain(|key, _| !slots.contains(key.slot()));
         } else {
             self.epoch += 1;
@@ -56,20 +56,20 @@ impl Model {
         }
     }
 
-    pub(super) fn take_slots(&mut self, c: &TakeSlots) -> Result<Reply, Rejection> {
-        self.may_decide(c.id, c.begun_ms)?;
-        let (_, copied) = self.coming.clone().filter(|(id, _)| *id == c.id).ok_or(Rejection::Aborted)?;
+    pub(super) fn acquire_slots(&mut self, c: &AcquireSlots) -> Result<Reply, Rejection> {
+        self.check_can_commit(c.id, c.start_ms)?;
+        let (_, copied) = self.incoming.clone().filter(|(id, _)| *id == c.id).ok_or(Rejection::Aborted)?;
         let slots = &c.slots;
         check_copied(slots, &c.keys)?;
         if slots.iter().any(|slot| !copied.contains(slot)) {
             return Err(Rejection::Aborted);
         }
-        c.keys.iter().for_each(|copied| self.keep_copied(copied));
+        c.keys.iter().for_each(|copied| self.stage_key(copied));
         self.version = self.version.max(c.version) + 1;
         for (slot, version) in c.removed.iter().filter(|(slot, _)| slots.contains(*slot)) {
-            self.note_removed(*slot, *version);
+            self.record_tombstone(*slot, *version);
         }
-        self.coming = None;
+        self.incoming = None;
         self.entries.retain(|key, _| !copied.contains(key.slot()) || slots.contains(key.slot()));
         self.decided.insert(c.id, None);
         self.epoch += 1;
@@ -77,25 +77,25 @@ impl Model {
         Ok(Reply::Reassigned(self.epoch))
     }
 
-    /// Drops the copy if its number is meant.
-    pub(super) fn drop_copy(&mut self, is_meant: impl Fn(TxnId) -> bool) {
-        if let Some((_, slots)) = self.coming.take_if(|(id, _)| is_meant(*id)) {
+    /// Drops the staged keys if their transaction ID matches.
+    pub(super) fn drop_staged(&mut self, is_match: impl Fn(TxnId) -> bool) {
+        if let Some((_, slots)) = self.incoming.take_if(|(id, _)| is_match(*id)) {
             self.entries.retain(|key, _| !slots.contains(key.slot()));
         }
     }
 
-    fn keep_copied(&mut self, copied: &CopiedKey) {
+    fn stage_key(&mut self, copied: &CopiedKey) {
         let Some(mut entry) = copied.entry.clone() else { return self.remove(&copied.key) };
         entry.modified_ms = entry.modified_ms.min(self.time_ms);
         entry.created_ms = entry.created_ms.min(entry.modified_ms);
-        entry.len = plain(entry.clone()).plain_bytes() as u64;
+        entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
         self.version = self.version.max(entry.version);
         self.entries.insert(copied.key.clone(), entry);
     }
 }
 
 pub(super) fn check_copied(slots: &SlotSet, keys: &[CopiedKey]) -> Result<(), Rejection> {
-    let is_media_wrong = |entry: &Entry| match entry.content.of_plain() {
+    let is_media_wrong = |entry: &Entry| match entry.content.base() {
         Content::Media(media) => media.is_empty() || media.len() > 127 || media.iter().any(|b| *b > 127),
         _ => false,
     };

@@ -1,5 +1,5 @@
-//! A simple map that is written without regard for speed, to compare the real one with. It is one sorted map,
-//! and every rule is written once more from its description.
+//! A reference model of the map for differential testing: one sorted map, with every rule reimplemented from
+//! its description and without regard for speed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::cost::*;
 use super::record::INLINE_VALUE_BYTES_MAX;
-use super::{Entry, LifetimeTable, Lookup, MapStats, Position, SlotSet, ValuePart, hash_of};
+use super::{Entry, TtlPolicies, Lookup, MapStats, Position, SlotSet, ValuePart, hash_of};
 use crate::command::*;
 use quorate_base::key::Key;
 
@@ -31,23 +31,23 @@ pub(super) struct Model {
     owned: SlotSet,
     expired_total: u64,
     evicted_total: u64,
-    lifetimes: LifetimeTable,
+    ttl_policies: TtlPolicies,
     entries: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
     pub(super) removed: BTreeMap<u16, u64>,
     prepared: BTreeMap<TxnId, ModelTxn>,
-    /// When each transaction was given up; `None` if it was carried out.
+    /// The time when each transaction was aborted, or `None` if it committed.
     decided: BTreeMap<TxnId, Option<u64>>,
     /// The slots that are being copied here.
-    coming: Option<(TxnId, SlotSet)>,
-    /// What was invalidated in which slots, and the version then.
+    incoming: Option<(TxnId, SlotSet)>,
+    /// Each invalidation with its slots and version.
     invalidated: Vec<(SlotSet, Invalidation, u64)>,
 }
 
 impl Model {
     pub(super) fn owning_all() -> Self {
         let owned = SlotSet::all();
-        let (lifetimes, entries, removed, prepared, decided) = Default::default();
+        let (ttl_policies, entries, removed, prepared, decided) = Default::default();
         let (time_ms, wall_ms, version, epoch, expired_total, evicted_total) = Default::default();
         Self {
             time_ms,
@@ -57,12 +57,12 @@ impl Model {
             owned,
             expired_total,
             evicted_total,
-            lifetimes,
+            ttl_policies,
             entries,
             removed,
             prepared,
             decided,
-            coming: None,
+            incoming: None,
             invalidated: Vec::new(),
         }
     }
@@ -77,7 +77,7 @@ impl Model {
             | Command::Prepare(Prepare { txn, .. })
             | Command::Decide(Decide { txn, .. }) => txn.commands.len().max(1),
             Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
-            Command::Once(c) => 1 + c.branch.then.len().max(c.branch.otherwise.len()),
+            Command::Idempotent(c) => 1 + c.branch.then.len().max(c.branch.otherwise.len()),
             Command::CopySlots(c) => c.keys.len().max(1),
             Command::Import(c) => c.keys.len().max(1),
             _ => 1,
@@ -95,8 +95,8 @@ impl Model {
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        let free = self.entries.iter().filter(|(key, _)| !self.is_held(key));
-        free.filter_map(|(_, entry)| entry.deadline).min()
+        let unlocked = self.entries.iter().filter(|(key, _)| !self.is_locked(key));
+        unlocked.filter_map(|(_, entry)| entry.deadline).min()
     }
 
     pub(super) fn stats(&self) -> MapStats {
@@ -104,7 +104,7 @@ impl Model {
         let slots: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
         let bytes = self.entries.iter().map(|(key, entry)| bytes_of(key, entry)).sum::<u64>()
             + slots.len() as u64 * SLOT_OVERHEAD_BYTES;
-        let expired = self.entries.iter().filter(|(key, entry)| self.is_due(entry) && !self.is_held(key));
+        let expired = self.entries.iter().filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key));
         let expired_pending = expired.count() as u64;
         MapStats {
             items,
@@ -116,23 +116,23 @@ impl Model {
         }
     }
 
-    fn is_due(&self, entry: &Entry) -> bool {
+    fn is_expired(&self, entry: &Entry) -> bool {
         entry.deadline.is_some_and(|deadline| deadline <= self.time_ms)
     }
 
     fn visible(&self, key: &Key) -> Option<&Entry> {
-        let is_there = |entry: &&Entry| !self.is_due(entry) || self.is_kept(key);
-        self.entries.get(key).filter(is_there).filter(|entry| !self.is_invalidated(key, entry))
+        let exists = |entry: &&Entry| !self.is_expired(entry) || self.is_pinned(key);
+        self.entries.get(key).filter(exists).filter(|entry| !self.is_invalidated(key, entry))
     }
 
     fn remove_expired(&mut self, commands: usize) {
-        let mut due: Vec<(u64, u16, u32, Key)> = (self.entries.iter())
-            .filter(|(key, entry)| self.is_due(entry) && !self.is_held(key))
+        let mut expired: Vec<(u64, u16, u32, Key)> = (self.entries.iter())
+            .filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key))
             .map(|(key, entry)| (entry.deadline.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
             .collect();
-        due.sort();
-        let max = 64 + 2 * commands + (due.len() / 32).min(2048);
-        for (.., key) in due.into_iter().take(max) {
+        expired.sort();
+        let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
+        for (.., key) in expired.into_iter().take(max) {
             self.remove(&key);
             self.expired_total += 1;
         }
@@ -140,24 +140,24 @@ impl Model {
 
     fn remove(&mut self, key: &Key) {
         if let Some(entry) = self.entries.remove(key) {
-            self.note_removed(key.slot(), entry.version);
+            self.record_tombstone(key.slot(), entry.version);
         }
     }
 
-    fn note_removed(&mut self, slot: u16, version: u64) {
+    fn record_tombstone(&mut self, slot: u16, version: u64) {
         let largest = self.removed.entry(slot).or_default();
         *largest = version.max(*largest);
     }
 
     fn command(&mut self, command: &Command) -> Result<Reply, Rejection> {
         if self.blocks(command) {
-            return Err(Rejection::Held);
+            return Err(Rejection::Locked);
         }
         if let Command::Decide(c) = command {
-            self.may_decide(c.id, c.begun_ms)?;
+            self.check_can_commit(c.id, c.start_ms)?;
         }
-        if let Command::Once(c) = command {
-            return self.once(c);
+        if let Command::Idempotent(c) = command {
+            return self.idempotent(c);
         }
         if command.keys().any(|key| !self.owned.contains(key.slot())) {
             return Err(Rejection::NotOwner);
@@ -172,11 +172,11 @@ impl Model {
             Command::AssignSlots(c) => {
                 if c.epoch > self.epoch {
                     let lost: Vec<u16> = self.owned.iter().filter(|slot| !c.slots.contains(*slot)).collect();
-                    if lost.iter().any(|slot| self.holds_in(*slot)) || self.moves_slots() {
-                        return Err(Rejection::Held);
+                    if lost.iter().any(|slot| self.has_locks_in(*slot)) || self.is_migrating() {
+                        return Err(Rejection::Locked);
                     }
                     self.version += u64::from(!lost.is_empty());
-                    lost.into_iter().for_each(|slot| self.note_removed(slot, self.version));
+                    lost.into_iter().for_each(|slot| self.record_tombstone(slot, self.version));
                     (self.epoch, self.owned) = (c.epoch, c.slots.clone());
                     self.entries.retain(|key, _| c.slots.contains(key.slot()));
                 }
@@ -202,19 +202,19 @@ impl Model {
             Command::Resolve(c) => self.resolve(c),
             Command::Forget(c) => self.forget(c),
             Command::Evict(c) => self.evict(c),
-            Command::SetLifetimes(c) => {
-                self.lifetimes = c.lifetimes.clone();
+            Command::SetTtlPolicies(c) => {
+                self.ttl_policies = c.policies.clone();
                 Ok(Reply::Done)
             }
             Command::OnCollection(c) => self.on_collection(c),
-            Command::MovePart(c) => self.move_part(c),
+            Command::MoveElement(c) => self.move_element(c),
             Command::CopySlots(c) => self.copy_slots(c),
-            Command::GiveSlots(c) => self.give_slots(c),
-            Command::TakeSlots(c) => self.take_slots(c),
+            Command::ReleaseSlots(c) => self.release_slots(c),
+            Command::AcquireSlots(c) => self.acquire_slots(c),
             Command::Invalidate(c) => self.invalidate(c),
-            Command::KeepInvalidated(c) => self.keep_invalidated(c),
-            Command::ForgetInvalidated(c) => self.forget_invalidated(c),
-            Command::Once(c) => self.once(c),
+            Command::ImportInvalidations(c) => self.import_invalidations(c),
+            Command::PurgeInvalidations(c) => self.purge_invalidations(c),
+            Command::Idempotent(c) => self.idempotent(c),
             Command::Import(c) => self.import(c),
             Command::SkipVersions(_) => {
                 self.version = SkipVersions::after(self.version);
@@ -225,12 +225,12 @@ impl Model {
 
     fn get_reply(&self, c: &Get) -> Result<Reply, Rejection> {
         let mut found = self.current(&c.key, Condition::None)?;
-        if let (Some(entry), ValuePart::Head) = (&mut found, &c.part) {
+        if let (Some(entry), ValuePart::Metadata) = (&mut found, &c.part) {
             entry.value = Bytes::new();
             entry.content = match &entry.content {
-                Content::Compressed(plain) => (**plain).clone(),
-                Content::Collection(held) => Content::Collection(held.kind().empty()),
-                plain => plain.clone(),
+                Content::Compressed(inner) => (**inner).clone(),
+                Content::Collection(collection) => Content::Collection(collection.kind().empty()),
+                inner => inner.clone(),
             };
         }
         Ok(Reply::Found(found.map(Box::new)))
@@ -238,10 +238,10 @@ impl Model {
 
     fn evict(&mut self, c: &Evict) -> Result<Reply, Rejection> {
         for Victim { position, version } in &c.victims {
-            let is_meant =
+            let is_match =
                 |key: &Key, entry: &Entry| entry.version == *version && Position::of(key) == *position;
-            let found = self.entries.iter().find(|(key, entry)| is_meant(key, entry)).map(|(key, _)| key);
-            let here = found.filter(|key| self.owned.contains(key.slot()) && !self.is_held(key)).cloned();
+            let found = self.entries.iter().find(|(key, entry)| is_match(key, entry)).map(|(key, _)| key);
+            let here = found.filter(|key| self.owned.contains(key.slot()) && !self.is_locked(key)).cloned();
             if let Some(key) = here {
                 self.evicted_total += u64::from(!self.is_invalidated(&key, &self.entries[&key]));
                 self.remove(&key);
@@ -254,39 +254,39 @@ impl Model {
         let entry = self.visible(key).cloned();
         let current = entry.as_ref().map(|entry| entry.version);
         match (condition, current) {
-            (Condition::Plain, _) if entry.as_ref().is_some_and(is_collection) => Err(Rejection::WrongType),
-            (Condition::RoomIn(kind, _), Some(_))
+            (Condition::StringOrAbsent, _) if entry.as_ref().is_some_and(is_collection) => Err(Rejection::WrongType),
+            (Condition::HasCapacity(kind, _), Some(_))
                 if !entry.as_ref().is_some_and(|entry| is_of(entry, kind)) =>
             {
                 Err(Rejection::WrongType)
             }
-            (Condition::None | Condition::Plain | Condition::RoomIn(..) | Condition::TagsSince(_), _)
+            (Condition::None | Condition::StringOrAbsent | Condition::HasCapacity(..) | Condition::TagsSince(_), _)
             | (Condition::Absent, None)
             | (Condition::Present, Some(_)) => Ok(entry),
-            (Condition::Version(wanted), Some(version)) if wanted == version => Ok(entry),
-            (Condition::AbsentSince(since), None) if self.gone(key) <= since => Ok(entry),
+            (Condition::Version(expected), Some(version)) if expected == version => Ok(entry),
+            (Condition::AbsentSince(since), None) if self.tombstone_version(key) <= since => Ok(entry),
             _ => Err(Rejection::VersionMismatch { current }),
         }
     }
 
     /// Returns the largest version that was removed from a key's slot, or the version of the key's own
     /// expired entry if that is larger.
-    fn gone(&self, key: &Key) -> u64 {
+    fn tombstone_version(&self, key: &Key) -> u64 {
         let removed = self.removed.get(&key.slot()).copied().unwrap_or(0);
         self.entries.get(key).map_or(0, |expired| expired.version).max(removed)
     }
 
     /// Stores `entry` with the next version, and returns the reply to a write.
     fn store(&mut self, key: &Key, mut entry: Entry, value: Option<Bytes>) -> Result<Reply, Rejection> {
-        match entry.content.of_plain() {
+        match entry.content.base() {
             Content::Media(m) if m.is_empty() || m.len() > 127 || m.iter().any(|b| *b > 127) => {
                 return Err(Rejection::WrongContent);
             }
             _ => {}
         }
         self.version += 1;
-        (entry.version, entry.len) = (self.version, plain(entry.clone()).plain_bytes() as u64);
-        if let Some(max_ms) = self.lifetimes.get(&key.namespace()).and_then(|own| own.max_ms) {
+        (entry.version, entry.len) = (self.version, decompressed(entry.clone()).uncompressed_bytes() as u64);
+        if let Some(max_ms) = self.ttl_policies.get(&key.namespace()).and_then(|policy| policy.max_ms) {
             let latest = self.after(max_ms);
             entry.deadline = Some(entry.deadline.map_or(latest, |deadline| deadline.min(latest)));
         }
@@ -305,12 +305,12 @@ impl Model {
         let deadline = match (c.expiry, &old) {
             (Expiry::Never, _) => None,
             (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
-            (Expiry::AboutMs(ms), _) if matches!(c.condition, Condition::None | Condition::TagsSince(_)) => {
-                Some(self.about(&c.key, ms))
+            (Expiry::JitteredMs(ms), _) if matches!(c.condition, Condition::None | Condition::TagsSince(_)) => {
+                Some(self.jittered_deadline(&c.key, ms))
             }
-            (Expiry::AboutMs(ms), _) => Some(self.after(ms)),
+            (Expiry::JitteredMs(ms), _) => Some(self.after(ms)),
             (Expiry::Keep, Some(old)) => old.deadline,
-            (Expiry::Default, _) | (Expiry::Keep, None) => self.usual(&c.key),
+            (Expiry::Default, _) | (Expiry::Keep, None) => self.default_deadline(&c.key),
         };
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
         let (value, content, modified_ms) = (c.value.clone(), c.content.clone(), self.time_ms);
@@ -325,20 +325,20 @@ impl Model {
         self.time_ms.saturating_add(ms).min((1 << 48) - 1)
     }
 
-    /// Returns the deadline of a key that is to live about so long, if it is written next.
-    fn about(&self, key: &Key, ms: u64) -> u64 {
-        match self.lifetimes.get(&key.namespace()) {
-            Some(own) => {
-                self.after(own.shortened(own.max_ms.map_or(ms, |max| ms.min(max)), self.version + 1))
+    /// Returns the jittered deadline that the next write of this key gets for a TTL of `ms`.
+    fn jittered_deadline(&self, key: &Key, ms: u64) -> u64 {
+        match self.ttl_policies.get(&key.namespace()) {
+            Some(policy) => {
+                self.after(policy.with_jitter(policy.max_ms.map_or(ms, |max| ms.min(max)), self.version + 1))
             }
             None => self.after(ms),
         }
     }
 
-    /// Returns the deadline of a key about which nothing is said, if it is written next.
-    fn usual(&self, key: &Key) -> Option<u64> {
-        let own = self.lifetimes.get(&key.namespace())?;
-        own.default_ms.or(own.max_ms).map(|ms| self.about(key, ms))
+    /// Returns the deadline that the next write of this key gets without an explicit TTL.
+    fn default_deadline(&self, key: &Key) -> Option<u64> {
+        let policy = self.ttl_policies.get(&key.namespace())?;
+        policy.default_ms.or(policy.max_ms).map(|ms| self.jittered_deadline(key, ms))
     }
 
     fn delete(&mut self, c: &Delete) -> Result<Reply, Rejection> {
@@ -361,11 +361,11 @@ impl Model {
             len: 0,
             content: Content::Json,
             version: 0,
-            deadline: self.usual(&c.key),
+            deadline: self.default_deadline(&c.key),
             created_ms: self.time_ms,
             modified_ms: 0,
         };
-        let old = self.current_plain(&c.key, c.condition)?.map(plain);
+        let old = self.current_string(&c.key, c.condition)?.map(decompressed);
         let old = old.or(c.init.map(fresh)).ok_or(Rejection::Missing)?;
         let text = String::from_utf8(old.value.to_vec()).map_err(|_| Rejection::NotANumber)?;
         let number: i64 = text.parse().map_err(|_| Rejection::NotANumber)?;
@@ -377,19 +377,19 @@ impl Model {
     }
 
     fn append(&mut self, c: &Append) -> Result<Reply, Rejection> {
-        let old = self.current_plain(&c.key, c.condition)?.map(plain).unwrap_or(Entry {
+        let old = self.current_string(&c.key, c.condition)?.map(decompressed).unwrap_or(Entry {
             value: Bytes::new(),
             len: 0,
             content: c.content.clone(),
             version: 0,
-            deadline: self.usual(&c.key),
+            deadline: self.default_deadline(&c.key),
             created_ms: self.time_ms,
             modified_ms: 0,
         });
-        let content = match old.content.of_plain() {
+        let content = match old.content.base() {
             Content::Json => return Err(Rejection::WrongContent),
             Content::Text if String::from_utf8(c.suffix.to_vec()).is_err() => {
-                old.content.retyped(|_| Content::Octets)
+                old.content.map_base(|_| Content::Octets)
             }
             _ => old.content,
         };
@@ -401,18 +401,18 @@ impl Model {
     }
 }
 
-/// Returns an entry with its value as the client wrote it.
-fn plain(entry: Entry) -> Entry {
-    entry.plain().expect("tests damage no value")
+/// Returns an entry with its value decompressed.
+fn decompressed(entry: Entry) -> Entry {
+    entry.decompressed().expect("tests never corrupt values")
 }
 
-/// Returns the bytes of an entry: its record, value and overhead, as `record.rs` and `cost.rs` describe them.
+/// Returns the cost of an entry in bytes: its record, value and overhead.
 fn bytes_of(key: &Key, entry: &Entry) -> u64 {
     let varint = |number: u64| (64 - (number | 1).leading_zeros()).div_ceil(7) as usize;
-    let value_len = if is_collection(entry) { entry.plain_bytes() } else { entry.value.len() };
+    let value_len = if is_collection(entry) { entry.uncompressed_bytes() } else { entry.value.len() };
     let key_len = key.user_key().len();
     let namespace_len = if key.namespace() == 0 { 0 } else { 2 };
-    let media_len = if let Content::Media(media) = entry.content.of_plain() { 1 + media.len() } else { 0 };
+    let media_len = if let Content::Media(media) = entry.content.base() { 1 + media.len() } else { 0 };
     let tags_len = entry.content.tags().map_or(0, |tags| tags.iter().map(|tag| 1 + tag.len()).sum());
     let tags_len = if tags_len == 0 { 0 } else { 2 + varint(tags_len as u64) + tags_len };
     let modified_len = match entry.modified_ms - entry.created_ms {

@@ -1,4 +1,4 @@
-//! The commands of the Redis protocol in the model.
+//! Redis commands in the reference model.
 
 use num_bigint::{BigInt, BigUint, Sign};
 
@@ -22,23 +22,23 @@ impl Model {
         let old = self.current(&c.key, Condition::None)?.ok_or(Rejection::Missing)?;
         let new = self.after(c.ttl_ms);
         let allowed = match (c.only, old.deadline) {
-            (ExpireOnly::Always, _) => true,
-            (ExpireOnly::WithoutDeadline | ExpireOnly::Sooner, None) => true,
-            (ExpireOnly::WithDeadline | ExpireOnly::Later | ExpireOnly::SoonerThanOne, None) => false,
-            (ExpireOnly::WithoutDeadline, Some(_)) => false,
-            (ExpireOnly::WithDeadline, Some(_)) => true,
-            (ExpireOnly::Later, Some(old)) => new > old,
-            (ExpireOnly::Sooner | ExpireOnly::SoonerThanOne, Some(old)) => new < old,
+            (ExpireCondition::Always, _) => true,
+            (ExpireCondition::WithoutDeadline | ExpireCondition::Sooner, None) => true,
+            (ExpireCondition::WithDeadline | ExpireCondition::Later | ExpireCondition::SoonerThanExisting, None) => false,
+            (ExpireCondition::WithoutDeadline, Some(_)) => false,
+            (ExpireCondition::WithDeadline, Some(_)) => true,
+            (ExpireCondition::Later, Some(old)) => new > old,
+            (ExpireCondition::Sooner | ExpireCondition::SoonerThanExisting, Some(old)) => new < old,
         };
         match (allowed, c.ttl_ms) {
-            (false, _) => Err(Rejection::Unmet),
+            (false, _) => Err(Rejection::ConditionNotMet),
             (true, 0) => self.delete(&Delete { key: c.key.clone(), condition: Condition::None }),
             (true, _) => self.deadline(&c.key, Condition::None, Some(new)),
         }
     }
 
     pub(super) fn set_range(&mut self, c: &SetRange) -> Result<Reply, Rejection> {
-        let old = self.current_plain(&c.key, Condition::None)?.map(plain);
+        let old = self.current_string(&c.key, Condition::None)?.map(decompressed);
         if c.value.is_empty() {
             return Ok(Reply::Length(old.map_or(0, |old| old.value.len() as u64)));
         }
@@ -57,7 +57,7 @@ impl Model {
     }
 
     pub(super) fn set_bit(&mut self, c: &SetBit) -> Result<Reply, Rejection> {
-        let old = self.current_plain(&c.key, Condition::None)?.map(plain);
+        let old = self.current_string(&c.key, Condition::None)?.map(decompressed);
         let mut bytes = old.as_ref().map_or(Vec::new(), |old| old.value.to_vec());
         let (at, mask) = (c.offset >> 3, 1 << (7 - (c.offset & 7)));
         let was = bytes.get(at as usize).map(|byte| byte & mask > 0);
@@ -77,12 +77,12 @@ impl Model {
 
     fn edited(&mut self, key: &Key, old: Option<Entry>, bytes: Vec<u8>) -> Result<Reply, Rejection> {
         let content = old.as_ref().map_or(Content::Octets, |old| old.content.clone());
-        let content = content.retyped(|plain| match plain {
+        let content = content.map_base(|base| match base {
             Content::Json => Content::Octets,
             Content::Text if String::from_utf8(bytes.clone()).is_err() => Content::Octets,
             other => other,
         });
-        let deadline = old.as_ref().map_or_else(|| self.usual(key), |old| old.deadline);
+        let deadline = old.as_ref().map_or_else(|| self.default_deadline(key), |old| old.deadline);
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
         let (value, modified_ms) = (bytes.into(), self.time_ms);
         self.store(key, Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms }, None)
@@ -90,24 +90,24 @@ impl Model {
 
     /// Adds the numbers as integers of any length, in units of the last decimal of either of them.
     pub(super) fn incr_float(&mut self, c: &IncrFloat) -> Result<Reply, Rejection> {
-        let old = self.current_plain(&c.key, Condition::None)?.map(plain).unwrap_or(Entry {
+        let old = self.current_string(&c.key, Condition::None)?.map(decompressed).unwrap_or(Entry {
             value: Bytes::from_static(b"0"),
             len: 1,
             content: Content::Json,
             version: 0,
-            deadline: self.usual(&c.key),
+            deadline: self.default_deadline(&c.key),
             created_ms: self.time_ms,
             modified_ms: 0,
         });
         let numbers = [&old.value, &c.by].map(|text| number(text).ok_or(Rejection::NotAFloat));
         let [(old_units, old_places), (by, by_places)] = [numbers[0].clone()?, numbers[1].clone()?];
-        let places = old_places.max(by_places).max(DECIMALS);
-        let sum = old_units * power(places - old_places) + by * power(places - by_places);
-        let rounded = half_to_even(sum.magnitude(), &power(places - DECIMALS));
+        let scale = old_places.max(by_places).max(DECIMALS);
+        let sum = old_units * power(scale - old_places) + by * power(scale - by_places);
+        let rounded = half_to_even(sum.magnitude(), &power(scale - DECIMALS));
         let digits = format!("{rounded:018}");
-        let (whole, decimals) = digits.split_at(digits.len() - DECIMALS);
+        let (integer, decimals) = digits.split_at(digits.len() - DECIMALS);
         let sign = if sum.sign() == Sign::Minus && rounded != BigUint::ZERO { "-" } else { "" };
-        let text = format!("{sign}{whole}.{decimals}");
+        let text = format!("{sign}{integer}.{decimals}");
         let value = Bytes::from(text.trim_end_matches('0').trim_end_matches('.').to_owned());
         self.store(&c.key, Entry { value: value.clone(), modified_ms: self.time_ms, ..old }, Some(value))
     }
@@ -115,7 +115,7 @@ impl Model {
     pub(super) fn rename(&mut self, c: &Rename) -> Result<Reply, Rejection> {
         let entry = self.current(&c.from, Condition::None)?.ok_or(Rejection::Missing)?;
         if c.if_absent && self.visible(&c.to).is_some() {
-            return Err(Rejection::Unmet);
+            return Err(Rejection::ConditionNotMet);
         }
         if c.from == c.to {
             let (version, deadline, len) = (entry.version, entry.deadline, entry.len);
@@ -131,26 +131,26 @@ impl Model {
         let entry = self.current(&c.from, Condition::None)?.ok_or(Rejection::Missing)?;
         let replaced = self.visible(&c.to);
         if c.from == c.to || replaced.is_some() && !c.replace {
-            return Err(Rejection::Unmet);
+            return Err(Rejection::ConditionNotMet);
         }
         let (created_ms, modified_ms) = (replaced.map_or(self.time_ms, |old| old.created_ms), self.time_ms);
         self.store(&c.to, Entry { created_ms, modified_ms, ..entry }, None)
     }
 
     pub(super) fn flush(&mut self, namespace: Option<u16>, slots: &SlotSet) -> Result<Reply, Rejection> {
-        self.flush_held(namespace, slots);
+        self.flush_locked(namespace, slots);
         let is_flushed = |key: &&Key| {
             slots.contains(key.slot()) && namespace.is_none_or(|namespace| key.namespace() == namespace)
         };
         let all: Vec<Key> = self.entries.keys().filter(is_flushed).cloned().collect();
-        let gone: Vec<&Key> = all.iter().filter(|key| !self.is_held(key)).collect();
-        let gone: Vec<Key> = gone.into_iter().cloned().collect();
-        gone.iter().for_each(|key| self.remove(key));
+        let removed: Vec<&Key> = all.iter().filter(|key| !self.is_locked(key)).collect();
+        let removed: Vec<Key> = removed.into_iter().cloned().collect();
+        removed.iter().for_each(|key| self.remove(key));
         // If a slot is left empty, the map does not look for its newest key. It records the group's version
         // before the flush, because no key was newer.
         let left: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
-        let emptied = gone.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.holds_in(*slot));
-        emptied.collect::<Vec<_>>().into_iter().for_each(|slot| self.note_removed(slot, self.version));
+        let emptied = removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
+        emptied.collect::<Vec<_>>().into_iter().for_each(|slot| self.record_tombstone(slot, self.version));
         self.version += u64::from(!all.is_empty());
         Ok(Reply::Done)
     }
@@ -158,12 +158,12 @@ impl Model {
 
 const DECIMALS: usize = 17;
 
-/// Reads a plain decimal number. Returns it in units of its last decimal, and the number of its decimals.
+/// Parses a decimal number without an exponent. Returns it as an integer, and its number of decimals.
 fn number(text: &[u8]) -> Option<(BigInt, usize)> {
     let text = std::str::from_utf8(text).ok()?;
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let (whole, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let digits = [whole, decimals].concat();
+    let (integer, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let digits = [integer, decimals].concat();
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -171,13 +171,13 @@ fn number(text: &[u8]) -> Option<(BigInt, usize)> {
     Some((if text.starts_with('-') { -units } else { units }, decimals.len()))
 }
 
-fn power(places: usize) -> BigInt {
-    BigInt::from(10).pow(places as u32)
+fn power(scale: usize) -> BigInt {
+    BigInt::from(10).pow(scale as u32)
 }
 
 fn half_to_even(units: &BigUint, unit: &BigInt) -> BigUint {
     let unit = unit.magnitude();
-    let (whole, twice) = (units / unit, units % unit * 2_u8);
-    let up = twice > *unit || twice == *unit && &whole % 2_u8 == BigUint::from(1_u8);
-    whole + u8::from(up)
+    let (integer, twice) = (units / unit, units % unit * 2_u8);
+    let up = twice > *unit || twice == *unit && &integer % 2_u8 == BigUint::from(1_u8);
+    integer + u8::from(up)
 }

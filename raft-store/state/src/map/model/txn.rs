@@ -1,7 +1,7 @@
-//! Transactions over several groups in the model.
+//! Cross-group transactions in the reference model.
 
 use super::*;
-use quorate_base::limits::{TXN_ABORTED_KEPT_MS, TXN_DECIDED_WITHIN_MS};
+use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
 
 /// A prepared transaction: its keys, and the new entries of those that change.
 #[derive(Debug, Clone, Default)]
@@ -10,7 +10,7 @@ pub(super) struct ModelTxn {
     keys: BTreeMap<Key, bool>,
     writes: BTreeMap<Key, Option<Entry>>,
     flushed: BTreeSet<Key>,
-    /// The slots that another group takes.
+    /// For a slot migration, the slots that the destination takes.
     pub(super) slots: Option<SlotSet>,
 }
 
@@ -21,8 +21,8 @@ impl ModelTxn {
 }
 
 impl Model {
-    /// Returns each held key with its present entry, and with the one that it may get.
-    pub(super) fn held(&self) -> Vec<(Key, Option<Entry>)> {
+    /// Returns each locked key with its current entry, and again with its write intent.
+    pub(super) fn locked_entries(&self) -> Vec<(Key, Option<Entry>)> {
         let of = |txn: &ModelTxn| {
             let present = txn.keys.keys().map(|key| (key.clone(), self.entries.get(key).cloned()));
             present.chain(txn.writes.clone()).collect::<Vec<_>>()
@@ -30,12 +30,12 @@ impl Model {
         self.prepared.values().flat_map(of).collect()
     }
 
-    pub(super) fn is_held(&self, key: &Key) -> bool {
+    pub(super) fn is_locked(&self, key: &Key) -> bool {
         self.prepared.values().any(|txn| txn.keys.contains_key(key))
     }
 
     /// Returns whether a transaction keeps this key from expiring.
-    pub(super) fn is_kept(&self, key: &Key) -> bool {
+    pub(super) fn is_pinned(&self, key: &Key) -> bool {
         self.prepared.values().any(|txn| txn.keys.get(key) == Some(&true))
     }
 
@@ -46,12 +46,12 @@ impl Model {
 
     pub(super) fn blocks(&self, command: &Command) -> bool {
         let mut uses = command.uses();
-        uses.any(|(key, access)| self.is_hidden(key) || access != Access::Reads && self.is_held(key))
+        uses.any(|(key, access)| self.is_hidden(key) || access != Access::Reads && self.is_locked(key))
     }
 
     pub(super) fn prepare(&mut self, c: &Prepare) -> Result<Reply, Rejection> {
-        let mut trial = self.clone();
-        let reply = trial.txn(&c.txn)?;
+        let mut scratch = self.clone();
+        let reply = scratch.txn(&c.txn)?;
         if self.prepared.contains_key(&c.id) {
             return Err(Rejection::Aborted);
         }
@@ -59,23 +59,23 @@ impl Model {
         let keys: BTreeMap<Key, bool> =
             txn.keys().map(|key| (key.clone(), self.visible(key).is_some())).collect();
         let version = |model: &Self, key| model.entries.get(key).map(|entry| entry.version);
-        let changed = keys.keys().filter(|key| version(self, key) != version(&trial, key));
-        let writes = changed.map(|key| (key.clone(), trial.entries.get(key).cloned())).collect();
-        self.version = trial.version;
+        let changed = keys.keys().filter(|key| version(self, key) != version(&scratch, key));
+        let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
+        self.version = scratch.version;
         self.prepared.insert(c.id, ModelTxn { keys, writes, ..ModelTxn::default() });
         Ok(reply)
     }
 
     pub(super) fn finish(&mut self, c: &Finish) -> Result<Reply, Rejection> {
         if !c.commits {
-            self.drop_copy(|id| id == c.id);
+            self.drop_staged(|id| id == c.id);
         }
         let Some(txn) = self.prepared.remove(&c.id) else { return Ok(Reply::Done) };
-        self.end_giving(txn.slots, c.commits);
+        self.finish_release(txn.slots, c.commits);
         if c.commits && !txn.writes.is_empty() {
             self.version += 1;
             for (key, entry) in txn.writes {
-                self.note_removed(key.slot(), self.version);
+                self.record_tombstone(key.slot(), self.version);
                 let is_created = self.visible(&key).is_none();
                 match entry {
                     Some(entry) => {
@@ -87,13 +87,13 @@ impl Model {
             }
         }
         let flushed = txn.flushed.iter();
-        let free: Vec<&Key> = flushed.filter(|key| !self.is_held(key)).collect();
-        free.into_iter().for_each(|key| self.remove(key));
+        let unlocked: Vec<&Key> = flushed.filter(|key| !self.is_locked(key)).collect();
+        unlocked.into_iter().for_each(|key| self.remove(key));
         Ok(Reply::Done)
     }
 
-    pub(super) fn may_decide(&self, id: TxnId, begun_ms: u64) -> Result<(), Rejection> {
-        let is_late = self.time_ms > begun_ms.saturating_add(TXN_DECIDED_WITHIN_MS);
+    pub(super) fn check_can_commit(&self, id: TxnId, start_ms: u64) -> Result<(), Rejection> {
+        let is_late = self.time_ms > start_ms.saturating_add(TXN_DECIDED_WITHIN_MS);
         if is_late || self.decided.contains_key(&id) { Err(Rejection::Aborted) } else { Ok(()) }
     }
 
@@ -108,7 +108,7 @@ impl Model {
             return Ok(Reply::Decided(decision.is_none()));
         }
         let now_ms = self.time_ms;
-        self.decided.retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORTED_KEPT_MS));
+        self.decided.retain(|_, aborted| aborted.is_none_or(|since| now_ms - since <= TXN_ABORT_RECORD_TTL_MS));
         self.decided.insert(c.id, Some(now_ms));
         Ok(Reply::Decided(false))
     }
@@ -120,7 +120,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    pub(super) fn flush_held(&mut self, namespace: Option<u16>, slots: &SlotSet) {
+    pub(super) fn flush_locked(&mut self, namespace: Option<u16>, slots: &SlotSet) {
         for txn in self.prepared.values_mut() {
             let flushed = txn.keys.keys().filter(|key| slots.contains(key.slot()));
             let of = |key: &&Key| namespace.is_none_or(|namespace| key.namespace() == namespace);
@@ -128,8 +128,8 @@ impl Model {
         }
     }
 
-    /// Returns whether a transaction holds a key of this slot.
-    pub(super) fn holds_in(&self, slot: u16) -> bool {
+    /// Returns whether this slot has a locked key.
+    pub(super) fn has_locks_in(&self, slot: u16) -> bool {
         self.prepared.values().any(|txn| txn.keys.keys().any(|key| key.slot() == slot))
     }
 }

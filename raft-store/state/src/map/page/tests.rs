@@ -1,9 +1,9 @@
-//! A record that is replaced in its page leaves the others as they are.
+//! Tests of in-place record updates within a page.
 
 use super::*;
 
 fn page(records: &[&[u8]]) -> RecordPage {
-    let pieces: Vec<_> = (0..).zip(records).map(|(hash, record)| Piece::One(hash << 16, record)).collect();
+    let pieces: Vec<_> = (0..).zip(records).map(|(hash, record)| Piece::Single(hash << 16, record)).collect();
     RecordPage::grown(&pieces, Some(1))
 }
 
@@ -16,66 +16,66 @@ fn spare(page: &RecordPage) -> usize {
 }
 
 #[test]
-fn a_record_grows_and_shrinks_in_its_page() {
+fn record_grows_and_shrinks_in_place() {
     for at in 0..3 {
         let mut expected = [b"first".to_vec(), b"second one".to_vec(), b"third".to_vec()];
         let mut page = page(&expected.each_ref().map(|record| &record[..]));
-        let stands = page.0.as_ptr();
-        let room = expected[at].len() + spare(&page);
-        for len in [room, 1, room - 1, expected[at].len()] {
+        let address = page.0.as_ptr();
+        let capacity = expected[at].len() + spare(&page);
+        for len in [capacity, 1, capacity - 1, expected[at].len()] {
             expected[at] = vec![len as u8; len];
             assert!(page.overwrite(at, &expected[at]), "{len} bytes at {at}");
             assert_eq!(records(&page), expected);
-            assert_eq!(page.0.as_ptr(), stands);
+            assert_eq!(page.0.as_ptr(), address);
         }
     }
 }
 
 #[test]
-fn what_does_not_fit_changes_nothing() {
+fn failed_overwrite_changes_nothing() {
     let expected: [&[u8]; 2] = [&[7; 100], b"second"];
     let mut page = page(&expected);
-    let room = spare(&page);
-    assert!((SPARE_BYTES..SPARE_BYTES + ALLOCATED_BYTES_STEP).contains(&room));
-    assert!(!page.overwrite(0, &vec![8; 100 + room + 1]), "it is too long");
-    assert!(!page.overwrite(0, &vec![8; 100 - (SPARE_BYTES_MAX - room) - 1]), "too much would be spare");
+    let capacity = spare(&page);
+    assert!((SPARE_BYTES..SPARE_BYTES + ALLOCATED_BYTES_STEP).contains(&capacity));
+    assert!(!page.overwrite(0, &vec![8; 100 + capacity + 1]), "it is too long");
+    assert!(!page.overwrite(0, &vec![8; 100 - (SPARE_BYTES_MAX - capacity) - 1]), "too much would be spare");
     let shared = page.clone();
-    assert!(!page.overwrite(1, b"SECOND") && !page.overwrite(1, b"longer"), "somebody else sees it");
+    assert!(!page.overwrite(1, b"SECOND") && !page.overwrite(1, b"longer"), "the page is shared");
     drop(shared);
     assert_eq!(records(&page), expected);
-    assert!(page.overwrite(0, &vec![8; 100 - (SPARE_BYTES_MAX - room)]));
+    assert!(page.overwrite(0, &vec![8; 100 - (SPARE_BYTES_MAX - capacity)]));
     assert_eq!(spare(&page), SPARE_BYTES_MAX);
 }
 
 #[test]
-fn a_page_takes_all_that_is_allocated_for_it() {
+fn page_uses_entire_allocation() {
     for len in 1..40 {
-        let page = RecordPage::of(&[Piece::One(0, &vec![1; len])]);
+        let page = RecordPage::of(&[Piece::Single(0, &vec![1; len])]);
         assert!(spare(&page) < ALLOCATED_BYTES_STEP);
         assert_eq!((page.len() + ALLOCATION_HEAD_BYTES) % ALLOCATED_BYTES_STEP, 0);
     }
 }
 
 #[test]
-fn only_little_growth_is_taken_for_a_habit() {
-    for (by, much) in
+fn only_small_growth_reserves_spare_bytes() {
+    for (by, has_spare) in
         [(None, false), (Some(1), true), (Some(SPARE_BYTES), true), (Some(SPARE_BYTES + 1), false)]
     {
-        let page = RecordPage::grown(&[Piece::One(0, &[1; 50])], by);
-        assert_eq!(spare(&page) >= SPARE_BYTES, much, "{by:?}");
+        let page = RecordPage::grown(&[Piece::Single(0, &[1; 50])], by);
+        assert_eq!(spare(&page) >= SPARE_BYTES, has_spare, "{by:?}");
     }
 }
 
 #[test]
-fn a_loaded_page_has_room_for_the_first_change_of_its_records() {
+fn loaded_page_fits_first_modification_of_each_record() {
     let mut builder = PageBuilder::default();
     let count = ALLOCATED_BYTES_STEP + 4;
     (0..count).for_each(|at| builder.push((at as KeyHash) << 16, &[b"re", b"cord"]));
     let (_, mut page) = builder.finish().unwrap();
-    let stands = page.0.as_ptr();
+    let address = page.0.as_ptr();
     assert!((0..count).all(|at| page.overwrite(at, b"records")));
-    assert_eq!((page.0.as_ptr(), records(&page)), (stands, vec![&b"records"[..]; count]));
+    assert_eq!((page.0.as_ptr(), records(&page)), (address, vec![&b"records"[..]; count]));
     (0..4 * SPARE_BYTES).for_each(|at| builder.push((at as KeyHash) << 16, &[b"record"]));
     let (_, page) = builder.finish().unwrap();
-    assert!(spare(&page) <= SPARE_BYTES_MAX, "what a change of the same length would have to take away");
+    assert!(spare(&page) <= SPARE_BYTES_MAX, "the spare bytes of a loaded page must stay within the limit");
 }

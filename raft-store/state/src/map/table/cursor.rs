@@ -1,4 +1,4 @@
-//! Paths through a table's tree, to visit all leaves in order, from the first one or from a hash on.
+//! A cursor over the leaves of a table, in order, from the first leaf or from a hash.
 
 use std::slice;
 
@@ -8,16 +8,16 @@ use crate::map::hash::{KeyHash, KeyRef};
 use crate::map::leaf::Leaf;
 
 /// A path down a tree: for each level, the children that are still to be visited.
-pub(super) type Way<'a> = Vec<slice::Iter<'a, Child>>;
+pub(super) type LeafCursor<'a> = Vec<slice::Iter<'a, Child>>;
 
 /// Returns the leaves that are still to be visited, in order.
-pub(super) fn leaves_behind(mut way: Way<'_>) -> impl Iterator<Item = &Leaf> {
+pub(super) fn remaining_leaves(mut path: LeafCursor<'_>) -> impl Iterator<Item = &Leaf> {
     std::iter::from_fn(move || {
         loop {
-            match way.last_mut()?.next() {
+            match path.last_mut()?.next() {
                 Some(Child { node: TableNode::Leaf(leaf), .. }) => return Some(leaf),
-                Some(Child { node: TableNode::Branch(branch), .. }) => way.push(branch.children.iter()),
-                None => drop(way.pop()),
+                Some(Child { node: TableNode::Branch(branch), .. }) => path.push(branch.children.iter()),
+                None => drop(path.pop()),
             }
         }
     })
@@ -25,18 +25,18 @@ pub(super) fn leaves_behind(mut way: Way<'_>) -> impl Iterator<Item = &Leaf> {
 
 impl TableBranch {
     /// Returns the path to the leaf where the entries with this hash begin, if there are any.
-    pub(super) fn path_to(&self, hash: KeyHash) -> Way<'_> {
-        let (mut way, mut branch) = (Vec::new(), self);
+    pub(super) fn path_to(&self, hash: KeyHash) -> LeafCursor<'_> {
+        let (mut path, mut branch) = (Vec::new(), self);
         loop {
             let children = &branch.children[branch.child_of(hash, KeyRef::FIRST)..];
             match children {
                 [Child { node: TableNode::Branch(below), .. }, after @ ..] => {
-                    way.push(after.iter());
+                    path.push(after.iter());
                     branch = below;
                 }
                 leaves => {
-                    way.push(leaves.iter());
-                    return way;
+                    path.push(leaves.iter());
+                    return path;
                 }
             }
         }

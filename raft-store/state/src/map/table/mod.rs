@@ -1,10 +1,9 @@
-//! The entries of one slot, in order of (hash, key). This is a B⁺-tree whose parts are shared with frozen
-//! copies.
+//! The table of one slot: a copy-on-write B⁺-tree of entries, ordered by (hash, key).
 //!
 //! A write after a freeze copies one leaf and the branches above it, however many entries share the slot
-//! because of a hash tag. Most slots have a root and some leaves. A branch keeps the hash of each child's
-//! first entry beside the child's address. So choosing a child reads one array, and looks at keys only if
-//! hashes are equal.
+//! through a hash tag. Most slots have a root and a few leaves. A branch stores the hash of each child's
+//! first entry next to the child pointer, so choosing a child reads one array and compares keys only on equal
+//! hashes.
 //!
 //! ```text
 //! SlotTable ── root ── child ── child ── child      all leaves are equally deep; no node is empty, except the
@@ -21,20 +20,20 @@ mod cursor;
 use std::sync::Arc;
 
 use node::TableNode;
-use cursor::leaves_behind;
+use cursor::remaining_leaves;
 
 use super::hash::{KeyHash, KeyRef};
-use super::leaf::{Draft, FoundRecord, Gone, Leaf};
-use super::usage::Tally;
+use super::leaf::{NewEntry, FoundRecord, EntrySummary, Leaf};
+use super::usage::UsageByNamespace;
 
 /// The most children of a branch. A write after a freeze copies up to this many addresses at each level.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// The entries of one slot, and their sums.
+/// The entries of one slot, and their usage.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SlotKeys {
+pub(crate) struct SlotTable {
     root: TableBranch,
-    tally: Tally,
+    usage: UsageByNamespace,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -49,29 +48,29 @@ struct Child {
     node: TableNode,
 }
 
-impl SlotKeys {
+impl SlotTable {
     /// Creates a table from well-filled leaves, which are given in order.
-    pub(super) fn of(leaves: Vec<(KeyHash, Leaf)>, tally: Tally) -> Self {
+    pub(super) fn of(leaves: Vec<(KeyHash, Leaf)>, usage: UsageByNamespace) -> Self {
         let child = |(hash, leaf)| Child { hash, node: TableNode::Leaf(leaf) };
         let mut root = TableBranch { children: leaves.into_iter().map(child).collect() };
         while root.children.len() > CHILDREN_MAX {
             root = root.grouped();
         }
-        Self { root, tally }
+        Self { root, usage }
     }
 
     pub(crate) fn items(&self) -> u64 {
-        self.tally.all().keys
+        self.usage.all().keys
     }
 
-    /// Returns the sums of each namespace.
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.tally
+    /// Returns the usage by namespace.
+    pub(crate) fn usage(&self) -> &UsageByNamespace {
+        &self.usage
     }
 
     /// Returns the bytes of the entries, by the map's accounting.
     pub(crate) fn bytes(&self) -> u64 {
-        self.tally.all().bytes
+        self.usage.all().bytes
     }
 
     pub(crate) fn get(&self, hash: KeyHash, key: KeyRef<'_>) -> Option<FoundRecord<'_>> {
@@ -104,35 +103,35 @@ impl SlotKeys {
     }
 
     /// Returns the first key with this hash whose entry expires exactly at `deadline`.
-    pub(crate) fn key_due(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
-        self.root.key_due(hash, deadline)
+    pub(crate) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
+        self.root.key_expiring_at(hash, deadline)
     }
 
     /// Stores an entry, which takes `bytes`. Returns information about the entry that it replaced, if any.
-    pub(crate) fn put(&mut self, draft: Draft<'_>, bytes: u64) -> Option<Gone> {
-        let (namespace, size) = (draft.key.namespace, draft.size(bytes));
-        let gone = self.root.put(draft);
-        self.tally.add(namespace, size);
-        gone.into_iter().for_each(|gone| self.tally.remove(namespace, gone));
+    pub(crate) fn put(&mut self, entry: NewEntry<'_>, bytes: u64) -> Option<EntrySummary> {
+        let (namespace, size) = (entry.key.namespace, entry.summary(bytes));
+        let old = self.root.put(entry);
+        self.usage.add(namespace, size);
+        old.into_iter().for_each(|old| self.usage.remove(namespace, old));
         if self.root.children.len() > CHILDREN_MAX {
             self.root = std::mem::take(&mut self.root).grouped();
         }
-        gone
+        old
     }
 
-    pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<Gone> {
-        let gone = self.root.remove(hash, key);
-        gone.into_iter().for_each(|gone| self.tally.remove(key.namespace, gone));
+    pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
+        let old = self.root.remove(hash, key);
+        old.into_iter().for_each(|old| self.usage.remove(key.namespace, old));
         while let [Child { node: TableNode::Branch(only), .. }] = &mut self.root.children[..] {
             let only = std::mem::take(only);
             self.root = Arc::unwrap_or_clone(only);
         }
-        gone
+        old
     }
 
     /// Returns the leaves in order.
     pub(crate) fn leaves(&self) -> impl Iterator<Item = &Leaf> {
-        leaves_behind(vec![self.root.children.iter()])
+        remaining_leaves(vec![self.root.children.iter()])
     }
 
     /// Returns the entries in order.
@@ -142,11 +141,11 @@ impl SlotKeys {
 
     /// Returns the entries with this hash or a larger one, in order.
     pub(crate) fn iter_from(&self, hash: KeyHash) -> impl Iterator<Item = FoundRecord<'_>> {
-        let leaves = leaves_behind(self.root.path_to(hash));
+        let leaves = remaining_leaves(self.root.path_to(hash));
         leaves.flat_map(move |leaf| (leaf.lower_bound(hash)..leaf.count()).map(|at| leaf.at(at)))
     }
 
-    /// Checks the rules in the drawing above.
+    /// Checks the tree invariants.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         self.root.validate()?;
         let firsts: Vec<_> = self.leaves().map(Leaf::first).collect();
@@ -173,38 +172,38 @@ impl TableBranch {
         }
     }
 
-    fn key_due(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
+    fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
         let first = self.child_of(hash, KeyRef::FIRST);
         let children = self.children.iter().enumerate().skip(first);
         let mut children = children.take_while(|(at, child)| *at == first || child.hash <= hash);
         children.find_map(|(_, child)| match &child.node {
-            TableNode::Leaf(leaf) => leaf.key_due(hash, deadline),
-            TableNode::Branch(branch) => branch.key_due(hash, deadline),
+            TableNode::Leaf(leaf) => leaf.key_expiring_at(hash, deadline),
+            TableNode::Branch(branch) => branch.key_expiring_at(hash, deadline),
         })
     }
 
-    fn put(&mut self, draft: Draft<'_>) -> Option<Gone> {
-        let (hash, at) = (draft.hash, self.child_of(draft.hash, draft.key));
+    fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
+        let (hash, at) = (entry.hash, self.child_of(entry.hash, entry.key));
         let Some(child) = self.children.get_mut(at) else {
-            self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(draft)) });
+            self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
             return None;
         };
         let size = child.node.size();
-        let gone = match &mut child.node {
-            TableNode::Leaf(leaf) => leaf.put(draft),
-            TableNode::Branch(branch) => Arc::make_mut(branch).put(draft),
+        let old = match &mut child.node {
+            TableNode::Leaf(leaf) => leaf.put(entry),
+            TableNode::Branch(branch) => Arc::make_mut(branch).put(entry),
         };
         child.hash = child.hash.min(hash);
         if child.node.size() != size {
-            self.mend(at);
+            self.rebalance(at);
         }
-        gone
+        old
     }
 
-    fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<Gone> {
+    fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
         let at = self.child_of(hash, key);
         let child = self.children.get_mut(at)?;
-        let gone = match &mut child.node {
+        let old = match &mut child.node {
             TableNode::Leaf(leaf) => leaf.remove(hash, key),
             TableNode::Branch(branch) => Arc::make_mut(branch).remove(hash, key),
         };
@@ -213,8 +212,8 @@ impl TableBranch {
         } else if child.hash == hash {
             child.hash = child.node.first().0;
         }
-        self.mend(at);
-        gone
+        self.rebalance(at);
+        old
     }
 
     /// Returns the index of the last child that starts at or before (`hash`, `key`), or of the first child if
@@ -224,30 +223,31 @@ impl TableBranch {
         self.children.partition_point(before).saturating_sub(1)
     }
 
-    /// Repairs the branch after a change to the child at `at`, if that child exists: splits it, or joins it
-    /// with a neighbour.
-    fn mend(&mut self, at: usize) {
+    /// Rebalances after a change to the child at `at`, if it exists: splits it, or merges it with a
+    /// neighbour.
+    fn rebalance(&mut self, at: usize) {
         if let Some(child) = self.children.get_mut(at)
             && child.node.is_too_long()
         {
             let node = child.node.split();
             let upper = Child { hash: node.first().0, node };
             self.children.insert(at + 1, upper);
-            self.mend(at + 1);
-            return self.mend(at);
+            self.rebalance(at + 1);
+            return self.rebalance(at);
         }
-        // A joined leaf has lost the spare bytes of both, so it may fit with its other neighbours as well.
+        // A merged leaf has lost the spare bytes of both halves, so it may now fit with its other neighbours
+        // too.
         if self.join(at) {
-            self.mend(at);
+            self.rebalance(at);
         } else if at > 0 && self.join(at - 1) {
-            self.mend(at - 1);
+            self.rebalance(at - 1);
         }
     }
 
-    /// Joins the child at `at` with the next one if both together fill at most half a node. Returns whether they do.
+    /// Merges the child at `at` with the next one if the result is at most half full. Returns whether it did.
     fn join(&mut self, at: usize) -> bool {
         let Some([left, right, ..]) = self.children.get_mut(at..) else { return false };
-        let fits = left.node.fits_with(&right.node);
+        let fits = left.node.can_merge_with(&right.node);
         if fits {
             left.node.join(&right.node);
             self.children.remove(at + 1);
@@ -255,7 +255,7 @@ impl TableBranch {
         fits
     }
 
-    /// Returns the same entries under a new level of branches, each with room to grow.
+    /// Moves the children under a new level of branches, each with spare capacity.
     fn grouped(self) -> Self {
         let groups = self.children.len().div_ceil(CHILDREN_MAX * 3 / 4);
         let size = self.children.len().div_ceil(groups);
@@ -282,10 +282,10 @@ impl TableBranch {
             (self.children.len() <= CHILDREN_MAX, "a branch is too long"),
             (self.children.windows(2).all(kinds), "leaves are not equally deep"),
             (
-                !self.children.windows(2).any(|pair| pair[0].node.fits_with(&pair[1].node)),
+                !self.children.windows(2).any(|pair| pair[0].node.can_merge_with(&pair[1].node)),
                 "two neighbours would fit into half of one",
             ),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, what)| Err(what))
+        rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, message)| Err(message))
     }
 }

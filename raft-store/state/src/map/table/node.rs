@@ -1,4 +1,4 @@
-//! The child of a branch: a leaf, or another branch.
+//! A B⁺-tree node: a leaf or a branch.
 
 use std::sync::Arc;
 
@@ -54,9 +54,9 @@ impl TableNode {
         }
     }
 
-    pub(super) fn fits_with(&self, next: &Self) -> bool {
+    pub(super) fn can_merge_with(&self, next: &Self) -> bool {
         match (self, next) {
-            (Self::Leaf(left), Self::Leaf(right)) => left.fits_with(right),
+            (Self::Leaf(left), Self::Leaf(right)) => left.can_merge_with(right),
             (left, right) => left.len() + right.len() <= CHILDREN_MAX / 2,
         }
     }
@@ -68,8 +68,8 @@ impl TableNode {
                 let last = left.children.len() - 1;
                 let left = Arc::make_mut(left);
                 left.children.extend_from_slice(&right.children);
-                // These two were no neighbours before.
-                left.mend(last);
+                // The children at the boundary have just become neighbours.
+                left.rebalance(last);
             }
             _ => unreachable!("neighbours are equally deep"),
         }

@@ -1,4 +1,4 @@
-//! A slot's table is a sorted map, whatever hashes and sizes come, and its parts are shared with clones.
+//! Tests of a slot's table against a sorted map, and of copy-on-write sharing.
 
 use std::collections::BTreeMap;
 
@@ -18,27 +18,27 @@ fn key(number: u16) -> Key {
 }
 
 /// Puts an entry whose value is `value_len` times the version's last byte.
-fn put(table: &mut SlotKeys, number: u16, version: u64, value_len: usize) -> Option<Gone> {
+fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Option<EntrySummary> {
     let stamp = Stamp { version, deadline: Some(version % 3), created_ms: 0, modified_ms: 0, is_lock: false };
     let (key, value) = (key(number), vec![version as u8; value_len]);
     let key = KeyRef::from(&key);
     let mut record = Vec::new();
     put_head(&mut record, &stamp, key, &Content::Octets, value_len);
-    let bytes = cost::of(&Record::checked(&record));
-    let large = RecordValue::Own(Bytes::from(value.clone())).into_large();
+    let bytes = cost::of(&Record::from_validated(&record));
+    let large = RecordValue::Owned(Bytes::from(value.clone())).into_large();
     if large.is_none() {
         record.extend_from_slice(&value);
     }
     let deadline = stamp.deadline;
-    table.put(Draft { hash: hash_of(key), key, deadline, is_lock: false, record: &record, large }, bytes)
+    table.put(NewEntry { hash: hash_of(key), key, deadline, is_lock: false, record: &record, large }, bytes)
 }
 
-fn remove(table: &mut SlotKeys, number: u16) -> Option<Gone> {
+fn remove(table: &mut SlotTable, number: u16) -> Option<EntrySummary> {
     let key = key(number);
     table.remove(hash_of((&key).into()), (&key).into())
 }
 
-fn version(table: &SlotKeys, number: u16) -> Option<u64> {
+fn version(table: &SlotTable, number: u16) -> Option<u64> {
     let key = key(number);
     let found = table.get(hash_of((&key).into()), (&key).into())?;
     let version = found.record.stamp.version;
@@ -46,8 +46,8 @@ fn version(table: &SlotKeys, number: u16) -> Option<u64> {
     Some(version)
 }
 
-fn filled(numbers: impl Iterator<Item = u16>) -> SlotKeys {
-    let mut table = SlotKeys::default();
+fn filled(numbers: impl Iterator<Item = u16>) -> SlotTable {
+    let mut table = SlotTable::default();
     for number in numbers {
         put(&mut table, number, 1, 3);
     }
@@ -56,17 +56,17 @@ fn filled(numbers: impl Iterator<Item = u16>) -> SlotKeys {
 
 type Model = BTreeMap<(KeyHash, Key), (u64, usize)>;
 
-fn place(key: Key) -> (KeyHash, Key) {
+fn sort_key(key: Key) -> (KeyHash, Key) {
     (hash_of((&key).into()), key)
 }
 
-fn agree(table: &SlotKeys, model: &Model) -> Result<(), TestCaseError> {
+fn agree(table: &SlotTable, model: &Model) -> Result<(), TestCaseError> {
     prop_assert_eq!(table.validate(), Ok(()));
     prop_assert_eq!(table.items(), model.len() as u64);
     let entries = table.iter().map(|found| {
         let record = found.record;
         (
-            place(Key::new(record.key.namespace, record.key.user_key).unwrap()),
+            sort_key(Key::new(record.key.namespace, record.key.user_key).unwrap()),
             (record.stamp.version, found.value().len()),
         )
     });
@@ -79,42 +79,42 @@ proptest! {
 
     /// Inline and large values, equal tags and equal hashes, enough of them for branches to split and join.
     #[test]
-    fn is_a_sorted_map(steps in prop::collection::vec((0..5u8, 0..300u16, 0..30usize), 0..1500)) {
-        let (mut table, mut model) = (SlotKeys::default(), Model::new());
-        for (version, (what, number, len)) in (1..).zip(steps) {
-            let place = place(key(number));
+    fn table_matches_btree_map_model(steps in prop::collection::vec((0..5u8, 0..300u16, 0..30usize), 0..1500)) {
+        let (mut table, mut model) = (SlotTable::default(), Model::new());
+        for (version, (operation, number, len)) in (1..).zip(steps) {
+            let position = sort_key(key(number));
             // First more is put than removed, then the other way round.
-            let insert = if version < 900 { what > 0 } else { what > 3 };
-            let (gone, expected) = if insert {
-                (put(&mut table, number, version, len), model.insert(place, (version, len)))
+            let insert = if version < 900 { operation > 0 } else { operation > 3 };
+            let (old, expected) = if insert {
+                (put(&mut table, number, version, len), model.insert(position, (version, len)))
             } else {
-                (remove(&mut table, number), model.remove(&place))
+                (remove(&mut table, number), model.remove(&position))
             };
-            prop_assert_eq!(gone.map(|gone| gone.deadline), expected.map(|(version, _)| Some(version % 3)));
+            prop_assert_eq!(old.map(|old| old.deadline), expected.map(|(version, _)| Some(version % 3)));
             if version % 50 == 0 {
                 agree(&table, &model)?;
             }
         }
         agree(&table, &model)?;
         for number in 0..300 {
-            let expected = model.get(&place(key(number))).map(|(version, _)| *version);
+            let expected = model.get(&sort_key(key(number))).map(|(version, _)| *version);
             prop_assert_eq!(version(&table, number), expected);
         }
         for (hash, deadline) in model.keys().map(|(hash, _)| *hash).zip([0, 1, 2].into_iter().cycle()) {
             let expected = model.iter().find(|((h, _), (version, _))| *h == hash && version % 3 == deadline);
-            prop_assert_eq!(table.key_due(hash, deadline), expected.map(|((_, key), _)| key.into()));
+            prop_assert_eq!(table.key_expiring_at(hash, deadline), expected.map(|((_, key), _)| key.into()));
         }
     }
 }
 
 #[test]
-fn a_clone_does_not_see_later_writes() {
+fn clone_does_not_see_later_writes() {
     let mut table = filled(0..200);
     let frozen = table.clone();
     for number in (0..200).step_by(2) {
         remove(&mut table, number);
     }
-    // As long as what they replace, a little longer, a little shorter: that must not happen in place.
+    // Same length, slightly longer and slightly shorter: none may be overwritten in place.
     for (number, len) in [(1, 3), (3, 4), (5, 2)] {
         put(&mut table, number, 2, len);
         assert_eq!(version(&table, number), Some(2));
@@ -125,7 +125,7 @@ fn a_clone_does_not_see_later_writes() {
 }
 
 #[test]
-fn deletes_leave_no_crumbs() {
+fn deletes_merge_small_leaves() {
     let mut table = filled(0..2000);
     assert!(table.leaves().count() <= 2000 / 3, "{} leaves", table.leaves().count());
     for number in (0..2000).filter(|number| number % 64 != 0) {

@@ -1,14 +1,14 @@
-//! The transactions of a group as bytes, for its snapshots.
+//! The snapshot encoding of a group's transaction state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Decision, GroupTxns, HeldKey, PreparedTxn};
+use super::{Decision, GroupTxns, LockedKey, PreparedTxn};
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64, put_varint};
 use crate::command::{DEADLINE_MS_MAX, put_txn_id, txn_id};
 use quorate_base::key::{Key, NamespaceId};
-use crate::map::migration::{coming, put_coming};
-use crate::map::{Entry, MapHead, entry, put_entry, put_slot_set, slot_set};
+use crate::map::migration::{incoming, put_incoming};
+use crate::map::{Entry, MapHeader, entry, put_entry, put_slot_set, slot_set};
 use quorate_base::slot::Slot;
 
 /// The flags of a locked key.
@@ -18,14 +18,14 @@ const IS_LOCK: u8 = 2;
 /// Appends a group's transactions.
 pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
     let none = GroupTxns::default();
-    let GroupTxns { prepared, decided, coming, .. } = txns.unwrap_or(&none);
+    let GroupTxns { prepared, decided, incoming, .. } = txns.unwrap_or(&none);
     put_varint(out, prepared.len() as u64);
-    for (id, PreparedTxn { decider, since_ms, keys, flushed, slots }) in prepared {
+    for (id, PreparedTxn { coordinator, since_ms, keys, flushed, slots }) in prepared {
         put_txn_id(out, *id);
-        put_u32(out, *decider);
+        put_u32(out, *coordinator);
         put_u64(out, *since_ms);
         put_varint(out, keys.len() as u64);
-        for HeldKey { key, is_present, change, is_lock } in keys {
+        for LockedKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
             out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
             put_option(out, change.as_ref(), |out, entry| put_option(out, entry.as_ref(), put_entry));
@@ -50,13 +50,13 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: Option<&GroupTxns>) {
             groups.iter().for_each(|group| put_u32(out, *group));
         });
     }
-    put_option(out, coming.as_ref(), put_coming);
+    put_option(out, incoming.as_ref(), put_incoming);
 }
 
-/// Reads what was flushed while these keys were held. Older snapshots know only the namespaces.
+/// Decodes the flushes that happened while these keys were locked. Older snapshots store only the namespaces.
 fn flushed(
     input: &mut Decoder,
-    keys: &[HeldKey],
+    keys: &[LockedKey],
     has_slots: bool,
 ) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeError> {
     let mut flushed = BTreeSet::new();
@@ -69,29 +69,29 @@ fn flushed(
                 Slot::try_from(input.varint()?).map_err(|_| DecodeError::Invalid("slot"))?,
             ));
         } else {
-            let here = keys.iter().filter(|held| held.key.namespace() == namespace);
-            flushed.extend(here.map(|held| (namespace, held.key.slot())));
+            let in_namespace = keys.iter().filter(|locked| locked.key.namespace() == namespace);
+            flushed.extend(in_namespace.map(|locked| (namespace, locked.key.slot())));
         }
     }
     Ok(flushed)
 }
 
-/// Reads a group's transactions. They must fit the rest of the map's head. `has_slots` says whether slots may be on
-/// their way, which older snapshots do not know.
+/// Decodes a group's transactions and validates them against the map's header. `has_slots` is false for older
+/// snapshots, which predate slot migration.
 pub(crate) fn txns(
     input: &mut Decoder,
-    head: &MapHead,
+    head: &MapHeader,
     has_slots: bool,
 ) -> Result<Option<Arc<GroupTxns>>, DecodeError> {
     let mut txns = GroupTxns::default();
     for _ in 0..input.count()? {
         let id = txn_id(input)?;
-        let (decider, since_ms) = (input.u32()?, input.u64()?);
-        let keys: Vec<HeldKey> =
-            (0..input.count()?).map(|_| held_key(input, head)).collect::<Result<_, _>>()?;
+        let (coordinator, since_ms) = (input.u32()?, input.u64()?);
+        let keys: Vec<LockedKey> =
+            (0..input.count()?).map(|_| locked_key(input, head)).collect::<Result<_, _>>()?;
         let flushed = flushed(input, &keys, has_slots)?;
         let slots = if has_slots { input.option(slot_set)? } else { None };
-        txns.hold(id, PreparedTxn { decider, since_ms, keys, flushed, slots });
+        txns.lock(id, PreparedTxn { coordinator, since_ms, keys, flushed, slots });
     }
     for _ in 0..input.count()? {
         let (id, since_ms) = (txn_id(input)?, input.u64()?);
@@ -102,31 +102,31 @@ pub(crate) fn txns(
         };
         txns.decided.insert(id, decision);
     }
-    txns.coming = if has_slots { input.option(coming)? } else { None };
+    txns.incoming = if has_slots { input.option(incoming)? } else { None };
     Ok((!txns.is_empty()).then(|| Arc::new(txns)))
 }
 
-fn held_key(input: &mut Decoder, head: &MapHead) -> Result<HeldKey, DecodeError> {
+fn locked_key(input: &mut Decoder, head: &MapHeader) -> Result<LockedKey, DecodeError> {
     let key = Key::from_stored(input.bytes()?).ok().filter(|key| head.owned.contains(key.slot()));
-    let key = key.ok_or(DecodeError::Invalid("held key"))?.detached();
-    let new = |input: &mut Decoder| input.option(entry)?.map(|entry| fitting(entry, head)).transpose();
+    let key = key.ok_or(DecodeError::Invalid("locked key"))?.detached();
+    let new = |input: &mut Decoder| input.option(entry)?.map(|entry| validate_entry(entry, head)).transpose();
     let (flags, change) = (input.u8()?, input.option(new)?);
     let is_lock = flags & IS_LOCK != 0;
     let has_deadline = change.iter().flatten().any(|entry: &Entry| entry.deadline.is_some());
     if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_deadline {
         return Err(DecodeError::Invalid("flags of a prepared key"));
     }
-    Ok(HeldKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
+    Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
 }
 
-/// Returns the entry if a map with this head can have made it.
-fn fitting(entry: Entry, head: &MapHead) -> Result<Entry, DecodeError> {
+/// Returns the entry if it is consistent with the map's header.
+fn validate_entry(entry: Entry, head: &MapHeader) -> Result<Entry, DecodeError> {
     let Entry { version, deadline, created_ms, modified_ms, len, ref value, ref content } = entry;
     let fits = version <= head.version
         && created_ms <= modified_ms
         && modified_ms <= head.time_ms
         && deadline.is_none_or(|deadline| deadline <= DEADLINE_MS_MAX)
-        && content.plain_len(value).is_ok_and(|plain| plain as u64 == len)
+        && content.uncompressed_len(value).is_ok_and(|uncompressed| uncompressed as u64 == len)
         && content.check().is_ok();
     if fits { Ok(entry) } else { Err(DecodeError::Invalid("entry of a prepared transaction")) }
 }

@@ -1,10 +1,10 @@
-//! Small maps on which commands are tried before anything is changed.
+//! Scratch maps for dry runs: commands execute on a copy of a few keys before anything is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::map::frozen::Frozen;
-use crate::map::{At, Entry, LifetimeTable, Lifetimes, Lookup, RecordValue, Slots, Stamp, TtlMap, ValuePart};
+use crate::map::frozen::FrozenMap;
+use crate::map::{KeyLocation, Entry, TtlPolicies, TtlPolicy, Lookup, RecordValue, Slots, Stamp, TtlMap, ValuePart};
 use crate::budget::ReplyBudget;
 use crate::command::{
     Access, Command, Condition, DEADLINE_MS_MAX, Delete, Expiry, Persist, Reply, Set, Touch,
@@ -12,63 +12,63 @@ use crate::command::{
 use quorate_base::key::Key;
 
 impl TtlMap {
-    /// Returns a map with the same head, and of the entries only those of these keys. What a transaction keeps from expiring is
-    /// there too.
-    pub(crate) fn with_only(&self, keys: &BTreeSet<&Key>) -> Self {
-        let (head, slots) = (self.state.head.clone(), Slots::default());
-        let txns = self.state.txns.as_ref().filter(|_| self.holds_keys());
-        let txns = txns.map(|txns| Arc::new(txns.of_keys(keys.iter().copied())));
-        let mut some = Self::from_frozen(Frozen { head, slots, txns });
-        some.budget = self.budget.clone();
-        let places = keys.iter().map(|key| At::of(key));
-        for at in places.filter(|at| self.state.head.owned.contains(at.slot)) {
-            let removed = self.state.slots.removed(at.slot);
+    /// Returns a scratch map with the same header but only the entries of these keys. Their transaction locks
+    /// are copied too, so locked keys still do not expire.
+    pub(crate) fn scratch_copy(&self, keys: &BTreeSet<&Key>) -> Self {
+        let (head, slots) = (self.state.header.clone(), Slots::default());
+        let txns = self.state.txns.as_ref().filter(|_| self.has_locked_keys());
+        let txns = txns.map(|txns| Arc::new(txns.locks_on(keys.iter().copied())));
+        let mut copy = Self::from_frozen(FrozenMap { header: head, slots, txns });
+        copy.budget = self.budget.clone();
+        let locations = keys.iter().map(|key| KeyLocation::of(key));
+        for at in locations.filter(|at| self.state.header.owned.contains(at.slot)) {
+            let removed = self.state.slots.tombstone_version(at.slot);
             if removed > 0 {
-                some.state.slots.note_removed(at.slot, removed);
+                copy.state.slots.record_tombstone(at.slot, removed);
             }
             if let Some(found) = self.state.slots.get(at.slot, at.hash, at.key) {
-                some.keep(at, found.to_entry(), found.record.stamp.is_lock);
+                copy.insert_entry(at, found.to_entry(), found.record.stamp.is_lock);
             }
         }
-        some
+        copy
     }
 
     /// Adds an entry that was read, maybe from another map.
     fn add_read(&mut self, key: &Key, entry: &Entry) {
-        let head = &mut self.state.head;
+        let head = &mut self.state.header;
         head.version = head.version.max(entry.version);
-        self.keep(At::of(key), entry.clone(), false);
+        self.insert_entry(KeyLocation::of(key), entry.clone(), false);
     }
 
-    fn keep(&mut self, at: At<'_>, entry: Entry, is_lock: bool) {
+    fn insert_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool) {
         let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
         let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
-        self.put(at, &stamp, &content, RecordValue::Own(value), false);
+        self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 }
 
-/// Entries that were read, possibly from several groups, and commands that are tried on them. All times are
-/// those of one clock, which stands still.
+/// A dry run of commands on entries that were read beforehand, possibly from several groups. All times are on
+/// one frozen clock.
 #[derive(Debug)]
-pub struct Trial {
+pub struct DryRun {
     map: TtlMap,
     /// The keys that were added, each with its entry as it was then.
     read: BTreeMap<Key, Option<Entry>>,
-    /// What was done, in order.
-    done: Vec<Command>,
+    /// The commands that succeeded, in order.
+    executed: Vec<Command>,
     /// The bytes that the commands on each key have charged to their budgets.
     charged: BTreeMap<Key, usize>,
 }
 
-impl Trial {
-    /// Creates a trial without entries at this time, ms. Keys live as long as `lifetimes` says, to the millisecond: what
-    /// was tried may depend on that.
-    pub fn new(time_ms: u64, lifetimes: &LifetimeTable) -> Self {
-        let exact = |(namespace, own): (&_, &_)| (*namespace, Lifetimes { jitter_percent: 0, ..*own });
+impl DryRun {
+    /// Creates an empty dry run at `time_ms`. The TTL policies apply without jitter, because results may
+    /// depend on the exact TTL.
+    pub fn new(time_ms: u64, ttl_policies: &TtlPolicies) -> Self {
+        let exact = |(namespace, policy): (&_, &_)| (*namespace, TtlPolicy { jitter_percent: 0, ..*policy });
         Self {
-            map: empty(time_ms, lifetimes.iter().map(exact).collect()),
+            map: empty(time_ms, ttl_policies.iter().map(exact).collect()),
             read: BTreeMap::new(),
-            done: Vec::new(),
+            executed: Vec::new(),
             charged: BTreeMap::new(),
         }
     }
@@ -88,7 +88,7 @@ impl Trial {
         self.read.contains_key(key)
     }
 
-    /// Adds a key as it was read at the group time `read_ms`. Its deadline keeps its distance from then.
+    /// Adds a key as it was read at group time `read_ms`, preserving its remaining TTL.
     pub fn add(&mut self, key: &Key, mut entry: Option<Entry>, read_ms: u64) {
         if let Some(entry) = &mut entry {
             let now_ms = self.map.time_ms();
@@ -101,7 +101,7 @@ impl Trial {
         self.read.insert(key.clone(), entry);
     }
 
-    /// Tries a command. All its keys must have been added.
+    /// Executes a command. All its keys must have been added.
     pub fn run(&mut self, command: &Command) -> Reply {
         self.map.budget = ReplyBudget::default();
         let reply = command.apply(None, &mut self.map);
@@ -113,21 +113,22 @@ impl Trial {
         if !matches!(reply, Reply::Rejected(_)) {
             match command {
                 // It is logged as two commands, each about one key.
-                Command::MovePart(moved) => {
-                    self.done.push(moved.taking());
-                    self.done.extend(moved.giving(&reply).map(|(_, give)| give));
+                Command::MoveElement(moved) => {
+                    self.executed.push(moved.pop_command());
+                    self.executed.extend(moved.push_command(&reply).map(|(_, push)| push));
                 }
-                command => self.done.push(command.clone()),
+                command => self.executed.push(command.clone()),
             }
         }
         reply
     }
 
-    /// Returns what was done to each key, or `None` after a command that cannot be repeated by itself.
-    fn done_to_each(&self) -> BTreeMap<&Key, Option<Vec<&Command>>> {
+    /// Returns the commands that modified each key, or `None` if one of them cannot be replayed on that key
+    /// alone.
+    fn commands_by_key(&self) -> BTreeMap<&Key, Option<Vec<&Command>>> {
         use Command::{Delete, Expire, OnCollection, Persist, Set, SetBit, SetRange, Touch};
         let mut each = BTreeMap::new();
-        for command in &self.done {
+        for command in &self.executed {
             let is_single = matches!(
                 command,
                 OnCollection(_)
@@ -150,28 +151,28 @@ impl Trial {
         each
     }
 
-    /// Returns the number of commands that have done something so far.
-    pub fn done(&self) -> usize {
-        self.done.len()
+    /// Returns the number of commands that have succeeded so far, as a savepoint.
+    pub fn savepoint(&self) -> usize {
+        self.executed.len()
     }
 
-    /// Undoes everything but what the first `done` commands did.
-    pub fn go_back(&mut self, done: usize) {
-        if done == self.done.len() {
+    /// Rolls back to a savepoint, keeping the effects of the first `savepoint` commands.
+    pub fn roll_back_to(&mut self, savepoint: usize) {
+        if savepoint == self.executed.len() {
             return;
         }
-        self.map = empty(self.time_ms(), self.map.lifetimes().clone());
+        self.map = empty(self.time_ms(), self.map.ttl_policies().clone());
         for (key, entry) in &self.read {
             entry.iter().for_each(|entry| self.map.add_read(key, entry));
         }
         self.charged.clear();
-        let commands = std::mem::take(&mut self.done);
-        for command in &commands[..done] {
+        let commands = std::mem::take(&mut self.executed);
+        for command in &commands[..savepoint] {
             self.run(command);
         }
     }
 
-    /// Returns the entry of a key as the commands so far leave it, with a part of its value.
+    /// Returns a key's entry after the commands so far, with the requested part of its value.
     pub fn entry(&self, key: &Key, part: &ValuePart) -> Option<Entry> {
         match self.map.get_part(key, part) {
             Lookup::Hit(entry) => Some(entry),
@@ -179,16 +180,16 @@ impl Trial {
         }
     }
 
-    /// Returns the commands that do what was tried: one for each key that has changed, or for a large value those that
-    /// have changed it.
+    /// Returns the commands that commit the dry run: one per changed key, or the original commands if they
+    /// are smaller than the value.
     pub fn commands(&self) -> Vec<Command> {
-        let (mut commands, done) = (Vec::new(), self.done_to_each());
-        // The commands had a budget each, but share one when they are replayed as a transaction. If a replayed command
-        // were rejected, only a part of the work would take effect. Keys whose commands do not fit are written whole.
+        let (mut commands, done) = (Vec::new(), self.commands_by_key());
+        // The commands had a budget each, but share one when replayed as a transaction. A rejection there
+        // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
         for (key, before) in &self.read {
             let Some(change) = self.change(key.clone(), before.as_ref()) else {
-                // A delete counts also if the key is absent: somebody may be fetching it.
+                // Deleting an absent key still matters, because it revokes a fill lease.
                 let done = done.get(key).and_then(Option::as_ref).filter(|_| before.is_none());
                 let deletes = |command: &&&Command| matches!(command, Command::Delete(_));
                 commands.extend(done.and_then(|done| done.iter().find(deletes)).copied().cloned());
@@ -216,7 +217,7 @@ impl Trial {
 
     /// Returns the command that writes a key as a lock, if it became one here. Only a write with `Condition::Absent` marks a lock.
     fn lock(&self, key: &Key) -> Option<Command> {
-        let at = At::of(key);
+        let at = KeyLocation::of(key);
         if !self.map.is_lock(at) {
             return None;
         }
@@ -226,7 +227,7 @@ impl Trial {
     }
 
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {
-        let (at, condition) = (At::of(&key), Condition::None);
+        let (at, condition) = (KeyLocation::of(&key), Condition::None);
         let after = self.map.state.slots.get(at.slot, at.hash, at.key).map(|found| found.to_entry());
         if after.as_ref().map(|entry| entry.version) == before.map(|entry| entry.version) {
             return None;
@@ -235,18 +236,18 @@ impl Trial {
             return Some(Command::Delete(Delete { key, condition }));
         };
         let left_ms = deadline.map(|deadline| deadline.saturating_sub(self.time_ms()));
-        // A deadline that stays must not move by the time until the command is applied. Otherwise a counter that is
-        // changed all the time would never expire.
-        let is_kept = before.is_some_and(|before| before.deadline == deadline);
-        // A value that stays need not travel.
+        // An unchanged deadline must not shift by the delay until the command is applied. Otherwise a counter
+        // that is updated constantly would never expire.
+        let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
+        // An unchanged value need not be sent.
         let is_value = |before: &Entry| before.value == value && before.content == content;
-        let is_same = !is_kept && before.is_some_and(is_value);
+        let is_same = !has_same_deadline && before.is_some_and(is_value);
         Some(match left_ms {
             Some(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
             None if is_same => Command::Persist(Persist { key, condition }),
             left_ms => {
                 let moved = left_ms.map_or(Expiry::Never, Expiry::AfterMs);
-                let expiry = if is_kept { Expiry::Keep } else { moved };
+                let expiry = if has_same_deadline { Expiry::Keep } else { moved };
                 Command::Set(Set { key, value, content, expiry, condition })
             }
         })
@@ -259,10 +260,10 @@ fn value_bytes(command: &Command) -> usize {
 }
 
 /// Returns a map without entries that owns all slots.
-fn empty(time_ms: u64, lifetimes: LifetimeTable) -> TtlMap {
+fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
-    map.state.head.time_ms = time_ms;
-    map.set_lifetimes(lifetimes);
+    map.state.header.time_ms = time_ms;
+    map.set_ttl_policies(ttl_policies);
     map
 }
 
@@ -284,21 +285,21 @@ mod tests {
     }
 
     #[test]
-    fn what_was_tried_is_told_as_one_command_for_each_key() {
-        let mut trial = Trial::new(1_000, &LifetimeTable::new());
+    fn dry_run_commits_one_command_per_key() {
+        let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
         for (name, deadline) in [("counted", Some(150)), ("gone", None), ("kept", None), ("touched", None)] {
-            trial.add(&key(name), Some(entry("5", deadline)), 100);
+            scratch.add(&key(name), Some(entry("5", deadline)), 100);
         }
-        trial.add(&key("absent"), None, 100);
+        scratch.add(&key("absent"), None, 100);
         let condition = Condition::None;
         for _ in 0..2 {
             let incr = Incr { key: key("counted"), by: 1, init: None, condition };
-            assert!(matches!(trial.run(&Command::Incr(incr)), Reply::Written(_)));
+            assert!(matches!(scratch.run(&Command::Incr(incr)), Reply::Written(_)));
         }
-        trial.run(&Command::Delete(Delete { key: key("gone"), condition }));
-        trial.run(&Command::Delete(Delete { key: key("absent"), condition }));
-        trial.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
-        assert_eq!(trial.entry(&key("counted"), &ValuePart::Whole).unwrap().deadline, Some(1_050));
+        scratch.run(&Command::Delete(Delete { key: key("gone"), condition }));
+        scratch.run(&Command::Delete(Delete { key: key("absent"), condition }));
+        scratch.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
+        assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().deadline, Some(1_050));
         let (value, content, expiry) = (Bytes::from_static(b"7"), Content::Octets, Expiry::Keep);
         let expected = [
             Command::Delete(Delete { key: key("absent"), condition }),
@@ -306,15 +307,15 @@ mod tests {
             Command::Delete(Delete { key: key("gone"), condition }),
             Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }),
         ];
-        assert_eq!(trial.commands(), expected);
-        let done = trial.done();
+        assert_eq!(scratch.commands(), expected);
+        let done = scratch.savepoint();
         for name in ["counted", "kept"] {
-            trial.run(&Command::Delete(Delete { key: key(name), condition }));
+            scratch.run(&Command::Delete(Delete { key: key(name), condition }));
         }
-        assert_ne!(trial.commands(), expected);
-        trial.go_back(done);
-        assert_eq!(trial.commands(), expected);
-        trial.go_back(0);
-        assert_eq!(trial.commands(), []);
+        assert_ne!(scratch.commands(), expected);
+        scratch.roll_back_to(done);
+        assert_eq!(scratch.commands(), expected);
+        scratch.roll_back_to(0);
+        assert_eq!(scratch.commands(), []);
     }
 }

@@ -1,159 +1,162 @@
-//! Every change of a map, in the order of the log, for those who watch its keys.
+//! The change feed: every change of a map, in log order, for watchers.
 //!
-//! A [`KeyEvent`](super::KeyEvent) has Redis's name for a command, and some commands have several or none. Here each entry
-//! that is put or removed counts once. Only the owner of a slot notes anything. This is not part of the replicated state.
+//! Unlike keyspace events ([`KeyEvent`](super::KeyEvent)), of which a command may emit several or none, each
+//! put or removal is recorded exactly once. Only the owner of a slot records its changes. This is not
+//! replicated state.
 
 pub(super) mod keyspace_events;
 
 use bytes::BytesMut;
 
-use super::{At, KeyRef, SlotSet, TtlMap, put_slot_set, slot_set};
+use super::{KeyLocation, KeyRef, SlotSet, TtlMap, put_slot_set, slot_set};
 use quorate_base::GroupId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u32, put_u64};
 use crate::command::{Invalidation, invalidation, put_invalidation};
 use quorate_base::key::{Key, NAMESPACE_BYTES, NamespaceId};
 
-/// Bytes of changed keys that share one allocation.
-const KEYS_TOGETHER_BYTES: usize = 16 << 10;
+/// The size of a buffer that the keys of several changes share.
+const KEY_BUFFER_BYTES: usize = 16 << 10;
 
-/// The changes that nobody has taken yet.
+/// The changes that have not been taken yet.
 #[derive(Debug, Clone, Default)]
-pub(super) struct NotedChanges {
-    changes: Vec<WatchedChange>,
-    /// Room for the next keys. They are remembered for a while: each in an allocation of its own would keep a page of
-    /// memory from being given back that otherwise has only what was deleted.
-    room: BytesMut,
+pub(super) struct ChangeFeed {
+    changes: Vec<ChangeRecord>,
+    /// The buffer for the next keys. Changes are retained for a while, and separate allocations would each
+    /// pin a memory page that otherwise contains only deleted data.
+    buffer: BytesMut,
 }
 
-impl NotedChanges {
-    fn copied(&mut self, key: KeyRef<'_>) -> Key {
-        if self.room.capacity() < NAMESPACE_BYTES + key.user_key().len() {
-            self.room = BytesMut::with_capacity(KEYS_TOGETHER_BYTES);
+impl ChangeFeed {
+    fn copy_key(&mut self, key: KeyRef<'_>) -> Key {
+        if self.buffer.capacity() < NAMESPACE_BYTES + key.user_key().len() {
+            self.buffer = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         }
-        self.room.extend_from_slice(&key.namespace().to_be_bytes());
-        self.room.extend_from_slice(key.user_key());
-        Key::from_stored(self.room.split().freeze()).expect("a stored key is within its bounds")
+        self.buffer.extend_from_slice(&key.namespace().to_be_bytes());
+        self.buffer.extend_from_slice(key.user_key());
+        Key::from_stored(self.buffer.split().freeze()).expect("a stored key has a valid length")
     }
 }
 
-/// One change of a group's keys.
+/// One record of the change feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WatchedChange {
-    /// What has changed.
-    pub what: WhatChanged,
-    /// The version of a key that was put. For all other changes, the newest version that any key of the group had by then.
+pub struct ChangeRecord {
+    /// The kind of change, and the keys that it affects.
+    pub kind: ChangeKind,
+    /// For a put, the key's new version. For any other change, the highest version of any key in the group at
+    /// that time.
     pub version: u64,
     /// The group time of the change, in ms.
     pub time_ms: u64,
 }
 
-/// What has changed in a group.
+/// The kind of a change in the change feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WhatChanged {
+pub enum ChangeKind {
     /// A key was given another value or deadline.
     Put(Key),
-    /// A key is gone.
+    /// A key was removed.
     Removed(Key, RemovalCause),
-    /// All keys of a namespace, or of all namespaces, are gone from these slots.
+    /// All keys of a namespace, or of all namespaces, were flushed from these slots.
     Flushed(Option<NamespaceId>, SlotSet),
-    /// Everything that this covers has disappeared from these slots. Each key also comes by itself, as deleted, once its memory is
-    /// given back.
+    /// The matching keys in these slots were invalidated. Each is also reported as deleted when it is later
+    /// removed from memory.
     Invalidated(Invalidation, SlotSet),
-    /// The group took slots over from another one. Their earlier changes are those of that group, up to this version of it.
-    TookSlots(GroupId),
+    /// Slots migrated here from this group. Their earlier changes are in that group's feed, up to this
+    /// record's version.
+    AcquiredSlots(GroupId),
 }
 
-/// Why a key is gone.
+/// The reason why a key was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemovalCause {
-    /// Somebody deleted it.
+    /// The key was deleted.
     Delete,
-    /// Its deadline has passed.
+    /// The key expired.
     Expire,
-    /// It made room.
+    /// The key was evicted.
     Evict,
 }
 
-impl WatchedChange {
-    /// Returns the key, if the change is that of a single one.
+impl ChangeRecord {
+    /// Returns the key, if the change affects a single one.
     pub fn key(&self) -> Option<&Key> {
-        match &self.what {
-            WhatChanged::Put(key) | WhatChanged::Removed(key, _) => Some(key),
-            WhatChanged::Flushed(..) | WhatChanged::Invalidated(..) | WhatChanged::TookSlots(_) => None,
+        match &self.kind {
+            ChangeKind::Put(key) | ChangeKind::Removed(key, _) => Some(key),
+            ChangeKind::Flushed(..) | ChangeKind::Invalidated(..) | ChangeKind::AcquiredSlots(_) => None,
         }
     }
 }
 
 impl TtlMap {
-    /// Notes from now on every change, or does so no longer.
-    pub fn watch(&mut self, is_wanted: bool) {
-        if is_wanted != self.watched.is_some() {
-            self.watched = is_wanted.then(NotedChanges::default);
+    /// Enables or disables the change feed.
+    pub fn enable_change_feed(&mut self, is_enabled: bool) {
+        if is_enabled != self.change_feed.is_some() {
+            self.change_feed = is_enabled.then(ChangeFeed::default);
         }
     }
 
-    /// Returns what has changed since the last call.
-    pub fn take_watched(&mut self) -> Vec<WatchedChange> {
-        self.watched.as_mut().map(|noted| std::mem::take(&mut noted.changes)).unwrap_or_default()
+    /// Returns the changes recorded since the last call.
+    pub fn take_change_records(&mut self) -> Vec<ChangeRecord> {
+        self.change_feed.as_mut().map(|feed| std::mem::take(&mut feed.changes)).unwrap_or_default()
     }
 
-    /// Notes that a key was put.
-    pub(super) fn note_put(&mut self, at: At<'_>, version: u64) {
-        self.note_key(at, version, WhatChanged::Put);
+    /// Records a put in the change feed.
+    pub(super) fn record_put(&mut self, at: KeyLocation<'_>, version: u64) {
+        self.record_key_change(at, version, ChangeKind::Put);
     }
 
-    /// Notes that a key was removed.
-    pub(super) fn note_removal(&mut self, at: At<'_>, cause: RemovalCause) {
-        self.note_key(at, self.version(), |key| WhatChanged::Removed(key, cause));
+    /// Records a removal in the change feed.
+    pub(super) fn record_removal(&mut self, at: KeyLocation<'_>, cause: RemovalCause) {
+        self.record_key_change(at, self.version(), |key| ChangeKind::Removed(key, cause));
     }
 
-    /// Removes a key that transactions hold no more, if it is present.
-    pub(super) fn remove_free(&mut self, at: At<'_>) {
+    /// Removes an unlocked key if it exists, and records the deletion.
+    pub(super) fn remove_unlocked(&mut self, at: KeyLocation<'_>) {
         if self.remove(at) {
-            self.note_removal(at, RemovalCause::Delete);
+            self.record_removal(at, RemovalCause::Delete);
         }
     }
 
-    fn note_key(&mut self, at: At<'_>, version: u64, what: impl FnOnce(Key) -> WhatChanged) {
-        let (owned, time_ms) = (&self.state.head.owned, self.state.head.time_ms);
-        if let Some(watched) = self.watched.as_mut().filter(|_| owned.contains(at.slot)) {
-            let what = what(watched.copied(at.key));
-            watched.changes.push(WatchedChange { what, version, time_ms });
+    fn record_key_change(&mut self, at: KeyLocation<'_>, version: u64, make_kind: impl FnOnce(Key) -> ChangeKind) {
+        let (owned, time_ms) = (&self.state.header.owned, self.state.header.time_ms);
+        if let Some(feed) = self.change_feed.as_mut().filter(|_| owned.contains(at.slot)) {
+            let kind = make_kind(feed.copy_key(at.key));
+            feed.changes.push(ChangeRecord { kind, version, time_ms });
         }
     }
 
-    /// Notes a change that is not that of a single key.
-    pub(super) fn note_many(&mut self, what: WhatChanged, version: u64) {
-        let time_ms = self.state.head.time_ms;
-        if let Some(watched) = &mut self.watched {
-            watched.changes.push(WatchedChange { what, version, time_ms });
+    /// Records a change that affects many keys.
+    pub(super) fn record_bulk_change(&mut self, kind: ChangeKind, version: u64) {
+        let time_ms = self.state.header.time_ms;
+        if let Some(feed) = &mut self.change_feed {
+            feed.changes.push(ChangeRecord { kind, version, time_ms });
         }
     }
 }
 
-/// Appends a change.
-pub fn put_watched(out: &mut Vec<u8>, WatchedChange { what, version, time_ms }: &WatchedChange) {
+/// Encodes a change record.
+pub fn put_change_record(out: &mut Vec<u8>, ChangeRecord { kind, version, time_ms }: &ChangeRecord) {
     put_u64(out, *version);
     put_u64(out, *time_ms);
-    match what {
-        WhatChanged::Put(key) => {
+    match kind {
+        ChangeKind::Put(key) => {
             out.push(0);
             put_bytes(out, key.as_bytes());
         }
-        WhatChanged::Removed(key, cause) => {
+        ChangeKind::Removed(key, cause) => {
             out.push(1 + *cause as u8);
             put_bytes(out, key.as_bytes());
         }
-        WhatChanged::Flushed(namespace, slots) => {
+        ChangeKind::Flushed(namespace, slots) => {
             out.push(4);
             put_option(out, *namespace, |out, namespace| put_u32(out, namespace.into()));
             put_slot_set(out, slots);
         }
-        WhatChanged::TookSlots(from) => {
+        ChangeKind::AcquiredSlots(from) => {
             out.push(5);
             put_u32(out, *from);
         }
-        WhatChanged::Invalidated(invalidation, slots) => {
+        ChangeKind::Invalidated(invalidation, slots) => {
             out.push(6);
             put_invalidation(out, invalidation);
             put_slot_set(out, slots);
@@ -161,27 +164,27 @@ pub fn put_watched(out: &mut Vec<u8>, WatchedChange { what, version, time_ms }: 
     }
 }
 
-/// Reads what [`put_watched`] wrote.
+/// Decodes the output of [`put_change_record`].
 ///
 /// # Errors
-/// If the input is something else.
-pub fn watched(input: &mut Decoder) -> Result<WatchedChange, DecodeError> {
+/// If the input is malformed.
+pub fn change_record(input: &mut Decoder) -> Result<ChangeRecord, DecodeError> {
     let key = |input: &mut Decoder| Key::from_stored(input.bytes()?).map_err(|_| DecodeError::Invalid("key"));
     let (version, time_ms) = (input.u64()?, input.u64()?);
-    let what = match input.u8()? {
-        0 => WhatChanged::Put(key(input)?),
-        1 => WhatChanged::Removed(key(input)?, RemovalCause::Delete),
-        2 => WhatChanged::Removed(key(input)?, RemovalCause::Expire),
-        3 => WhatChanged::Removed(key(input)?, RemovalCause::Evict),
+    let kind = match input.u8()? {
+        0 => ChangeKind::Put(key(input)?),
+        1 => ChangeKind::Removed(key(input)?, RemovalCause::Delete),
+        2 => ChangeKind::Removed(key(input)?, RemovalCause::Expire),
+        3 => ChangeKind::Removed(key(input)?, RemovalCause::Evict),
         4 => {
             let namespace = input.option(Decoder::u32)?.map(NamespaceId::try_from).transpose();
-            WhatChanged::Flushed(namespace.map_err(|_| DecodeError::Invalid("namespace"))?, slot_set(input)?)
+            ChangeKind::Flushed(namespace.map_err(|_| DecodeError::Invalid("namespace"))?, slot_set(input)?)
         }
-        5 => WhatChanged::TookSlots(input.u32()?),
-        6 => WhatChanged::Invalidated(invalidation(input)?, slot_set(input)?),
+        5 => ChangeKind::AcquiredSlots(input.u32()?),
+        6 => ChangeKind::Invalidated(invalidation(input)?, slot_set(input)?),
         other => return Err(DecodeError::Unknown { what: "change", value: other.into() }),
     };
-    Ok(WatchedChange { what, version, time_ms })
+    Ok(ChangeRecord { kind, version, time_ms })
 }
 
 #[cfg(test)]
@@ -204,38 +207,38 @@ mod tests {
 
     fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<String> {
         map.apply(&packed(time_ms, 0, commands)).unwrap();
-        let shown = |change: WatchedChange| {
+        let format_change = |change: ChangeRecord| {
             let mut written = Vec::new();
-            put_watched(&mut written, &change);
-            assert_eq!(watched(&mut Decoder::new(written.into())), Ok(change.clone()));
+            put_change_record(&mut written, &change);
+            assert_eq!(change_record(&mut Decoder::new(written.into())), Ok(change.clone()));
             let key = change.key().map(|key| key.user_key().escape_ascii().to_string());
-            let what = match &change.what {
-                WhatChanged::Put(_) => "put".to_owned(),
-                WhatChanged::Removed(_, cause) => format!("{cause:?}").to_lowercase(),
-                WhatChanged::Flushed(namespace, _) => format!("flush {namespace:?}"),
-                WhatChanged::TookSlots(from) => format!("took from {from}"),
-                WhatChanged::Invalidated(..) => unreachable!("nothing is invalidated here"),
+            let kind = match &change.kind {
+                ChangeKind::Put(_) => "put".to_owned(),
+                ChangeKind::Removed(_, cause) => format!("{cause:?}").to_lowercase(),
+                ChangeKind::Flushed(namespace, _) => format!("flush {namespace:?}"),
+                ChangeKind::AcquiredSlots(from) => format!("took from {from}"),
+                ChangeKind::Invalidated(..) => unreachable!("nothing is invalidated here"),
             };
-            format!("{what} {} v{}", key.unwrap_or_default(), change.version)
+            format!("{kind} {} v{}", key.unwrap_or_default(), change.version)
         };
-        map.take_watched().into_iter().map(shown).collect()
+        map.take_change_records().into_iter().map(format_change).collect()
     }
 
     #[test]
-    fn each_change_counts_once_and_says_why_a_key_is_gone() {
+    fn each_change_is_recorded_once_with_its_cause() {
         let mut map = TtlMap::owning_all();
-        assert!(apply(&mut map, 1, &[set("a", Expiry::Never)]).is_empty(), "nobody wants to know");
-        map.watch(true);
+        assert!(apply(&mut map, 1, &[set("a", Expiry::Never)]).is_empty(), "the change feed is disabled");
+        map.enable_change_feed(true);
         assert_eq!(apply(&mut map, 2, &[set("b", Expiry::AfterMs(5))]), ["put b v2"]);
         let delete = |name| Command::Delete(Delete { key: key(name), condition: Condition::None });
         assert_eq!(apply(&mut map, 3, &[delete("a"), delete("a")]), ["delete a v3"]);
         assert_eq!(apply(&mut map, 7, &[set("b", Expiry::AfterMs(5))]), ["expire b v4", "put b v4"]);
         assert_eq!(apply(&mut map, 12, &[]), ["expire b v4"]);
         apply(&mut map, 13, &[set("c", Expiry::Never), set("d", Expiry::Never)]);
-        let victim = map.residents(Position::default(), None).next().unwrap().victim;
+        let victim = map.eviction_candidates(Position::default(), None).next().unwrap().victim;
         let evicted = apply(&mut map, 14, &[Command::Evict(Evict { victims: vec![victim] })]);
         assert!(evicted.len() == 1 && evicted[0].starts_with("evict "), "{evicted:?}");
-        assert_eq!(apply(&mut map, 15, &[Command::Flush(Flush::all_of(Some(0)))]), ["flush Some(0)  v7"]);
-        assert!(apply(&mut map, 16, &[Command::Flush(Flush::all_of(None))]).is_empty(), "nothing was there");
+        assert_eq!(apply(&mut map, 15, &[Command::Flush(Flush::all_slots(Some(0)))]), ["flush Some(0)  v7"]);
+        assert!(apply(&mut map, 16, &[Command::Flush(Flush::all_slots(None))]).is_empty(), "nothing was there");
     }
 }

@@ -3,11 +3,11 @@
 use super::*;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 
-fn read(form: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
+fn read(value_type: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
     assert!(payload.len() < 2 << 20, "{} bytes", payload.len());
-    match DumpedValue::read(form, &mut Decoder::new(payload.into()))? {
-        DumpedValue::Plain(value) => Ok(value.len()),
-        DumpedValue::Collection(collection) => Ok(collection.len()),
+    match RdbValue::read(value_type, &mut Decoder::new(payload.into()))? {
+        RdbValue::String(value) => Ok(value.len()),
+        RdbValue::Collection(collection) => Ok(collection.len()),
     }
 }
 
@@ -43,14 +43,14 @@ fn shared_field_name(entries: i16, name_bytes: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_field_name_is_charged_for_each_entry_that_shares_it() {
+fn shared_field_name_is_charged_per_entry() {
     let stream = |entries| [shared_field_name(entries, 400_000), vec![0]].concat();
     assert_eq!(read(form::STREAM, stream(10)), Ok(10));
     assert_eq!(read(form::STREAM, stream(10_000)), TOO_LARGE);
 }
 
 #[test]
-fn a_consumer_name_is_charged_for_each_pending_entry() {
+fn consumer_name_is_charged_per_pending_entry() {
     let stream = |pending: u64| {
         let mut out = shared_field_name(1, 20_000);
         out.extend([1, 1, b'g', 0, 0]);
@@ -73,10 +73,10 @@ fn a_consumer_name_is_charged_for_each_pending_entry() {
 fn compressed_strings_are_charged_in_every_type() {
     let mut string = Vec::new();
     put_compressed(&mut string, b'x', VALUE_BYTES_CEILING / 264 + 1);
-    for form in [form::STRING, form::HASH_LISTPACK, form::SET_INTSET, form::LIST_ZIPLIST] {
-        assert_eq!(read(form, string.clone()), TOO_LARGE, "form {form}");
+    for value_type in [form::STRING, form::HASH_LISTPACK, form::SET_INTSET, form::LIST_ZIPLIST] {
+        assert_eq!(read(value_type, string.clone()), TOO_LARGE, "form {value_type}");
     }
-    for (form, suffix) in
+    for (value_type, suffix) in
         [(form::LIST, &[][..]), (form::SET, &[]), (form::HASH, &[0]), (form::SORTED_SET, &[0; 8])]
     {
         let of = |count: u8| {
@@ -87,20 +87,20 @@ fn compressed_strings_are_charged_in_every_type() {
             }
             out
         };
-        assert_eq!(read(form, of(2)), Ok(2), "form {form}");
-        assert_eq!(read(form, of(63)), TOO_LARGE, "form {form}");
+        assert_eq!(read(value_type, of(2)), Ok(2), "form {value_type}");
+        assert_eq!(read(value_type, of(63)), TOO_LARGE, "form {value_type}");
     }
 }
 
 #[test]
-fn a_file_is_read_past_a_value_that_is_too_large() {
+fn reader_continues_after_oversized_value() {
     let mut file = [&b"REDIS0004"[..], &[form::STRING, 1, b'a']].concat();
     put_compressed(&mut file, b'x', VALUE_BYTES_CEILING / 264 + 1);
     file.extend([form::STRING, 1, b'b', 1, b'v', 0xff]);
-    let mut reader = DumpReader::default();
+    let mut reader = RdbReader::default();
     reader.push(file.into());
     let error = DecodeError::TooLarge(VALUE_BYTES_CEILING);
-    assert_eq!(reader.next_item(), Ok(Some(DumpItem::Invalid { database: 0, key: "a".into(), error })));
-    assert!(matches!(reader.next_item(), Ok(Some(DumpItem::Key(dumped))) if dumped.key == "b"));
-    assert_eq!(reader.next_item(), Ok(Some(DumpItem::End)));
+    assert_eq!(reader.next_item(), Ok(Some(RdbItem::Invalid { database: 0, key: "a".into(), error })));
+    assert!(matches!(reader.next_item(), Ok(Some(RdbItem::Key(dumped))) if dumped.key == "b"));
+    assert_eq!(reader.next_item(), Ok(Some(RdbItem::End)));
 }

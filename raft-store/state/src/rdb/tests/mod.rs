@@ -1,46 +1,46 @@
-//! Dumps of real servers, and values that come back.
+//! RDB tests: payloads from real Redis servers, and round trips.
 
 mod expansion;
 
 use super::*;
-use crate::collection::{CollectionCall, CollectionCommand, Items};
+use crate::collection::{CollectionCall, CollectionCommand, PagedList};
 
 fn bytes(hex: &str) -> Bytes {
     let digit = |byte: &u8| (*byte as char).to_digit(16).unwrap() as u8;
     hex.as_bytes().as_chunks::<2>().0.iter().map(|[high, low]| digit(high) << 4 | digit(low)).collect()
 }
 
-/// Returns what a value holds, in order if there is one.
-fn shown(value: DumpedValue) -> String {
+/// Formats the contents of a value in a deterministic order.
+fn format_value(value: RdbValue) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let parts: Vec<String> = match value {
-        DumpedValue::Plain(value) => vec![text(&value)],
-        DumpedValue::Collection(Collection::List(items)) => items.iter().map(text).collect(),
-        DumpedValue::Collection(Collection::Set(set)) => sorted(set.iter().map(|(member, _)| text(member))),
-        DumpedValue::Collection(Collection::Hash(hash)) => {
+    let elements: Vec<String> = match value {
+        RdbValue::String(value) => vec![text(&value)],
+        RdbValue::Collection(Collection::List(items)) => items.iter().map(text).collect(),
+        RdbValue::Collection(Collection::Set(set)) => sorted(set.iter().map(|(member, _)| text(member))),
+        RdbValue::Collection(Collection::Hash(hash)) => {
             sorted(hash.iter().map(|(name, value)| format!("{}={}", text(name), text(value))))
         }
-        DumpedValue::Collection(Collection::SortedSet(set)) => {
+        RdbValue::Collection(Collection::SortedSet(set)) => {
             set.iter().map(|(score, member)| format!("{}={score}", text(member))).collect()
         }
-        DumpedValue::Collection(Collection::Stream(stream)) => {
-            let entry = |(id, fields): (_, Items)| {
+        RdbValue::Collection(Collection::Stream(stream)) => {
+            let entry = |(id, fields): (_, PagedList)| {
                 format!("{id}:{}", fields.iter().map(text).collect::<Vec<_>>().join(","))
             };
             stream.iter().map(entry).collect()
         }
     };
-    parts.join(" ")
+    elements.join(" ")
 }
 
-fn sorted(parts: impl Iterator<Item = String>) -> Vec<String> {
-    let mut parts: Vec<_> = parts.collect();
-    parts.sort();
-    parts
+fn sorted(elements: impl Iterator<Item = String>) -> Vec<String> {
+    let mut elements: Vec<_> = elements.collect();
+    elements.sort();
+    elements
 }
 
 #[test]
-fn dumps_of_redis_7_are_read() {
+fn loads_redis_7_dumps() {
     let long = "x".repeat(70);
     let list = format!("a 1 -5000 70000 {long}");
     for (dump, expected) in [
@@ -63,36 +63,36 @@ fn dumps_of_redis_7_are_read() {
         ("00c139300a009d94ea2793fc08b9", "12345"),
         ("00c30a405002616261e042010161620a00949d5f0eb1dea445", &"ab".repeat(40)),
     ] {
-        assert_eq!(shown(DumpedValue::load(&bytes(dump)).unwrap()), expected);
+        assert_eq!(format_value(RdbValue::load(&bytes(dump)).unwrap()), expected);
     }
 }
 
-/// A stream with a deleted entry, and a group one of whose consumers has not acknowledged an entry.
+/// The stream has a deleted entry, and a consumer group with a pending entry.
 #[test]
-fn a_stream_of_redis_7_is_read_with_its_groups() {
+fn loads_redis_7_stream_with_groups() {
     let dump = bytes(concat!(
         "13011000000000000000050000000000000001c33d40421242000000190002010101020181610281620200200900002001401102050103600902030104",
         "200b401301dfff202b0c856f74686572068176020601ff0206000501050203010167050181ffffffffffffffff0100000000000000050000000000000001",
         "b67de39ba20100000101026d65b67de39ba201000001000000000000000500000000000000010a006d335b9e1af1e5b0"
     ));
-    let value = DumpedValue::load(&dump).unwrap();
-    let DumpedValue::Collection(Collection::Stream(stream)) = &value else { panic!() };
+    let value = RdbValue::load(&dump).unwrap();
+    let RdbValue::Collection(Collection::Stream(stream)) = &value else { panic!() };
     assert_eq!(
-        (stream.added, stream.last.to_string(), stream.deleted.to_string()),
+        (stream.entries_added, stream.last_id.to_string(), stream.max_deleted_id.to_string()),
         (3, "6-0".into(), "5-2".into())
     );
     let group = &stream.groups[0];
     assert_eq!(
-        (&group.name[..], group.last.to_string(), group.count_of(b"me")),
+        (&group.name[..], group.last_delivered.to_string(), group.pending_count(b"me")),
         (&b"g"[..], "5-1".into(), 1)
     );
-    assert_eq!(DumpedValue::load(&value.dump().into()).unwrap(), value);
-    assert_eq!(shown(value), "5-1:a,1,b,2 6-0:other,v");
+    assert_eq!(RdbValue::load(&value.dump().into()).unwrap(), value);
+    assert_eq!(format_value(value), "5-1:a,1,b,2 6-0:other,v");
 }
 
 /// From files of Redis 2.4 to 3, and of Redis 7.2.
 #[test]
-fn older_and_newer_forms_are_read() {
+fn loads_older_and_newer_encodings() {
     let integers =
         "0 1 2 3 4 5 6 7 8 9 10 11 12 -2 13 25 -61 63 16380 -16000 65535 -65523 4194304 9223372036854775807";
     for (value, expected) in [
@@ -120,17 +120,17 @@ fn older_and_newer_forms_are_read() {
         ),
     ] {
         let mut input = Decoder::new(bytes(value));
-        let form = input.u8().unwrap();
-        match DumpedValue::read(form, &mut input) {
-            Ok(value) => assert_eq!(shown(value), expected),
+        let value_type = input.u8().unwrap();
+        match RdbValue::read(value_type, &mut input) {
+            Ok(value) => assert_eq!(format_value(value), expected),
             Err(error) => assert!(expected.is_empty(), "{expected}: {error}"),
         }
     }
 }
 
 #[test]
-fn every_type_comes_back() {
-    let mut values = vec![DumpedValue::Plain(Bytes::new()), DumpedValue::Plain(vec![7; 20_000].into())];
+fn every_type_round_trips() {
+    let mut values = vec![RdbValue::String(Bytes::new()), RdbValue::String(vec![7; 20_000].into())];
     for (command, arguments) in [
         ("hset", &["a", "1", "b", "2"][..]),
         ("rpush", &["a", "1", "a"]),
@@ -140,38 +140,38 @@ fn every_type_comes_back() {
     ] {
         let command = CollectionCommand::find(command.as_bytes()).unwrap();
         let mut arguments: Vec<Bytes> =
-            arguments.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
+            arguments.iter().map(|argument| Bytes::from_static(argument.as_bytes())).collect();
         if command.name == "xgroup" {
             arguments.push(Bytes::from_static(&[0; 8]));
         }
         let mut collection = command.kind().empty();
-        CollectionCall { command, arguments }.edit(&mut collection, &mut Default::default()).unwrap();
-        values.push(DumpedValue::Collection(collection));
+        CollectionCall { command, arguments }.execute(&mut collection, &mut Default::default()).unwrap();
+        values.push(RdbValue::Collection(collection));
     }
-    let mut long = Items::default();
+    let mut long = PagedList::default();
     (0..500).for_each(|number| long.insert(number, "e".repeat(number * 11).as_bytes()));
-    values.push(DumpedValue::Collection(Collection::List(long)));
+    values.push(RdbValue::Collection(Collection::List(long)));
     for value in values {
         let dump = Bytes::from(value.dump());
-        assert_eq!(DumpedValue::load(&dump), Ok(value));
+        assert_eq!(RdbValue::load(&dump), Ok(value));
         for at in (0..dump.len()).step_by(dump.len().div_ceil(50)) {
             let mut damaged = dump.to_vec();
             damaged[at] ^= 1;
-            assert_eq!(DumpedValue::load(&damaged.into()), Err(DumpError::Seal));
+            assert_eq!(RdbValue::load(&damaged.into()), Err(DumpError::VersionOrChecksum));
         }
     }
 }
 
 #[test]
-fn a_value_that_only_its_checksum_vouches_for_is_checked() {
-    let sealed = |value: &[u8]| {
+fn invalid_value_with_valid_checksum_is_rejected() {
+    let load_with_footer = |value: &[u8]| {
         let mut dump = [value, &VERSION.to_le_bytes()].concat();
         let sum = checksum(&dump);
         put_u64(&mut dump, sum);
-        DumpedValue::load(&dump.into())
+        RdbValue::load(&dump.into())
     };
-    assert!(sealed(&[form::LIST, 1, 1, b'a']).is_ok());
-    for wrong in [
+    assert!(load_with_footer(&[form::LIST, 1, 1, b'a']).is_ok());
+    for invalid in [
         &[form::LIST, 0][..],
         &[form::LIST, 2, 1, b'a'],
         &[form::LIST, 1, 1, b'a', 0],
@@ -181,17 +181,17 @@ fn a_value_that_only_its_checksum_vouches_for_is_checked() {
         &[form::HASH_LISTPACK, 8, 8, 0, 0, 0, 1, 0, 0xf4, 0xff],
         &[99, 0],
     ] {
-        assert!(matches!(sealed(wrong), Err(DumpError::Value(_))), "{wrong:?}");
+        assert!(matches!(load_with_footer(invalid), Err(DumpError::Value(_))), "{invalid:?}");
     }
     assert_eq!(checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
 }
 
 #[test]
-fn a_stream_whose_last_id_is_below_its_top_entry_is_rejected() {
+fn stream_with_last_id_below_top_entry_is_rejected() {
     let dump = bytes(concat!(
         "130110000000000000000500000000000000011f1f0000000b00010100010001000100010001000101018166028176020601ff",
         "0101010501000001000a00431c8e0fb71f04cb"
     ));
-    let error = DumpedValue::load(&dump).unwrap_err().to_string();
+    let error = RdbValue::load(&dump).unwrap_err().to_string();
     assert_eq!(error, "Bad data format: invalid stream: its last ID is below its top entry");
 }

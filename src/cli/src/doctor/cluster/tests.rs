@@ -1,4 +1,4 @@
-//! One healthy cluster, spoiled in one way at a time.
+//! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
 use super::*;
 use quorate_common::api_types::{GroupSummary, HealthView, MemberSpec, ReplicaView};
@@ -15,7 +15,7 @@ fn node(id: u64) -> NodeView {
         disk_bytes: Some(5 << 30),
         disk_free_bytes: Some(5 << 30),
         clock_ms: Some(1_000_000 + id),
-        ..NodeView::unheard(member, "active")
+        ..NodeView::from_member(member, "active")
     }
 }
 
@@ -60,8 +60,8 @@ fn healthy() -> (ClusterView, Vec<GroupView>) {
     (cluster, groups)
 }
 
-/// What is wrong with the healthy cluster after `spoil`: check and detail.
-fn wrong(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> Vec<(&'static str, String)> {
+/// Returns the check name and detail of each problem found after `spoil` has modified the healthy cluster.
+fn problems_after(spoil: impl FnOnce(&mut ClusterView, &mut Vec<GroupView>)) -> Vec<(&'static str, String)> {
     let (mut cluster, mut groups) = healthy();
     spoil(&mut cluster, &mut groups);
     let findings = examine(&cluster, &groups).into_iter().filter(|finding| !finding.ok);
@@ -79,7 +79,7 @@ fn assert_only(found: &[(&'static str, String)], check: &str, detail: &str) {
 }
 
 #[test]
-fn a_healthy_cluster_has_a_good_word_for_every_check() {
+fn healthy_cluster_passes_every_check() {
     let (cluster, groups) = healthy();
     let findings = examine(&cluster, &groups);
     assert!(findings.iter().all(|finding| finding.ok), "{findings:?}");
@@ -87,32 +87,32 @@ fn a_healthy_cluster_has_a_good_word_for_every_check() {
 }
 
 #[test]
-fn each_trouble_is_found_and_named() {
-    assert_only(&wrong(|c, _| c.nodes[1].state = "down".into()), "members", "node 2 ");
-    assert_only(&wrong(|_, g| g[1].summary.leader = None), "leaders", "group 1 ");
-    assert_only(&wrong(|c, _| c.health.slots_served = 5), "leaders", "5 of 16384");
-    assert_only(&wrong(|_, g| g[0].replicas[2].healthy = false), "quorum", "group 0: 2 of 3");
-    assert_only(&wrong(|_, g| g[1].replicas[2].lag = LAG_MAX + 1), "lag", "node 3 is 10001 entries");
-    assert_only(&wrong(|c, _| c.nodes[0].disk_full = Some("7 bytes".into())), "disk", "7 bytes");
-    assert_only(&wrong(|c, _| c.nodes[0].disk_free_bytes = Some((5 << 30) - 1)), "disk", "node 1 ");
-    assert_only(&wrong(|c, _| c.nodes[2].memory_bytes = Some(81)), "memory", "node 3 ");
+fn each_problem_is_detected() {
+    assert_only(&problems_after(|c, _| c.nodes[1].state = "down".into()), "members", "node 2 ");
+    assert_only(&problems_after(|_, g| g[1].summary.leader = None), "leaders", "group 1 ");
+    assert_only(&problems_after(|c, _| c.health.slots_served = 5), "leaders", "5 of 16384");
+    assert_only(&problems_after(|_, g| g[0].replicas[2].healthy = false), "quorum", "group 0: 2 of 3");
+    assert_only(&problems_after(|_, g| g[1].replicas[2].lag = LAG_MAX + 1), "lag", "node 3 is 10001 entries");
+    assert_only(&problems_after(|c, _| c.nodes[0].disk_full = Some("7 bytes".into())), "disk", "7 bytes");
+    assert_only(&problems_after(|c, _| c.nodes[0].disk_free_bytes = Some((5 << 30) - 1)), "disk", "node 1 ");
+    assert_only(&problems_after(|c, _| c.nodes[2].memory_bytes = Some(81)), "memory", "node 3 ");
     let evicting = |used| {
         move |c: &mut ClusterView, _: &mut Vec<GroupView>| {
             (c.nodes[2].evicts, c.nodes[2].memory_bytes) = (true, Some(used));
         }
     };
-    assert_only(&wrong(evicting(99)), "memory", "node 3 ");
-    assert!(wrong(evicting(97)).is_empty());
-    assert_only(&wrong(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
-    assert_only(&wrong(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");
-    assert_only(&wrong(|c, _| c.nodes[2].clock_ms = Some(1_001_002)), "clocks", "1001 ms ahead of node 1");
+    assert_only(&problems_after(evicting(99)), "memory", "node 3 ");
+    assert!(problems_after(evicting(97)).is_empty());
+    assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
+    assert_only(&problems_after(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");
+    assert_only(&problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)), "clocks", "1001 ms ahead of node 1");
 }
 
 #[test]
-fn a_certificate_that_expires_soon_is_named() {
+fn expiring_certificate_is_reported() {
     let days = 86_400_000;
     let with = |ms: u64| {
-        wrong(|c, _| {
+        problems_after(|c, _| {
             c.nodes.iter_mut().for_each(|n| n.certificate_expires_ms = Some(n.clock_ms.unwrap() + ms))
         })
     };
@@ -120,13 +120,13 @@ fn a_certificate_that_expires_soon_is_named() {
     let found = with(14 * days - 1);
     assert_eq!(found.len(), 3);
     assert_eq!(found[1], ("tls", "the certificate of node 2 expires in 13 days".to_owned()));
-    let past = wrong(|c, _| c.nodes[0].certificate_expires_ms = Some(5));
+    let past = problems_after(|c, _| c.nodes[0].certificate_expires_ms = Some(5));
     assert_only(&past, "tls", "the certificate of node 1 has expired");
 }
 
 #[test]
-fn a_node_that_is_down_is_asked_for_nothing_else() {
-    let found = wrong(|c, _| {
+fn down_node_is_reported_only_once() {
+    let found = problems_after(|c, _| {
         let member = |n: &NodeView| MemberSpec {
             id: n.id,
             http: n.http.clone(),
@@ -135,23 +135,23 @@ fn a_node_that_is_down_is_asked_for_nothing_else() {
             resp: None,
             resp_cluster: None,
         };
-        c.nodes[1] = NodeView::unheard(member(&c.nodes[1]), "down");
+        c.nodes[1] = NodeView::from_member(member(&c.nodes[1]), "down");
     });
     assert_only(&found, "members", "node 2 ");
 }
 
 #[test]
-fn more_memory_than_the_keys_should_take_is_found() {
-    let found = wrong(|c, _| {
+fn memory_above_plan_is_reported() {
+    let found = problems_after(|c, _| {
         c.nodes[1].memory_bytes = Some(3 << 30);
         c.nodes[1].memory_bytes_max = Some(64 << 30);
     });
-    assert_only(&found, "plan", "node 2 holds 3.0G");
+    assert_only(&found, "plan", "node 2 uses 3.0G");
 }
 
 #[test]
-fn a_group_of_one_voter_is_as_it_was_meant() {
-    let found = wrong(|_, g| {
+fn single_voter_group_is_not_a_problem() {
+    let found = problems_after(|_, g| {
         g[1].summary.voters = vec![1];
         g[1].replicas.truncate(1);
     });
@@ -159,7 +159,7 @@ fn a_group_of_one_voter_is_as_it_was_meant() {
 }
 
 #[test]
-fn without_a_leader_nobody_says_that_a_voter_may_be_lost() {
+fn quorum_check_is_omitted_without_leader() {
     let (cluster, mut groups) = healthy();
     groups[1].summary.leader = None;
     assert!(examine(&cluster, &groups).iter().all(|finding| finding.check != "quorum"));

@@ -1,30 +1,30 @@
-//! The settings in the form in which they are used: those of the node, and those of its process.
+//! The parsed settings of the node and of its process.
 
 use super::Setting;
-use super::read::{drain_timeout, log_format, number, plain_url, put, text, yes_no};
+use super::read::{drain_timeout, log_format, number, http_url, assign, text, yes_no};
 use crate::config::Config;
-use crate::config::units::duration_or;
+use crate::config::units::duration_ms;
 
-/// What `serve` runs with: the node's configuration and that of its process.
+/// All settings of `serve`: the node's configuration and that of its process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The node's part.
+    /// The node's configuration.
     pub node: Config,
-    /// Filter of the log, as `tracing_subscriber`'s `Targets` reads it.
+    /// The log filter, in the syntax of `tracing_subscriber`'s `Targets`.
     pub log: String,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Threads that serve clients and peers; 0: as many as suit the machine.
+    /// The number of threads that serve clients and peers. 0: derived from the number of CPUs.
     pub threads: usize,
-    /// How long a graceful stop may take, ms.
+    /// The timeout for a graceful shutdown, in ms.
     pub drain_timeout: u64,
-    /// Where the spans of requests are sent; `None`: nowhere. For programs with the feature `otlp`.
+    /// The OTLP collector to which request spans are exported, if any. Requires the `otlp` feature.
     pub otlp_endpoint: Option<String>,
 }
 
-/// The default filter of the log. It hides most messages of openraft. At `info` openraft logs every vote and
-/// every tick. At `warn` it logs every request that a node which is down does not answer, for each group.
-/// That makes a hundred lines a second or more, and nothing else could be found among them.
+/// The default log filter. It hides most of openraft's messages: at `info` openraft logs every vote and every
+/// tick, and at `warn` every failed request to a node that is down, for each group. That is a hundred lines
+/// per second or more, which would drown out everything else.
 const LOG_DEFAULT: &str = "info,openraft=error";
 
 impl Default for Settings {
@@ -35,12 +35,12 @@ impl Default for Settings {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -49,47 +49,49 @@ pub(super) const LOG: Setting = Setting {
     value: "FILTER",
     default: Some(LOG_DEFAULT),
     help: "What to log on stderr: error, warn, info, debug, trace, or a filter such as info,quorate::node=debug",
-    apply: |s, t| put(&mut s.log, text(t)),
+    apply: |s, t| assign(&mut s.log, text(t)),
 };
 pub(super) const LOG_FORMAT: Setting = Setting {
     name: "log-format",
     value: "human|json",
     default: Some("human"),
-    help: "How log lines look",
-    apply: |s, t| put(&mut s.log_format, log_format(t)),
+    help: "Format of log lines",
+    apply: |s, t| assign(&mut s.log_format, log_format(t)),
 };
 pub(super) const SLOW_LOG: Setting = Setting {
     name: "slow-log",
     value: "TIME",
     default: Some("100ms"),
-    help: "From how long on an operation is logged and kept as slow; a bare number is milliseconds; 0: none is",
-    apply: |s, t| put(&mut s.node.slow_log, duration_or(t, Some(1))),
+    help: "Slow log threshold; a bare number is milliseconds; 0: disabled",
+    apply: |s, t| assign(&mut s.node.slow_log, duration_ms(t, Some(1))),
 };
 pub(super) const LOG_KEYS: Setting = Setting {
     name: "log-keys",
     value: "yes|no",
     default: Some("no"),
-    help: "Whether the key of a slow operation is told; values never are",
-    apply: |s, t| put(&mut s.node.log_keys, yes_no(t)),
+    help: "Include the key in slow log entries; values are never logged",
+    apply: |s, t| assign(&mut s.node.log_keys, yes_no(t)),
 };
 pub(super) const THREADS: Setting = Setting {
     name: "threads",
     value: "N",
     default: Some("0"),
-    help: "Threads that serve clients and peers, beside those of the log; 0: half as many as there are cores",
-    apply: |s, t| put(&mut s.threads, number(t)),
+    help: "Number of threads that serve clients and peers, excluding log I/O threads; 0: half the number of \
+         cores",
+    apply: |s, t| assign(&mut s.threads, number(t)),
 };
 pub(super) const DRAIN_TIMEOUT: Setting = Setting {
     name: "drain-timeout",
     value: "TIME",
     default: Some("10s"),
-    help: "How long a graceful stop may take: requests under way, hand-over of leaderships, closing the log",
-    apply: |s, t| put(&mut s.drain_timeout, drain_timeout(t)),
+    help: "Timeout for a graceful shutdown: finishing in-flight requests, transferring leadership, closing \
+         the log",
+    apply: |s, t| assign(&mut s.drain_timeout, drain_timeout(t)),
 };
 pub(super) const OTLP_ENDPOINT: Setting = Setting {
     name: "otlp-endpoint",
     value: "URL",
     default: None,
-    help: "Collector the spans of requests are sent to (OTLP over HTTP), such as http://127.0.0.1:4318",
-    apply: |s, t| put(&mut s.otlp_endpoint, plain_url(t).map(Some)),
+    help: "Collector to which request spans are exported (OTLP over HTTP), such as http://127.0.0.1:4318",
+    apply: |s, t| assign(&mut s.otlp_endpoint, http_url(t).map(Some)),
 };

@@ -1,30 +1,30 @@
-//! Reads the texts of settings. Each error says what was expected.
+//! Parsers for setting values. Each error says what was expected.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::super::units::duration_or;
+use super::super::units::duration_ms;
 use super::LogFormat;
 use crate::limits::{DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN};
 
-pub(super) fn put<T>(place: &mut T, read: Result<T, String>) -> Result<(), String> {
-    *place = read?;
+pub(super) fn assign<T>(target: &mut T, parsed: Result<T, String>) -> Result<(), String> {
+    *target = parsed?;
     Ok(())
 }
 
 pub(super) fn text(text: &str) -> Result<String, String> {
-    if text.is_empty() { Err("it must not be empty".into()) } else { Ok(text.to_owned()) }
+    if text.is_empty() { Err("the value must not be empty".into()) } else { Ok(text.to_owned()) }
 }
 
 pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is not a whole number in its range"))
+    text.parse().map_err(|_| format!("`{text}` is not an integer in the valid range"))
 }
 
 pub(super) fn address<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is not an address like 127.0.0.1:7070"))
 }
 
-/// Reads an address. An empty text or `none` turns the listener off.
+/// Parses an address. An empty string or `none` disables the listener.
 pub(super) fn address_or_none<T: FromStr>(text: &str) -> Result<Option<T>, String> {
     if text.is_empty() || text == "none" { Ok(None) } else { address(text).map(Some) }
 }
@@ -43,10 +43,10 @@ pub(super) fn list(text: &str) -> Result<Vec<String>, String> {
 
 /// Reads host names without ports and returns them in lower case. A name may begin with `*.`, or be `*`
 /// alone.
-pub(super) fn names(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn host_names(text: &str) -> Result<Vec<String>, String> {
     let name = |name: &str| {
-        let plain = name.strip_prefix("*.").unwrap_or(name);
-        let is_name = plain.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let domain = name.strip_prefix("*.").unwrap_or(name);
+        let is_name = domain.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         match is_name || name == "*" {
             true => Ok(name.to_ascii_lowercase()),
             false => Err(format!("`{name}` is not a name like cache.example or *.example")),
@@ -63,16 +63,16 @@ pub(super) fn host_port(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn fits<T: TryFrom<u64>>(size: u64) -> Result<T, String> {
-    size.try_into().map_err(|_| format!("{size} bytes are too many"))
+pub(super) fn narrow_size<T: TryFrom<u64>>(size: u64) -> Result<T, String> {
+    size.try_into().map_err(|_| format!("a size of {size} bytes is too large"))
 }
 
 pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
-    let ms = duration_or(text, Some(1_000))?;
+    let ms = duration_ms(text, Some(1_000))?;
     if ms % 1_000 == 0 { Ok(ms / 1_000) } else { Err(format!("`{text}` is not a whole number of seconds")) }
 }
 
-pub(super) fn plain_url(text: &str) -> Result<String, String> {
+pub(super) fn http_url(text: &str) -> Result<String, String> {
     let authority = text.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
     match authority.map(host_port) {
         Some(Ok(authority)) => Ok(format!("http://{authority}")),
@@ -80,12 +80,11 @@ pub(super) fn plain_url(text: &str) -> Result<String, String> {
     }
 }
 
-/// Reads the time for a graceful stop and returns its milliseconds. It must be within its bounds. A number
-/// without a unit means seconds.
+/// Parses the graceful shutdown timeout, checks its range, and returns it in ms. A bare number means seconds.
 pub(super) fn drain_timeout(text: &str) -> Result<u64, String> {
-    let ms = duration_or(text, Some(1_000))?;
-    let bounds = DRAIN_TIMEOUT_MIN..=DRAIN_TIMEOUT_MAX;
-    match bounds.contains(&Duration::from_millis(ms)) {
+    let ms = duration_ms(text, Some(1_000))?;
+    let range = DRAIN_TIMEOUT_MIN..=DRAIN_TIMEOUT_MAX;
+    match range.contains(&Duration::from_millis(ms)) {
         true => Ok(ms),
         false => Err(format!("`{text}` is not between {DRAIN_TIMEOUT_MIN:?} and {DRAIN_TIMEOUT_MAX:?}")),
     }

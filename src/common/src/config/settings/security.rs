@@ -1,9 +1,9 @@
-//! The settings of TLS and of tokens.
+//! The TLS and authentication settings.
 
 use std::path::PathBuf;
 
 use super::Setting;
-use super::read::{names, put, text, yes_no};
+use super::read::{host_names, assign, text, yes_no};
 
 const fn file(
     name: &'static str,
@@ -27,65 +27,68 @@ fn off_required(text: &str) -> Result<bool, String> {
 
 pub(super) const TLS_CERT: Setting = file(
     "tls-cert",
-    "Certificate of this node, PEM: clients of HTTP and of the Redis protocol then speak TLS, and so do peers",
-    |s, t| put(&mut s.node.tls_cert, path(t)),
+    "Certificate of this node (PEM); enables TLS for HTTP clients, Redis clients and peers",
+    |s, t| assign(&mut s.node.tls_cert, path(t)),
 );
 pub(super) const TLS_KEY: Setting =
-    file("tls-key", "Its private key, PEM", |s, t| put(&mut s.node.tls_key, path(t)));
+    file("tls-key", "Private key of --tls-cert (PEM)", |s, t| assign(&mut s.node.tls_key, path(t)));
 pub(super) const TLS_CA: Setting = file(
     "tls-ca",
-    "Authorities that certificates of peers, and of clients if asked for, must come from, PEM",
-    |s, t| put(&mut s.node.tls_ca, path(t)),
+    "CA certificates (PEM) that verify peers, and clients if --tls-client-auth is required",
+    |s, t| assign(&mut s.node.tls_ca, path(t)),
 );
 pub(super) const TLS_CLIENT_AUTH: Setting = Setting {
     name: "tls-client-auth",
     value: "off|required",
     default: Some("off"),
-    help: "Whether clients must show a certificate of --tls-ca",
-    apply: |s, t| put(&mut s.node.tls_client_auth, off_required(t)),
+    help: "Whether clients must present a certificate signed by --tls-ca",
+    apply: |s, t| assign(&mut s.node.tls_client_auth, off_required(t)),
 };
 pub(super) const PEER_TLS_CERT: Setting =
     file("peer-tls-cert", "Certificate of this node for its peers, if it differs from --tls-cert", |s, t| {
-        put(&mut s.node.peer_tls_cert, path(t))
+        assign(&mut s.node.peer_tls_cert, path(t))
     });
 pub(super) const PEER_TLS_KEY: Setting =
-    file("peer-tls-key", "Its private key", |s, t| put(&mut s.node.peer_tls_key, path(t)));
+    file("peer-tls-key", "Private key of --peer-tls-cert", |s, t| assign(&mut s.node.peer_tls_key, path(t)));
 pub(super) const PEER_TLS_CA: Setting =
-    file("peer-tls-ca", "Authorities of peers, if they differ from --tls-ca", |s, t| {
-        put(&mut s.node.peer_tls_ca, path(t))
+    file("peer-tls-ca", "CA certificates that verify peers, if they differ from --tls-ca", |s, t| {
+        assign(&mut s.node.peer_tls_ca, path(t))
     });
 pub(super) const ALLOW_INSECURE: Setting = Setting {
     name: "allow-insecure",
     value: "yes|no",
     default: Some("no"),
-    help: "Whether other machines may reach this node without encryption; without it such a start is refused",
-    apply: |s, t| put(&mut s.node.allow_insecure, yes_no(t)),
+    help: "Allow other machines to reach this node without encryption or authentication; otherwise the node \
+         refuses to start",
+    apply: |s, t| assign(&mut s.node.allow_insecure, yes_no(t)),
 };
 pub(super) const AUTH: Setting = Setting {
     name: "auth",
     value: "yes|no",
     default: Some("no"),
-    help: "Whether clients need a token; needs --root-token-file",
-    apply: |s, t| put(&mut s.node.auth, yes_no(t)),
+    help: "Require clients to authenticate with a token; needs --root-token-file",
+    apply: |s, t| assign(&mut s.node.auth, yes_no(t)),
 };
 pub(super) const ROOT_TOKEN_FILE: Setting = Setting {
     name: "root-token-file",
     value: "FILE",
     default: None,
-    help: "File of the token that allows everything and makes the others; the same on every node",
-    apply: |s, t| put(&mut s.node.root_token_file, text(t).map(|file| Some(file.into()))),
+    help: "File containing the root token, which has all permissions and creates other tokens; the same on \
+         every node",
+    apply: |s, t| assign(&mut s.node.root_token_file, text(t).map(|file| Some(file.into()))),
 };
 pub(super) const METRICS_OPEN: Setting = Setting {
     name: "metrics-open",
     value: "yes|no",
     default: Some("no"),
-    help: "Whether /metrics needs no token although --auth is on",
-    apply: |s, t| put(&mut s.node.metrics_open, yes_no(t)),
+    help: "Serve /metrics without authentication even if --auth is on",
+    apply: |s, t| assign(&mut s.node.metrics_open, yes_no(t)),
 };
 pub(super) const ALLOWED_HOSTS: Setting = Setting {
     name: "allowed-hosts",
     value: "NAME,…",
     default: None,
-    help: "Names HTTP clients may use for this node beside localhost and those it advertises, such as cache.example or *.example",
-    apply: |s, t| put(&mut s.node.allowed_hosts, names(t)),
+    help: "Host names that HTTP clients may use besides localhost and the advertised ones, such as \
+         cache.example or *.example",
+    apply: |s, t| assign(&mut s.node.allowed_hosts, host_names(t)),
 };

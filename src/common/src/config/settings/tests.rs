@@ -1,11 +1,11 @@
-//! That every setting is read, told and refused alike.
+//! Tests of the setting definitions and their parsers.
 
-use super::read::{drain_timeout, plain_url};
+use super::read::{drain_timeout, http_url};
 use super::*;
 use crate::config::Config;
 
 #[test]
-fn every_field_of_the_configuration_is_a_setting() {
+fn every_config_field_is_a_setting() {
     let json = serde_json::to_value(Config::default()).unwrap();
     let mut fields: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
     fields.extend(["log", "log-format", "threads", "drain-timeout", "otlp-endpoint"]);
@@ -16,7 +16,7 @@ fn every_field_of_the_configuration_is_a_setting() {
 }
 
 #[test]
-fn the_defaults_shown_are_the_defaults() {
+fn documented_defaults_match_actual_defaults() {
     for setting in SETTINGS {
         let mut settings = Settings::default();
         if let Some(text) = setting.default {
@@ -35,21 +35,21 @@ fn lists_and_addresses() {
 }
 
 #[test]
-fn names_of_hosts_have_no_ports() {
-    assert_eq!(read::names("Cache.Example, *.a_b-c,*,").unwrap(), ["cache.example", "*.a_b-c", "*"]);
+fn allowed_hosts_reject_ports() {
+    assert_eq!(read::host_names("Cache.Example, *.a_b-c,*,").unwrap(), ["cache.example", "*.a_b-c", "*"]);
     for bad in ["cache:7070", "http://cache", "*cache", "a*.b", "caché"] {
-        assert!(read::names(bad).is_err(), "{bad}");
+        assert!(read::host_names(bad).is_err(), "{bad}");
     }
 }
 
 #[test]
-fn a_stop_and_a_collector_have_their_bounds_and_forms() {
+fn drain_timeout_and_otlp_url_are_validated() {
     assert_eq!((drain_timeout("2500ms"), drain_timeout("30")), (Ok(2_500), Ok(30_000)));
     for bad in ["0", "999ms", "61m", "soon"] {
         assert!(drain_timeout(bad).is_err(), "{bad}");
     }
-    assert_eq!(plain_url("http://a:4318/"), Ok("http://a:4318".to_owned()));
+    assert_eq!(http_url("http://a:4318/"), Ok("http://a:4318".to_owned()));
     for bad in ["a:4318", "https://a:4318", "http://a", "http://a:4318/v1/traces", ""] {
-        assert!(plain_url(bad).is_err(), "{bad}");
+        assert!(http_url(bad).is_err(), "{bad}");
     }
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::{Pace, settings};
+use crate::{SnapshotThrottle, settings};
 use quorate_net::transport::{Net, Transport, TransportConfig};
 
 const GROUP: GroupId = 3;
@@ -39,19 +39,19 @@ impl Disk {
                 node: NODE,
                 listen,
                 net: Net::Tcp,
-                pulse: quorate_common::limits::pulse(50),
+                heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
             })
             .await
             .unwrap(),
             log: SharedLog::open(&dir.path().join("log"), options).unwrap(),
             snapshots: SnapshotStore::open(dir.path().join("snapshots")).unwrap(),
             loads: Arc::default(),
-            takeover: Arc::new(Semaphore::new(1)),
+            install_permit: Arc::new(Semaphore::new(1)),
             raft: settings(50, 250, 500).into(),
-            pace: Arc::new(Pace::new(u64::MAX)),
+            snapshot_throttle: Arc::new(SnapshotThrottle::new(u64::MAX)),
             appends: Arc::default(),
-            rest_after: Duration::ZERO,
-            waves: Arc::default(),
+            quiesce_after: Duration::ZERO,
+            group_commit: Arc::default(),
             key_events: Arc::default(),
             changes: Arc::default(),
             manual_repairs: Arc::default(),
@@ -75,13 +75,13 @@ impl Disk {
         error.downcast().unwrap()
     }
 
-    /// Takes over a peer's snapshot that covers everything up to `last`.
+    /// Installs a peer's snapshot that covers everything up to `last`.
     async fn adopt(&self, last: LogId) -> anyhow::Result<()> {
         let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
         let repair = Repair { deps: self.deps.clone(), need: self.need(), from: PEER };
         let offer = Offer { sender: PEER, sequence: 1, chunks: 1, bytes: 7, meta: meta.clone() };
         repair.accept(&offer).await?;
-        assert!(repair.accept(&Offer { sender: PEER + 1, ..offer }).await.is_err(), "nobody asked that node");
+        assert!(repair.accept(&Offer { sender: PEER + 1, ..offer }).await.is_err(), "the offer of another node must be rejected");
         let mut writer = self.deps.snapshots.begin(GROUP)?;
         writer.put(b"a chunk")?;
         repair.adopt(writer.finish(raft_store::stored_meta(&meta))?, &meta).await.map(drop)
@@ -102,7 +102,7 @@ impl Disk {
 }
 
 #[tokio::test]
-async fn what_stands_behind_the_snapshot_stays_and_so_does_the_vote() {
+async fn keeps_the_vote_and_entries_after_the_snapshot() {
     let disk = Disk::with(&[1, 1, 2, 2], 9).await;
     disk.adopt(id(1, 4)).await.unwrap();
     assert_eq!(disk.log(), ((1, 4), vec![(2, 5), (2, 6)]));
@@ -111,40 +111,40 @@ async fn what_stands_behind_the_snapshot_stays_and_so_does_the_vote() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_ends_where_the_log_begins_changes_nothing_in_it() {
+async fn snapshot_at_the_purge_point_leaves_the_log_unchanged() {
     let disk = Disk::with(&[1, 1], 1).await;
     disk.adopt(id(1, 2)).await.unwrap();
     assert_eq!(disk.log(), ((1, 2), vec![(1, 3), (1, 4)]));
 }
 
 #[tokio::test]
-async fn a_snapshot_ahead_of_the_log_takes_its_place() {
+async fn snapshot_ahead_of_the_log_replaces_it() {
     let disk = Disk::with(&[1, 1], 1).await;
     disk.adopt(id(4, 90)).await.unwrap();
     assert_eq!(disk.log(), ((4, 90), vec![]));
     assert_eq!(disk.vote(), (4, true), "the leadership of term 4 was won");
 }
 
-/// Entry 5 was committed in term 4; what stands here in its place was not, and neither is what follows.
+/// Entry 5 was committed in term 4, so the local entry 5 and its successors never were.
 #[tokio::test]
-async fn a_tail_that_contradicts_the_snapshot_goes() {
+async fn contradicting_tail_is_dropped() {
     let disk = Disk::with(&[1, 3, 3, 3], 3).await;
     disk.adopt(id(4, 5)).await.unwrap();
     assert_eq!(disk.log(), ((4, 5), vec![]));
 }
 
-/// Terms never fall along a log: entries of term 7 cannot stand before a committed one of term 5.
+/// Terms never decrease along a log, so entries of term 7 cannot precede a committed entry of term 5.
 #[tokio::test]
-async fn a_short_tail_of_a_newer_term_goes_before_the_snapshot_is_current() {
+async fn tail_of_a_newer_term_is_dropped_before_the_snapshot_commits() {
     let disk = Disk::with(&[1, 7, 7], 7).await;
-    recovery::drop_contradicting(&disk.deps.log, GROUP, &id(5, 90)).await.unwrap();
+    recovery::truncate_conflicting(&disk.deps.log, GROUP, &id(5, 90)).await.unwrap();
     assert_eq!(disk.log(), ((1, 2), vec![(1, 3)]));
     disk.adopt(id(5, 90)).await.unwrap();
     assert_eq!((disk.log(), disk.vote()), (((5, 90), vec![]), (7, false)));
 }
 
 #[tokio::test]
-async fn a_snapshot_that_does_not_cover_the_purge_is_refused_and_changes_nothing() {
+async fn snapshot_before_the_purge_point_is_rejected() {
     let disk = Disk::with(&[1, 1], 1).await;
     let before = disk.log();
     assert!(disk.adopt(id(1, 1)).await.is_err(), "entry 2 would be nowhere");

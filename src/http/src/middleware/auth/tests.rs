@@ -1,4 +1,4 @@
-//! The table of endpoints against the router, and what is done with headers.
+//! Tests that the endpoint table matches the router, and of bearer token parsing.
 
 use axum::http::HeaderValue;
 
@@ -9,7 +9,7 @@ fn body_of_routes(source: &str) -> String {
     after_start.split_once("\n}\n").unwrap().0.to_owned()
 }
 
-/// The router's routes as its source has them: path, and the methods it names.
+/// Extracts each route's path and methods from the router's source code.
 fn routes() -> Vec<(String, Vec<&'static str>)> {
     const HANDLERS: [(&str, &[&str]); 5] = [
         ("get(", &["GET", "HEAD"]),
@@ -19,7 +19,7 @@ fn routes() -> Vec<(String, Vec<&'static str>)> {
         ("delete(", &["DELETE"]),
     ];
     let mut body = body_of_routes(include_str!("../../lib.rs")) + &body_of_routes(include_str!("../../console.rs"));
-    // Handlers of several paths have a name.
+    // Inline the handlers that several routes share.
     while let Some((before, (name, handlers, after))) = body.split_once("let ").map(|(before, rest)| {
         let (name, rest) = rest.split_once(" = || ").unwrap();
         let (handlers, after) = rest.split_once(";\n").unwrap();
@@ -36,7 +36,7 @@ fn routes() -> Vec<(String, Vec<&'static str>)> {
 }
 
 #[test]
-fn every_route_says_what_it_needs_and_there_are_no_others() {
+fn endpoint_table_matches_the_router() {
     let listed = ENDPOINTS.iter().flat_map(|(path, methods, _)| methods.iter().map(move |m| (*path, *m)));
     let mut listed: Vec<(String, &str)> = listed.map(|(path, m)| (path.to_owned(), m)).collect();
     let served = routes();
@@ -48,7 +48,7 @@ fn every_route_says_what_it_needs_and_there_are_no_others() {
 }
 
 #[test]
-fn paths_find_what_they_need() {
+fn paths_map_to_their_permissions() {
     let cases = [
         ("GET", "/livez", RouteAccess::Open),
         ("HEAD", "/readyz", RouteAccess::Health),
@@ -59,30 +59,30 @@ fn paths_find_what_they_need() {
         ("DELETE", "/v1/cluster/groups/1/voters/2", RouteAccess::Admin),
     ];
     for (method, path, needed) in cases {
-        assert_eq!(access(path, &method.parse().unwrap()), needed, "{method} {path}");
+        assert_eq!(required_access(path, &method.parse().unwrap()), needed, "{method} {path}");
     }
 }
 
 #[test]
-fn what_is_not_listed_needs_admin() {
+fn unlisted_endpoints_require_admin() {
     let odd =
         ["/v1/new", "/livez/", "//livez", "/LIVEZ", "/v1/kv", "/v1/kv/", "/v1/kv//", "/v1/batch/x", "", "*"];
     for path in odd {
-        assert_eq!(access(path, &Method::GET), RouteAccess::Admin, "{path}");
+        assert_eq!(required_access(path, &Method::GET), RouteAccess::Admin, "{path}");
     }
-    assert_eq!(access("/v1/batch", &Method::PUT), RouteAccess::Admin);
-    assert_eq!(access("/livez", &Method::POST), RouteAccess::Admin);
+    assert_eq!(required_access("/v1/batch", &Method::PUT), RouteAccess::Admin);
+    assert_eq!(required_access("/livez", &Method::POST), RouteAccess::Admin);
 }
 
 #[test]
-fn only_bearer_tokens_are_seen() {
-    let shown = |text: &'static str| {
+fn only_bearer_tokens_are_accepted() {
+    let token_of = |text: &'static str| {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(text))]);
         super::credential(&headers).map(<[u8]>::to_vec)
     };
-    assert_eq!(shown("Bearer a_b-c"), Some(b"a_b-c".to_vec()));
-    assert_eq!(shown("bEARER  a "), Some(b"a".to_vec()));
+    assert_eq!(token_of("Bearer a_b-c"), Some(b"a_b-c".to_vec()));
+    assert_eq!(token_of("bEARER  a "), Some(b"a".to_vec()));
     for none in ["", "Bearer", "Bearera", "Basic YTpi", "a"] {
-        assert_eq!(shown(none), None, "{none}");
+        assert_eq!(token_of(none), None, "{none}");
     }
 }

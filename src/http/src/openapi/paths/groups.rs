@@ -1,14 +1,14 @@
-//! `/v1/cluster/groups` and `/v1/cluster/slots`.
+//! OpenAPI operations for `/v1/cluster/groups` and `/v1/cluster/slots`.
 
 use serde_json::json;
 
-use super::cluster::{admin, begins};
+use super::cluster::{admin, long_running};
 use quorate_common::error::ErrorKind::{Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownMember};
-use crate::handlers::groups::{AddGroupsBody, Groups, Led, MoveSlotsBody, NodeBody, SnapshotTaken};
-use crate::openapi::operation::DescribedCall;
+use crate::handlers::groups::{AddGroupsBody, Groups, LeaderTransferred, MoveSlotsBody, NodeBody, SnapshotTaken};
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::parameters::{DIGEST, LOCAL};
-use crate::openapi::problems::BODY;
+use crate::openapi::problems::BODY_ERRORS;
 use quorate_common::api_types::GroupView;
 
 const TAG: &str = "groups";
@@ -16,48 +16,49 @@ const TAG: &str = "groups";
 /// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     let (all, view) = (document.schema::<Groups>(), document.schema::<GroupView>());
-    let list = admin(TAG, "listGroups", "List the groups").gives(200, "The groups", &[], all);
+    let list = admin(TAG, "listGroups", "List the groups").json_response(200, "The groups", &[], all);
     document.add("get", "/v1/cluster/groups", list);
     slots(document);
     let show = admin(TAG, "showGroup", "Show a group as its leader sees it")
-        .with(&[&LOCAL, &DIGEST])
-        .gives(200, "The group", &[], view)
-        .fails(&[UnknownGroup]);
+        .params(&[&LOCAL, &DIGEST])
+        .json_response(200, "The group", &[], view)
+        .errors(&[UnknownGroup]);
     document.add("get", "/v1/cluster/groups/{group}", show);
     replicas(document);
-    let led = document.schema::<Led>();
+    let led = document.schema::<LeaderTransferred>();
     let transfer =
-        to_node(document, "transferLeader", "Hand the leadership to a voter, and wait until it leads")
-            .gives(200, "It leads", &[], led)
-            .fails(&[Conflict]);
+        to_node(document, "transferLeader", "Transfer leadership to a voter and wait for completion")
+            .json_response(200, "The new leader", &[], led)
+            .errors(&[Conflict]);
     document.add("put", "/v1/cluster/groups/{group}/leader", transfer);
     let taken = document.schema::<SnapshotTaken>();
     let snapshot = admin(TAG, "takeSnapshot", "Take a snapshot now")
-        .gives(200, "It is taken", &[], taken)
-        .fails(&[UnknownGroup, DiskFull, OperationRunning]);
+        .json_response(200, "The snapshot was taken", &[], taken)
+        .errors(&[UnknownGroup, DiskFull, OperationRunning]);
     document.add("post", "/v1/cluster/groups/{group}/snapshot", snapshot);
 }
 
-/// Describes how groups come and go, and how slots move.
+/// Describes adding and removing groups, and slot migration.
 fn slots(document: &mut Document) {
     let (count, span) = (document.schema::<AddGroupsBody>(), document.schema::<MoveSlotsBody>());
-    let add = admin(TAG, "addGroups", "Add groups, and give each its share of the slots")
-        .may_take(json!({ "application/json": { "schema": count, "example": { "count": 3 } } }))
-        .fails(BODY)
-        .fails(&[InvalidValue]);
-    let add = begins(document, add);
+    let add = admin(TAG, "addGroups", "Add groups and migrate a share of the slots to each")
+        .optional_body(json!({ "application/json": { "schema": count, "example": { "count": 3 } } }))
+        .errors(BODY_ERRORS)
+        .errors(&[InvalidValue]);
+    let add = long_running(document, add);
     document.add("post", "/v1/cluster/groups", add);
-    let remove = admin(TAG, "removeGroup", "Give the slots of a group to the others, and remove it")
-        .text("For ever: its number does not come back.")
-        .fails(&[UnknownGroup]);
-    let remove = begins(document, remove);
+    let remove = admin(TAG, "removeGroup", "Migrate a group's slots to the other groups and remove it")
+        .description("Removal is permanent: the group id is never reused.")
+        .errors(&[UnknownGroup]);
+    let remove = long_running(document, remove);
     document.add("delete", "/v1/cluster/groups/{group}", remove);
-    let moves = admin(TAG, "moveSlots", "Move slots with their keys to a group")
-        .text("Clients go on to use them. Unless this is paused, slots that are spread too unevenly move again.")
-        .takes(span, json!({ "first": 0, "last": 99, "to": 2 }))
-        .fails(BODY)
-        .fails(&[InvalidValue, UnknownGroup]);
-    let moves = begins(document, moves);
+    let moves = admin(TAG, "moveSlots", "Migrate slots and their keys to a group")
+        .description("The keys stay available during the migration. Unless rebalancing is paused, slots move again \
+             if their distribution is too uneven.")
+        .json_body(span, json!({ "first": 0, "last": 99, "to": 2 }))
+        .errors(BODY_ERRORS)
+        .errors(&[InvalidValue, UnknownGroup]);
+    let moves = long_running(document, moves);
     document.add("post", "/v1/cluster/slots", moves);
 }
 
@@ -77,19 +78,19 @@ fn replicas(document: &mut Document) {
         ),
     ] {
         let add = to_node(document, add.0, add.1);
-        let add = begins(document, add);
+        let add = long_running(document, add);
         document.add("post", path, add);
-        let remove = admin(TAG, remove.0, remove.1).fails(&[UnknownGroup, UnknownMember]);
-        let remove = begins(document, remove);
+        let remove = admin(TAG, remove.0, remove.1).errors(&[UnknownGroup, UnknownMember]);
+        let remove = long_running(document, remove);
         document.add("delete", one, remove);
     }
 }
 
-/// Returns a call about a group whose body names a node.
-fn to_node(document: &mut Document, id: &'static str, summary: &'static str) -> DescribedCall {
+/// Returns a group operation whose request body identifies a node.
+fn to_node(document: &mut Document, id: &'static str, summary: &'static str) -> OperationSpec {
     let body = document.schema::<NodeBody>();
     admin(TAG, id, summary)
-        .takes(body, json!({ "node": 4 }))
-        .fails(BODY)
-        .fails(&[UnknownGroup, UnknownMember])
+        .json_body(body, json!({ "node": 4 }))
+        .errors(BODY_ERRORS)
+        .errors(&[UnknownGroup, UnknownMember])
 }

@@ -1,13 +1,13 @@
-//! `/v1/mirror`.
+//! OpenAPI operations for `/v1/mirror`.
 
 use serde_json::{Value, json};
 
 use quorate_common::error::ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded, UnknownNamespace};
 use crate::handlers::mirror::{MergedView, MirrorView};
-use crate::openapi::operation::DescribedCall;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::parameters::{GONE, ORIGIN, TIMEOUT};
-use crate::openapi::problems::{BODY, FAULTS};
+use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
 
 const TAG: &str = "mirror";
@@ -15,31 +15,32 @@ const TAG: &str = "mirror";
 /// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     let (cluster, merged) = (document.schema::<MirrorView>(), document.schema::<MergedView>());
-    let show = call("showMirrored", "Show which cluster this is").gives(200, "The cluster", &[], cluster);
+    let show = base_operation("showMirrored", "Show the cluster id").json_response(200, "The cluster", &[], cluster);
     document.add("get", "/v1/mirror/{ns}", show);
-    let merge = call("mergeStates", "Take states of keys of another cluster")
-        .text("Each is taken if it is newer than what is here.")
-        .with(&[&ORIGIN])
-        .may_take(states())
-        .gives(200, "What became of them", &[], merged)
-        .fails(&[BadKey, InvalidValue, QuotaExceeded, DiskFull, Conflict, OperationRunning])
-        .fails(BODY);
+    let merge = base_operation("mergeStates", "Merge key states from another cluster")
+        .description("A state is applied only if it is newer than the local one.")
+        .params(&[&ORIGIN])
+        .optional_body(states())
+        .json_response(200, "The numbers of states applied and ignored", &[], merged)
+        .errors(&[BadKey, InvalidValue, QuotaExceeded, DiskFull, Conflict, OperationRunning])
+        .errors(BODY_ERRORS);
     document.add("post", "/v1/mirror/{ns}", merge);
-    let read = call("readStates", "Read the states of keys, for another cluster")
-        .text("`X-Quorate-Keys` is the number of keys that the answer is about; there was no room for the others.")
-        .with(&[&GONE])
-        .takes(reference("MirroredKeys"), json!({ "keys": [{ "key_b64": "dXNlcjo0Mg==" }] }))
-        .answers(200, "The states", &[], states())
-        .fails(&[BadKey, Conflict, OperationRunning, InvalidValue])
-        .fails(BODY);
+    let read = base_operation("readStates", "Read the states of keys, for another cluster")
+        .description("`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
+             exceeded the response size limit.")
+        .params(&[&GONE])
+        .json_body(reference("MirroredKeys"), json!({ "keys": [{ "key_b64": "dXNlcjo0Mg==" }] }))
+        .response(200, "The states", &[], states())
+        .errors(&[BadKey, Conflict, OperationRunning, InvalidValue])
+        .errors(BODY_ERRORS);
     document.add("post", "/v1/mirror/{ns}/states", read);
 }
 
-fn call(id: &'static str, summary: &'static str) -> DescribedCall {
-    DescribedCall::new(TAG, id, summary).with(&[&TIMEOUT]).fails(FAULTS).fails(&[UnknownNamespace])
+fn base_operation(id: &'static str, summary: &'static str) -> OperationSpec {
+    OperationSpec::new(TAG, id, summary).params(&[&TIMEOUT]).errors(COMMON_ERRORS).errors(&[UnknownNamespace])
 }
 
-/// States have a form of their own, which only clusters read.
+/// Key states use an internal binary format that only clusters decode.
 fn states() -> Value {
     json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } })
 }

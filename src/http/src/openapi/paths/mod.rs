@@ -1,4 +1,4 @@
-//! The calls of the API, with one file for each group of paths.
+//! OpenAPI definitions of all operations, grouped by tag.
 
 mod backup;
 mod cluster;
@@ -16,16 +16,16 @@ use super::document::Document;
 
 /// The tags of the API, each with its description.
 pub(super) const TAGS: [(&str, &str); 10] = [
-    ("entries", "Single entries, as JSON or as bytes; many at once; transactions; the keys of a namespace"),
-    ("locks", "Locks with fences"),
-    ("redis", "Commands of the Redis protocol as JSON"),
-    ("cluster", "The cluster, its nodes and the progress of long operations"),
+    ("entries", "Reading and writing entries as JSON or raw bytes; batches; transactions; key scans"),
+    ("locks", "Distributed locks with fencing tokens"),
+    ("redis", "Redis commands over HTTP"),
+    ("cluster", "Cluster status, membership and long-running operations"),
     ("groups", "The Raft groups: voters, learners, leaders, snapshots"),
-    ("namespaces", "What each namespace may hold, and which keys make room for others"),
-    ("mirror", "What `quorate mirror` asks of two clusters"),
-    ("backup", "What `quorate backup`, `import` and `export` ask of a cluster"),
-    ("tokens", "Who may do what"),
-    ("node", "One node: health, figures, its log, this description"),
+    ("namespaces", "Namespaces, with their quotas and eviction policies"),
+    ("mirror", "Cross-cluster mirroring, used by `quorate mirror`"),
+    ("backup", "Backup and import, used by `quorate backup`, `import` and `export`"),
+    ("tokens", "Authentication tokens and their permissions"),
+    ("node", "Per-node health, metrics and logging, and this OpenAPI document"),
 ];
 
 /// Describes every route.

@@ -1,19 +1,19 @@
-//! Calls about many entries at once: scans, batches and transactions.
+//! OpenAPI operations on multiple keys: scan, watch, invalidation, batches and transactions.
 
 use serde_json::{Value, json};
 
 use quorate_common::error::ErrorKind::{BadKey, DiskFull, InvalidValue, QueueFull, QuotaExceeded, UnknownNamespace};
 use crate::handlers::invalidate::InvalidatedBody;
-use crate::openapi::operation::DescribedCall;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::headers::{CONSISTENCY as CONSISTENT, GROUP, STALENESS, TIME};
-use crate::openapi::parameters::{AFTER, CONSISTENCY, CURSOR, ENDS, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX, PROGRESS, TIMEOUT, VALUES};
-use crate::openapi::problems::{BODY, FAULTS};
+use crate::openapi::parameters::{AFTER, CONSISTENCY, CURSOR, STREAM_DURATION, IDEMPOTENCY_KEY, LAST_EVENT_ID, LIMIT, MAX_STALENESS, ONE_KEY, PREFIX, PROGRESS, TIMEOUT, VALUES};
+use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 use crate::openapi::schemas::reference;
 
 const TAG: &str = "entries";
 
-/// Describes these calls.
+/// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     document.add("get", "/v1/kv/{ns}", scan());
     document.add("get", "/v1/watch/{ns}", watch());
@@ -23,29 +23,30 @@ pub(super) fn add(document: &mut Document) {
     document.add("post", "/v1/txn", txn());
 }
 
-fn scan() -> DescribedCall {
-    DescribedCall::new(TAG, "scan", "List a namespace's keys, page by page")
-        .text("A key that is there from the first page to the last is in exactly one of them.")
-        .with(&[&PREFIX, &LIMIT, &CURSOR, &VALUES, &CONSISTENCY, &TIMEOUT])
-        .gives(200, "A page", &[&CONSISTENT, &STALENESS], reference("Page"))
+fn scan() -> OperationSpec {
+    OperationSpec::new(TAG, "scan", "List a namespace's keys, page by page")
+        .description("A key that exists throughout the scan appears in exactly one page.")
+        .params(&[&PREFIX, &LIMIT, &CURSOR, &VALUES, &CONSISTENCY, &TIMEOUT])
+        .json_response(200, "A page", &[&CONSISTENT, &STALENESS], reference("Page"))
         .link(200, "scan", json!({ "ns": "$request.path.ns", "query.cursor": "$response.body#/cursor" }))
-        .fails(FAULTS)
-        .fails(&[UnknownNamespace])
+        .errors(COMMON_ERRORS)
+        .errors(&[UnknownNamespace])
 }
 
-fn watch() -> DescribedCall {
-    DescribedCall::new(TAG, "watch", "Hear what changes in a namespace's keys")
-        .text(
-            "The answer is a stream of server-sent events: `put`, `delete`, `expire`, `evict`, `invalidate`, `progress` and \
-             `reset`. Each change comes once, and those of a key in order, also when a client goes on at another node.",
+fn watch() -> OperationSpec {
+    OperationSpec::new(TAG, "watch", "Watch a namespace for key changes")
+        .description(
+            "The response is a stream of server-sent events: `put`, `delete`, `expire`, `evict`, \
+             `invalidate`, `progress` and `reset`. Each change is delivered exactly once and in order per \
+             key, even if the client resumes on another node.",
         )
-        .with(&[&PREFIX, &ONE_KEY, &VALUES, &PROGRESS, &AFTER, &LAST_EVENT_ID, &ENDS, &TIMEOUT])
-        .answers(200, "The events", &[], json!({ "text/event-stream": { "schema": event() } }))
-        .fails(FAULTS)
-        .fails(&[BadKey, UnknownNamespace])
+        .params(&[&PREFIX, &ONE_KEY, &VALUES, &PROGRESS, &AFTER, &LAST_EVENT_ID, &STREAM_DURATION, &TIMEOUT])
+        .response(200, "The events", &[], json!({ "text/event-stream": { "schema": event() } }))
+        .errors(COMMON_ERRORS)
+        .errors(&[BadKey, UnknownNamespace])
 }
 
-/// Describes one event. Its data is JSON again.
+/// Returns the schema of one event. Its `data` is a JSON string.
 fn event() -> Value {
     let names = ["put", "delete", "expire", "evict", "invalidate", "progress", "reset"];
     json!({
@@ -55,27 +56,28 @@ fn event() -> Value {
     })
 }
 
-fn invalidate(done: Value) -> DescribedCall {
-    DescribedCall::new(TAG, "invalidate", "Let everything disappear that has a tag, or begins alike")
-        .text("Takes as long for millions of keys as for one. Once it is answered, nobody reads what was there before.")
-        .with(&[&TIMEOUT])
-        .takes(reference("InvalidateBody"), json!({ "tags": ["team:7"] }))
-        .gives(200, "It is gone", &[], done)
-        .fails(FAULTS)
-        .fails(BODY)
-        .fails(&[UnknownNamespace, InvalidValue, QueueFull, DiskFull])
+fn invalidate(done: Value) -> OperationSpec {
+    OperationSpec::new(TAG, "invalidate", "Invalidate all keys with a tag or a prefix")
+        .description("The time taken does not depend on the number of keys. Once the response is sent, no read \
+             returns an invalidated value.")
+        .params(&[&TIMEOUT])
+        .json_body(reference("InvalidateBody"), json!({ "tags": ["team:7"] }))
+        .json_response(200, "The keys were invalidated", &[], done)
+        .errors(COMMON_ERRORS)
+        .errors(BODY_ERRORS)
+        .errors(&[UnknownNamespace, InvalidValue, QueueFull, DiskFull])
 }
 
-fn batch() -> DescribedCall {
+fn batch() -> OperationSpec {
     let results = json!({ "type": "array", "items": reference("Result") });
     let schema = json!({ "type": "object", "required": ["results"], "properties": { "results": results } });
-    DescribedCall::new(TAG, "batch", "Carry out independent operations on any keys, in order")
-        .text("Each has its own status; one that fails hinders no other. At most 1,000.")
-        .with(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS])
-        .takes(reference("BatchBody"), batch_example())
-        .gives(200, "One result for each operation", &[], schema)
-        .fails(FAULTS)
-        .fails(BODY)
+    OperationSpec::new(TAG, "batch", "Execute independent operations on any keys, in order")
+        .description("At most 1,000 operations. Each has its own status, and a failure does not affect the others.")
+        .params(&[&TIMEOUT, &CONSISTENCY, &MAX_STALENESS])
+        .json_body(reference("BatchBody"), batch_example())
+        .json_response(200, "One result for each operation", &[], schema)
+        .errors(COMMON_ERRORS)
+        .errors(BODY_ERRORS)
 }
 
 fn batch_example() -> Value {
@@ -86,20 +88,21 @@ fn batch_example() -> Value {
     ] })
 }
 
-fn txn() -> DescribedCall {
-    DescribedCall::new(TAG, "txn", "Compare keys, then carry out one list of operations or the other")
-        .text("All in one atomic step, whichever groups the keys are in. With an Idempotency-Key they must be in one.")
-        .with(&[&TIMEOUT, &IDEMPOTENCY_KEY])
-        .takes(reference("TxnBody"), txn_example())
-        .gives(
+fn txn() -> OperationSpec {
+    OperationSpec::new(TAG, "txn", "Compare keys, then execute either the `then` or the `else` operations")
+        .description("The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
+             one group.")
+        .params(&[&TIMEOUT, &IDEMPOTENCY_KEY])
+        .json_body(reference("TxnBody"), txn_example())
+        .json_response(
             200,
-            "Which list was taken, and its results",
+            "The branch that was executed, and its results",
             &[&GROUP, &TIME, &CONSISTENT],
             reference("TxnResults"),
         )
-        .fails(FAULTS)
-        .fails(BODY)
-        .fails(&[BadKey, UnknownNamespace, InvalidValue, QueueFull, QuotaExceeded, DiskFull])
+        .errors(COMMON_ERRORS)
+        .errors(BODY_ERRORS)
+        .errors(&[BadKey, UnknownNamespace, InvalidValue, QueueFull, QuotaExceeded, DiskFull])
 }
 
 fn txn_example() -> Value {

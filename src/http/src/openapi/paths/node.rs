@@ -1,14 +1,14 @@
-//! `/livez`, `/readyz`, `/metrics`, `/v1/log`, `/v1/slow` and this description.
+//! OpenAPI operations for `/livez`, `/readyz`, `/metrics`, `/v1/log`, `/v1/slow` and `/v1/openapi.json`.
 
 use serde_json::{Value, json};
 
 use super::cluster::admin;
 use quorate_common::error::ErrorKind::{BadRequest, InvalidValue, NotReady};
-use crate::handlers::log_filter::{Changed, LogView};
-use crate::openapi::operation::DescribedCall;
+use crate::handlers::log_filter::{LogFilterChanged, LogView};
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::parameters::VERBOSE;
-use crate::openapi::problems::BODY;
+use crate::openapi::problems::BODY_ERRORS;
 use crate::handlers::slow_log::SlowView;
 use quorate_common::api_types::ReadyView;
 
@@ -16,50 +16,51 @@ const TAG: &str = "node";
 
 /// Describes these paths.
 pub(super) fn add(document: &mut Document) {
-    let live = DescribedCall::new(TAG, "live", "Whether the process is alive; needs no quorum").answers(
+    let live = OperationSpec::new(TAG, "live", "Liveness probe; needs no quorum").response(
         200,
-        "It is",
+        "The process is alive",
         &[],
         text("text/plain"),
     );
-    document.add("get", "/livez", live.open());
+    document.add("get", "/livez", live.public());
     let view = document.schema::<ReadyView>();
-    let ready = DescribedCall::new(TAG, "ready", "Whether the node serves")
-        .text("Every group here has a leader, its replica is caught up, and the disk is writable.")
-        .with(&[&VERBOSE])
-        .answers(200, "It does", &[], checks(text("text/plain"), &view))
-        .answers(503, "It does not", &[], checks(json!({}), &view))
-        .fails(&[BadRequest, NotReady]);
+    let ready = OperationSpec::new(TAG, "ready", "Readiness probe")
+        .description("The node is ready if each of its groups has a leader, its replicas have caught up, and its \
+             disk is writable.")
+        .params(&[&VERBOSE])
+        .response(200, "It does", &[], checks(text("The node is ready"), &view))
+        .response(503, "The node is not ready", &[], checks(json!({}), &view))
+        .errors(&[BadRequest, NotReady]);
     document.add("get", "/readyz", ready);
     log(document);
-    let metrics = DescribedCall::new(TAG, "metrics", "Figures in Prometheus's text format")
-        .answers(200, "The figures", &[], text("text/plain"))
-        .fails(&[NotReady]);
+    let metrics = OperationSpec::new(TAG, "metrics", "Metrics in the Prometheus text format")
+        .response(200, "The metrics", &[], text("text/plain"))
+        .errors(&[NotReady]);
     document.add("get", "/metrics", metrics);
-    let openapi = DescribedCall::new(TAG, "openapi", "This description").gives(
+    let openapi = OperationSpec::new(TAG, "openapi", "This OpenAPI document").json_response(
         200,
         "OpenAPI 3.1",
         &[],
         json!({ "type": "object", "required": ["openapi", "paths"] }),
     );
-    document.add("get", "/v1/openapi.json", openapi.open());
+    document.add("get", "/v1/openapi.json", openapi.public());
 }
 
-/// Describes the node's log and its list of slow operations.
+/// Describes the log filter and slow log endpoints.
 fn log(document: &mut Document) {
     let (view, changed, slow) =
-        (document.schema::<LogView>(), document.schema::<Changed>(), document.schema::<SlowView>());
-    let show = admin(TAG, "showLog", "Show what this node's log shows").gives(200, "It", &[], view.clone());
-    let change = admin(TAG, "changeLog", "Change what this node's log shows, until it is started again")
-        .takes(view, json!({ "filter": "quorate::request=debug,info" }))
-        .gives(200, "It is changed", &[], changed)
-        .fails(BODY)
-        .fails(&[InvalidValue]);
+        (document.schema::<LogView>(), document.schema::<LogFilterChanged>(), document.schema::<SlowView>());
+    let show = admin(TAG, "showLog", "Show this node's log filter").json_response(200, "The filter", &[], view.clone());
+    let change = admin(TAG, "changeLog", "Change this node's log filter until it restarts")
+        .json_body(view, json!({ "filter": "quorate::request=debug,info" }))
+        .json_response(200, "The new and the previous filter", &[], changed)
+        .errors(BODY_ERRORS)
+        .errors(&[InvalidValue]);
     document.add("get", "/v1/log", show);
     document.add("put", "/v1/log", change);
-    let slow = admin(TAG, "showSlow", "Show the last slow operations that came in by this node").gives(
+    let slow = admin(TAG, "showSlow", "Show this node's slow log").json_response(
         200,
-        "They, the newest first",
+        "Recent slow operations, newest first",
         &[],
         slow,
     );
@@ -70,7 +71,7 @@ fn text(media_type: &str) -> Value {
     json!({ media_type: { "schema": { "type": "string" } } })
 }
 
-/// Adds the JSON form with all checks, which `verbose` asks for.
+/// Adds the JSON response with all checks, which `verbose` selects.
 fn checks(mut content: Value, view: &Value) -> Value {
     content["application/json"] = json!({ "schema": view });
     content

@@ -1,53 +1,54 @@
-//! Calls that carry out commands of the Redis protocol.
+//! OpenAPI operations that execute Redis commands.
 
 use serde_json::{Value, json};
 
-use crate::openapi::operation::DescribedCall;
+use crate::openapi::operation::OperationSpec;
 use crate::openapi::document::Document;
 use crate::openapi::parameters::TIMEOUT;
-use crate::openapi::problems::{BODY, FAULTS};
+use crate::openapi::problems::{BODY_ERRORS, COMMON_ERRORS};
 
 const TAG: &str = "redis";
 
-/// Describes these calls.
+/// Describes these paths.
 pub(super) fn add(document: &mut Document) {
     let command =
         json!({ "type": "array", "minItems": 1, "items": { "type": ["string", "number", "boolean"] } });
     let commands = json!({ "type": "array", "items": command });
-    let answers = json!({ "type": "array", "items": answer() });
-    let one = call("redis", "Carry out one command")
-        .takes(command, json!(["SET", "greeting", "hello", "EX", 60]))
-        .gives(200, "The answer", &[], answer());
+    let replies = json!({ "type": "array", "items": reply_schema() });
+    let one = base_operation("redis", "Execute a Redis command")
+        .json_body(command, json!(["SET", "greeting", "hello", "EX", 60]))
+        .json_response(200, "The reply", &[], reply_schema());
     document.add("post", "/v1/redis", one);
     let example = json!([["INCR", "visits"], ["GET", "greeting"]]);
-    let pipeline = call("redisPipeline", "Carry out commands one after the other")
-        .takes(commands.clone(), example.clone())
-        .gives(200, "One answer for each command", &[], answers.clone());
+    let pipeline = base_operation("redisPipeline", "Execute a pipeline of Redis commands")
+        .json_body(commands.clone(), example.clone())
+        .json_response(200, "One reply per command", &[], replies.clone());
     document.add("post", "/v1/redis/pipeline", pipeline);
-    let transaction = call("redisTransaction", "Carry out commands as one transaction")
-        .takes(commands, example)
-        .gives(200, "One answer for each command", &[], answers);
+    let transaction = base_operation("redisTransaction", "Execute Redis commands as one transaction")
+        .json_body(commands, example)
+        .json_response(200, "One reply per command", &[], replies);
     document.add("post", "/v1/redis/multi-exec", transaction);
 }
 
-fn call(id: &'static str, summary: &'static str) -> DescribedCall {
-    DescribedCall::new(TAG, id, summary)
-        .text(
-            "The form is that of Upstash's REST API, so its clients take this address as their URL. With the header \
-             `Upstash-Encoding: base64`, strings in answers are base64, except `OK`. A command that fails answers \
-             `{\"error\": …}` with status 400, 403 if the token does not allow it, or 500 if it may have taken effect.",
+fn base_operation(id: &'static str, summary: &'static str) -> OperationSpec {
+    OperationSpec::new(TAG, id, summary)
+        .description(
+            "Compatible with the Upstash REST API, so Upstash clients can use this address as their URL. \
+             With the header `Upstash-Encoding: base64`, strings in replies are base64-encoded, except \
+             `OK`. A failed command returns `{\"error\": …}` with status 400, 403 if the token lacks \
+             permission, or 500 if it may have taken effect.",
         )
-        .with(&[&TIMEOUT])
-        .gives(400, "The command failed", &[], answer())
-        .gives(403, "The token does not allow it", &[], answer())
-        .gives(500, "It may have taken effect", &[], answer())
-        .fails(FAULTS)
-        .fails(BODY)
+        .params(&[&TIMEOUT])
+        .json_response(400, "The command failed", &[], reply_schema())
+        .json_response(403, "The token lacks permission", &[], reply_schema())
+        .json_response(500, "The command failed but may have taken effect", &[], reply_schema())
+        .errors(COMMON_ERRORS)
+        .errors(BODY_ERRORS)
 }
 
-fn answer() -> Value {
+fn reply_schema() -> Value {
     json!({
         "type": "object",
-        "properties": { "result": { "description": "What the command answers" }, "error": { "type": "string" } },
+        "properties": { "result": { "description": "The command's reply" }, "error": { "type": "string" } },
     })
 }

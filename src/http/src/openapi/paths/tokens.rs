@@ -1,11 +1,11 @@
-//! `/v1/tokens`.
+//! OpenAPI operations for `/v1/tokens`.
 
 use serde_json::json;
 
 use super::cluster::admin;
 use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
 use crate::openapi::document::Document;
-use crate::openapi::problems::BODY;
+use crate::openapi::problems::BODY_ERRORS;
 use crate::handlers::tokens::{TokenBody, TokenCreated, TokenDeleted, Tokens};
 use quorate_common::api_types::TokenView;
 
@@ -15,23 +15,23 @@ const TAG: &str = "tokens";
 pub(super) fn add(document: &mut Document) {
     let (all, one) = (document.schema::<Tokens>(), document.schema::<TokenView>());
     let list =
-        admin(TAG, "listTokens", "List the tokens, without their secrets").gives(200, "The tokens", &[], all);
+        admin(TAG, "listTokens", "List the tokens, without their secrets").json_response(200, "The tokens", &[], all);
     let (body, created) = (document.schema::<TokenBody>(), document.schema::<TokenCreated<'static>>());
-    let create = admin(TAG, "createToken", "Make a token")
-        .text("The answer is the only one that ever shows it.")
-        .takes(body, json!({ "name": "app", "allow": ["read,write on default prefix user:"] }))
-        .gives(201, "It is made", &[], created)
+    let create = admin(TAG, "createToken", "Create a token")
+        .description("The token's secret is returned only in this response.")
+        .json_body(body, json!({ "name": "app", "allow": ["read,write on default prefix user:"] }))
+        .json_response(201, "The token was created", &[], created)
         .link(201, "showToken", json!({ "id": "$response.body#/id" }))
-        .fails(BODY)
-        .fails(&[InvalidValue, Conflict, OperationRunning]);
+        .errors(BODY_ERRORS)
+        .errors(&[InvalidValue, Conflict, OperationRunning]);
     document.add("get", "/v1/tokens", list);
     document.add("post", "/v1/tokens", create);
     let show =
-        admin(TAG, "showToken", "Show a token").gives(200, "The token", &[], one).fails(&[UnknownToken]);
+        admin(TAG, "showToken", "Show a token").json_response(200, "The token", &[], one).errors(&[UnknownToken]);
     let deleted = document.schema::<TokenDeleted>();
-    let delete = admin(TAG, "deleteToken", "Delete a token; who shows it is refused from then on")
-        .gives(200, "It is deleted", &[], deleted)
-        .fails(&[UnknownToken, OperationRunning]);
+    let delete = admin(TAG, "deleteToken", "Delete a token, revoking its access")
+        .json_response(200, "The token was deleted", &[], deleted)
+        .errors(&[UnknownToken, OperationRunning]);
     document.add("get", "/v1/tokens/{id}", show);
     document.add("delete", "/v1/tokens/{id}", delete);
 }

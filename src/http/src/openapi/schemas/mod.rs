@@ -1,5 +1,5 @@
-//! Schemas that no type of the program has: entries, which show their keys and values in one of two ways, and changes,
-//! whose one set of fields depends on the `op`.
+//! Hand-written JSON schemas that cannot be derived from a type: entries, whose keys and values have two
+//! encodings, and writes, whose fields depend on `op`.
 
 mod responses;
 mod requests;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use quorate_common::limits::BATCH_OPERATIONS_MAX;
 
-/// Base64 with padding, in the one form that every byte string has.
+/// Matches canonical, padded base64.
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
 /// Exactly one of two fields.
@@ -23,8 +23,8 @@ pub(super) fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// The schemas written here, by their names.
-pub(super) fn written() -> impl Iterator<Item = (&'static str, Value)> {
+/// Returns the hand-written schemas with their names.
+pub(super) fn hand_written() -> impl Iterator<Item = (&'static str, Value)> {
     responses::all().into_iter().chain(requests::all())
 }
 
@@ -41,14 +41,14 @@ fn object(required: &[&str], properties: Value, pairs: &[Either]) -> Value {
     object
 }
 
-/// The same for a request, where any other field is refused.
+/// Like `object`, but rejects additional properties. Used for requests.
 fn closed(required: &[&str], properties: Value, pairs: &[Either]) -> Value {
     let mut object = object(required, properties, pairs);
     object["additionalProperties"] = false.into();
     object
 }
 
-/// The fields of several objects in one.
+/// Merges the fields of several objects.
 fn fields(parts: &[Value]) -> Value {
     let all = parts.iter().filter_map(Value::as_object).flatten();
     Value::Object(all.map(|(name, schema)| (name.clone(), schema.clone())).collect())
@@ -78,7 +78,7 @@ fn namespace() -> Value {
 fn name() -> Value {
     let key =
         json!({ "type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "description": "The key" });
-    json!({ "key": key, "key_b64": fields(&[base64("A key that is no UTF-8"), json!({ "minLength": 4 })]) })
+    json!({ "key": key, "key_b64": fields(&[base64("The key, if it is not valid UTF-8"), json!({ "minLength": 4 })]) })
 }
 
 fn content() -> Value {
@@ -86,11 +86,11 @@ fn content() -> Value {
 }
 
 fn ttl() -> Value {
-    let text = "Time to live, ms; null: it never expires; left out: the namespace's default";
+    let text = "Time to live in milliseconds. Null: never expires. Omitted: the namespace's default";
     json!({ "type": ["integer", "null"], "minimum": 1, "maximum": TTL_MS_MAX, "description": text })
 }
 
-fn left() -> Value {
-    let text = "Time it has left, ms; null: it never expires";
+fn remaining_ttl() -> Value {
+    let text = "Remaining time to live in milliseconds, or null if the entry never expires";
     json!({ "type": ["integer", "null"], "minimum": 0, "description": text })
 }

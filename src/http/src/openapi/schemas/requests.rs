@@ -1,4 +1,4 @@
-//! What calls about entries take.
+//! JSON schemas of the request bodies of key operations.
 
 use serde_json::{Value, json};
 
@@ -12,9 +12,9 @@ pub(super) fn all() -> [(&'static str, Value); 7] {
     [
         (
             "SetBody",
-            json!({ "oneOf": [closed(&[], fields(&[content(), lifetime(), tags()]), &[ONE_VALUE]), absent()] }),
+            json!({ "oneOf": [closed(&[], fields(&[content(), ttl_field(), tags()]), &[ONE_VALUE]), absent()] }),
         ),
-        ("PatchBody", json!({ "oneOf": edits().map(|edit| edit.alone()) })),
+        ("PatchBody", json!({ "oneOf": edits().map(|edit| edit.as_body()) })),
         ("KeyOperation", key_operation()),
         (
             "BatchBody",
@@ -26,11 +26,11 @@ pub(super) fn all() -> [(&'static str, Value); 7] {
     ]
 }
 
-/// A key whose state is asked for, and what is known of its deletion.
+/// A key whose state is requested, and its deletion if the mirror has seen one.
 fn mirrored_key() -> Value {
     let own = json!({
         "key_b64": fields(&[base64("The key"), json!({ "minLength": 4 })]),
-        "deleted_ms": count("When it was deleted, as a watch said"),
+        "deleted_ms": count("The deletion time reported by a watch"),
         "deleted_version": count("The version with which it was deleted"),
     });
     closed(&["key_b64"], own, &[])
@@ -39,57 +39,57 @@ fn mirrored_key() -> Value {
 /// One `op` with the fields it takes.
 struct Edit {
     op: &'static str,
-    needs: &'static [&'static str],
+    required: &'static [&'static str],
     own: Value,
     pairs: &'static [Either],
 }
 
 impl Edit {
     const fn new(op: &'static str, own: Value) -> Self {
-        Self { op, needs: &[], own, pairs: &[] }
+        Self { op, required: &[], own, pairs: &[] }
     }
 
-    /// As the body of a call about one key.
-    fn alone(&self) -> Value {
+    /// The schema as the body of a single-key request.
+    fn as_body(&self) -> Value {
         let op = json!({ "op": { "const": self.op } });
-        closed(&[&["op"][..], self.needs].concat(), fields(&[op, self.own.clone()]), self.pairs)
+        closed(&[&["op"][..], self.required].concat(), fields(&[op, self.own.clone()]), self.pairs)
     }
 
-    /// As one operation of several, which names its key.
-    fn of_key(&self) -> Value {
+    /// The schema as an operation of a batch or transaction, which includes its key.
+    fn as_batch_operation(&self) -> Value {
         let op = json!({ "op": { "const": self.op } });
         let all = fields(&[op, namespace(), name(), self.own.clone()]);
-        closed(&[&["op"][..], self.needs].concat(), all, &[&[ONE_KEY], self.pairs].concat())
+        closed(&[&["op"][..], self.required].concat(), all, &[&[ONE_KEY], self.pairs].concat())
     }
 }
 
-fn lifetime() -> Value {
+fn ttl_field() -> Value {
     json!({ "ttl_ms": ttl() })
 }
 
 fn tags() -> Value {
     let tag = json!({ "type": "string", "minLength": 1, "maxLength": 255 });
-    let text = "The value is gone once one of these is invalidated";
+    let text = "Invalidating any of these tags removes the value";
     json!({ "tags": { "type": "array", "items": tag, "description": text } })
 }
 
-/// There is nothing where the key comes from.
+/// The body that marks a key as absent at the origin.
 fn absent() -> Value {
     let mut lasts = ttl();
     lasts["type"] = "integer".into();
     closed(&["absent", "ttl_ms"], json!({ "absent": { "const": true }, "ttl_ms": lasts }), &[])
 }
 
-/// The changes to an entry that stays.
+/// The `PATCH` operations.
 fn edits() -> [Edit; 4] {
     let mut given = ttl();
     given["type"] = "integer".into();
     let suffix = json!({ "value": { "type": "string" }, "value_b64": base64("Bytes to append") });
-    let sum = json!({ "by": integer("Default 1"), "init": integer("What an absent key counts as; without it: miss") });
+    let sum = json!({ "by": integer("Default 1"), "init": integer("Initial value if the key is absent. Without it, an absent key is a miss") });
     [
         Edit::new("incr", sum),
         Edit { pairs: &[ONE_VALUE], ..Edit::new("append", suffix) },
-        Edit { needs: &["ttl_ms"], ..Edit::new("touch", json!({ "ttl_ms": given })) },
+        Edit { required: &["ttl_ms"], ..Edit::new("touch", json!({ "ttl_ms": given })) },
         Edit::new("persist", json!({})),
     ]
 }
@@ -97,21 +97,21 @@ fn edits() -> [Edit; 4] {
 fn key_operation() -> Value {
     let version = json!({ "if_version": count("The version the key must have") });
     let absent =
-        json!({ "if_absent": { "type": "boolean", "description": "Create only; excludes if_version" } });
-    let set = fields(&[content(), lifetime(), tags(), version.clone(), absent]);
-    let mut set = Edit { pairs: &[ONE_VALUE], ..Edit::new("set", set) }.of_key();
+        json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
+    let set = fields(&[content(), ttl_field(), tags(), version.clone(), absent]);
+    let mut set = Edit { pairs: &[ONE_VALUE], ..Edit::new("set", set) }.as_batch_operation();
     set["not"] = json!({ "required": ["if_version", "if_absent"] });
-    let mut all = vec![Edit::new("get", json!({})).of_key(), set];
+    let mut all = vec![Edit::new("get", json!({})).as_batch_operation(), set];
     for edit in edits().into_iter().chain([Edit::new("delete", json!({}))]) {
         let own = fields(&[edit.own.clone(), version.clone()]);
-        all.push(Edit { own, ..edit }.of_key());
+        all.push(Edit { own, ..edit }.as_batch_operation());
     }
     json!({ "description": "One operation on one key.", "oneOf": all })
 }
 
 fn invalidation() -> Value {
     let prefix =
-        json!({ "type": "string", "description": "What the keys begin with; empty: the whole namespace" });
+        json!({ "type": "string", "description": "The key prefix. An empty prefix matches the whole namespace" });
     let mut body = closed(&[], fields(&[namespace(), tags(), json!({ "prefix": prefix })]), &[]);
     let tagged = json!({ "required": ["tags"], "properties": { "tags": { "minItems": 1 } } });
     body["anyOf"] = json!([tagged, { "required": ["prefix"] }]);
@@ -121,7 +121,7 @@ fn invalidation() -> Value {
 fn txn() -> Value {
     let compared = json!({
         "version": count("The version the key must have"),
-        "present": { "type": "boolean", "description": "Whether the key must be there" },
+        "present": { "type": "boolean", "description": "Whether the key must exist" },
     });
     let comparison = closed(&[], fields(&[namespace(), name(), compared]), &[ONE_KEY, ONE_COMPARISON]);
     let operations = array(reference("KeyOperation"));

@@ -1,8 +1,8 @@
-//! What calls about entries answer.
+//! JSON schemas of the responses to key operations.
 
 use serde_json::{Value, json};
 
-use super::{ONE_KEY, ONE_VALUE, array, content, count, fields, left, name, namespace, object, reference};
+use super::{ONE_KEY, ONE_VALUE, array, content, count, fields, remaining_ttl, name, namespace, object, reference};
 
 /// The schemas, by their names.
 pub(super) fn all() -> [(&'static str, Value); 7] {
@@ -17,15 +17,15 @@ pub(super) fn all() -> [(&'static str, Value); 7] {
     ]
 }
 
-/// The fields every entry shows beside its names.
+/// The fields that every entry has in addition to its namespace, key and value.
 const DETAILS: [&str; 4] = ["version", "created_ms", "modified_ms", "expires_in_ms"];
 
 fn details() -> Value {
     json!({
-        "version": count("Grows with every change of the key, also over deletions"),
-        "created_ms": count("Wall clock of its creation, ms since 1970"),
-        "modified_ms": count("Wall clock of its last change, ms since 1970"),
-        "expires_in_ms": left(),
+        "version": count("Increases with every change of the key, even across deletions"),
+        "created_ms": count("Creation time, in Unix milliseconds"),
+        "modified_ms": count("Last modification time, in Unix milliseconds"),
+        "expires_in_ms": remaining_ttl(),
         "tags": { "type": "array", "items": { "type": "string" }, "description": "The value's tags, if it has any" },
     })
 }
@@ -36,27 +36,27 @@ fn entry() -> Value {
 }
 
 fn row() -> Value {
-    let whole = object(&DETAILS, fields(&[content(), details()]), &[ONE_VALUE]);
+    let with_entry = object(&DETAILS, fields(&[content(), details()]), &[ONE_VALUE]);
     let bare = json!({ "not": { "required": ["version"] } });
     let mut row = object(&[], name(), &[ONE_KEY]);
     row["description"] = "A key, with its entry unless `values=false`".into();
-    row["anyOf"] = json!([whole, bare]);
+    row["anyOf"] = json!([with_entry, bare]);
     row
 }
 
 fn page() -> Value {
-    let cursor = json!({ "type": ["string", "null"], "description": "Where the next page begins; null: it was the last" });
+    let cursor = json!({ "type": ["string", "null"], "description": "The cursor of the next page, or null on the last page" });
     let entries = json!({ "entries": { "type": "array", "items": reference("Row") }, "cursor": cursor });
     object(&["ns", "entries", "cursor"], fields(&[namespace(), entries]), &[])
 }
 
 fn written() -> Value {
     let own = json!({
-        "version": count("The key's version now"),
-        "expires_in_ms": left(),
+        "version": count("The key's new version"),
+        "expires_in_ms": remaining_ttl(),
         "created": { "type": "boolean", "description": "Whether the key was absent" },
-        "value": { "type": "integer", "description": "The sum, for incr" },
-        "len": count("Bytes of the value, for append"),
+        "value": { "type": "integer", "description": "The new value, for incr" },
+        "len": count("The new length of the value in bytes, for append"),
     });
     let all = fields(&[namespace(), name(), own]);
     object(&["ns", "version", "expires_in_ms", "created"], all, &[ONE_KEY])
@@ -67,29 +67,30 @@ fn deleted() -> Value {
     object(&["deleted", "version"], json!({ "deleted": found, "version": count("The group's version") }), &[])
 }
 
-/// One operation of several: what it would have answered alone, with its status; or its problem.
+/// The result of one operation of a batch or transaction: its usual response body plus a status, or a
+/// problem.
 fn result() -> Value {
     let meta = object(
         &["status", "group", "time_ms", "consistency"],
         json!({
             "status": { "type": "integer", "enum": [200, 201] },
             "group": count("The group that owns the key"),
-            "time_ms": count("Group time of the answer, ms"),
+            "time_ms": count("Group time of the result, in milliseconds"),
             "consistency": { "enum": ["linearizable", "lease", "local"] },
-            "staleness_ms": count("How old a local read may be, ms"),
+            "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
         }),
         &[],
     );
-    let answers = ["Entry", "Written", "Deleted"].map(reference);
-    let done = json!({ "allOf": [meta, { "anyOf": answers }] });
+    let bodies = ["Entry", "Written", "Deleted"].map(reference);
+    let done = json!({ "allOf": [meta, { "anyOf": bodies }] });
     json!({ "anyOf": [done, reference("Problem")] })
 }
 
 fn txn_results() -> Value {
     let own = json!({
-        "succeeded": { "type": "boolean", "description": "Whether every comparison held, so that `then` was taken" },
+        "succeeded": { "type": "boolean", "description": "Whether all comparisons were true, so that `then` was executed" },
         "group": count("The group of all its keys"),
-        "time_ms": count("Group time of the answer, ms"),
+        "time_ms": count("Group time of the transaction, in milliseconds"),
         "results": array(reference("Result")),
     });
     object(&["succeeded", "group", "time_ms", "results"], own, &[])

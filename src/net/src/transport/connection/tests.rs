@@ -5,7 +5,7 @@ use crate::transport::net::Net;
 use crate::transport::options::Tuning;
 
 #[tokio::test]
-async fn packed_frames_of_all_sizes_come_out_as_they_went_in() {
+async fn frames_of_all_sizes_round_trip() {
     let sizes = [0, 1, COPY_BYTES_MAX, COPY_BYTES_MAX + 1, 3 * COPY_BYTES_MAX, 5, 100_000, 0];
     let frames: Vec<_> = sizes
         .iter()
@@ -26,7 +26,7 @@ async fn packed_frames_of_all_sizes_come_out_as_they_went_in() {
         assert_eq!(reader.read(&mut far, FRAME_BYTES_MAX).await.unwrap(), frame);
     }
     writing.await.unwrap().unwrap();
-    assert!(matches!(reader.read(&mut far, FRAME_BYTES_MAX).await, Err(Ended::Closed)));
+    assert!(matches!(reader.read(&mut far, FRAME_BYTES_MAX).await, Err(CloseReason::Closed)));
 }
 
 /// Sends one frame, takes none.
@@ -40,26 +40,26 @@ impl ConnectionEnd for Once {
         &self.wake
     }
 
-    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), Ended> {
+    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         batch.extend(self.frame.lock().take());
         Ok(())
     }
 
-    fn beat(&self) {}
+    fn heartbeat(&self) {}
 
-    fn note_contact(&self) {}
+    fn record_contact(&self) {}
 
-    fn receive(&self, frame: PeerFrame) -> Result<(), Ended> {
-        Err(Ended::Unexpected(frame.kind))
+    fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
+        Err(CloseReason::Unexpected(frame.kind))
     }
 }
 
-/// As TLS may: nothing leaves this writer before it is told to let it go.
+/// Like TLS, this writer buffers until it is flushed.
 #[tokio::test]
-async fn what_a_stream_holds_back_is_let_go_at_once() {
-    let frame = PeerFrame { kind: FrameKind::Call, service: 1, call: 1, body: Bytes::from_static(b"held") };
+async fn buffered_writer_is_flushed_after_each_batch() {
+    let frame = PeerFrame { kind: FrameKind::Call, service: 1, call: 1, body: Bytes::from_static(b"body") };
     let end = Once { frame: parking_lot::Mutex::new(Some(frame.clone())), wake: Notify::new() };
-    let context = TransportContext::new(1, Net::Tcp, quorate_common::limits::pulse(50), Tuning::default());
+    let context = TransportContext::new(1, Net::Tcp, quorate_common::limits::peer_heartbeat_interval(50), Tuning::default());
     let (near, mut far) = tokio::io::duplex(1000);
     let (mut input, output) = tokio::io::split(near);
     let mut output = tokio::io::BufWriter::new(output);

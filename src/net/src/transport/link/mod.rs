@@ -1,13 +1,13 @@
-//! One lane to one peer: the calls that wait on it, and the connection that it opens for them.
+//! A link: one lane to one peer, with its pending calls and its connection.
 //!
 //! ```text
 //! Idle ──first call──▶ Dialling ──welcome──▶ Connected
 //!   ▲                      │ failed              │ broke
-//!   └─no calls for long─── Down ◀────────────────┘      Down dials again by itself, with backoff
+//!   └─no calls for long─── Down ◀────────────────┘      Down reconnects automatically, with backoff
 //! ```
-//! Calls wait in the phases Dialling and Connected, and fail at once in Down. One lock protects both the
-//! queue and the unanswered calls. So it is always certain whether the frame of a call was handed to the
-//! socket, and `NotSent` is reported only if it was not.
+//! Calls wait while Dialling or Connected, and fail at once while Down. One lock protects both the queue and
+//! the pending calls, so it is always known whether a call's frame was handed to the socket, and `NotSent` is
+//! reported only if it was not.
 
 mod state;
 
@@ -20,9 +20,9 @@ use quorate_base::NodeId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::connection::{Ended, drive};
+use super::connection::{CloseReason, drive};
 use super::context::{TransportContext, stopped};
-use super::failure_detector::Detector;
+use super::failure_detector::FailureDetector;
 use super::dial::{Dialled, NoConnection, dial};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{Hello, PROTOCOL_VERSION};
@@ -38,7 +38,7 @@ use state::{LinkPhase, LinkState};
 #[derive(Debug)]
 pub(super) struct Link {
     context: Arc<TransportContext>,
-    detector: Arc<Detector>,
+    detector: Arc<FailureDetector>,
     node: NodeId,
     addr: String,
     lane: Lane,
@@ -51,7 +51,7 @@ impl Link {
     /// Returns an idle link.
     pub(super) fn new(
         context: Arc<TransportContext>,
-        detector: Arc<Detector>,
+        detector: Arc<FailureDetector>,
         node: NodeId,
         addr: &str,
         lane: Lane,
@@ -64,7 +64,7 @@ impl Link {
     /// Queues a call, and starts to connect if the link is idle.
     pub(super) fn call(self: &Arc<Self>, service: Service, body: Bytes) -> Result<WaitingCall, CallError> {
         let mut state = self.state.lock();
-        state.wanted = Instant::now();
+        state.last_used = Instant::now();
         let dial = match &state.phase {
             LinkPhase::Down(error) => return Err(error.clone()),
             LinkPhase::Closed => return Err(CallError::NotSent("the peer was removed or moved".into())),
@@ -101,12 +101,12 @@ impl Link {
         self.state.lock().phase == LinkPhase::Connected
     }
 
-    /// Lets the peer know that this node is alive: queues a beat on an open connection unless something else
-    /// is queued. If the link is idle and `dial` is `true`, starts to connect.
-    pub(super) fn pulse(self: &Arc<Self>, dial: bool) {
+    /// Queues a heartbeat on an open connection, unless other frames are queued. If the link is idle and
+    /// `dial` is `true`, starts to connect.
+    pub(super) fn send_heartbeat(self: &Arc<Self>, dial: bool) {
         let mut state = self.state.lock();
         match state.phase {
-            LinkPhase::Connected => state.beat(&self.wake),
+            LinkPhase::Connected => state.heartbeat(&self.wake),
             LinkPhase::Idle if dial => self.dial(&mut state),
             _ => {}
         }
@@ -118,8 +118,8 @@ impl Link {
     }
 
     /// Forgets a call whose caller no longer waits. Returns `Some(sent)` if it had no result yet.
-    pub(super) fn give_up(&self, call: u64) -> Option<bool> {
-        self.state.lock().pending.give_up(call)
+    pub(super) fn cancel(&self, call: u64) -> Option<bool> {
+        self.state.lock().pending.cancel(call)
     }
 
     /// Announces the present cluster of this node to the peer, unless the hello already did.
@@ -143,7 +143,7 @@ impl Link {
 
     /// Ends the link for good: its connection closes and its calls fail.
     pub(super) fn close(&self, reason: &str) {
-        self.fall(LinkPhase::Closed, reason, &CallError::NotSent(reason.to_owned()));
+        self.fail_calls(LinkPhase::Closed, reason, &CallError::NotSent(reason.to_owned()));
         self.stop.send_replace(true);
     }
 
@@ -181,7 +181,7 @@ impl Link {
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-            if self.rest_if_unwanted() {
+            if self.idle_if_unused() {
                 return;
             }
         }
@@ -198,10 +198,10 @@ impl Link {
         tracing::warn!(node = self.node, addr = self.addr, lane = ?self.lane, %ended, "lost connection to peer");
         let reason = format!("connection to node {}: {ended}", self.node);
         let unsent = match ended {
-            Ended::Mismatch(mismatch) => CallError::Refused(mismatch.to_string()),
+            CloseReason::Mismatch(mismatch) => CallError::Refused(mismatch.to_string()),
             _ => CallError::NotSent(reason.clone()),
         };
-        self.fall(LinkPhase::Down(unsent.clone()), &reason, &unsent);
+        self.fail_calls(LinkPhase::Down(unsent.clone()), &reason, &unsent);
         // After a long connection, connect again at once: whether the address still accepts connections shows
         // if the peer is gone.
         if since.elapsed() > BACKOFF_MAX { Duration::ZERO } else { backoff }
@@ -218,19 +218,19 @@ impl Link {
         true
     }
 
-    fn dial_failed(&self, NoConnection { error, nobody_listens }: NoConnection) {
-        if nobody_listens {
+    fn dial_failed(&self, NoConnection { error, connection_refused }: NoConnection) {
+        if connection_refused {
             self.detector.refused(&self.context);
         }
         if self.state.lock().phase == LinkPhase::Dialling {
             tracing::warn!(node = self.node, lane = ?self.lane, %error, "cannot reach peer");
         }
-        self.fall(LinkPhase::Down(error.clone()), "never sent", &error);
+        self.fail_calls(LinkPhase::Down(error.clone()), "never sent", &error);
     }
 
     /// Changes to another phase and fails every call: with `reason` as lost if it was sent, with `unsent` if
     /// not.
-    fn fall(&self, phase: LinkPhase, reason: &str, unsent: &CallError) {
+    fn fail_calls(&self, phase: LinkPhase, reason: &str, unsent: &CallError) {
         let mut state = self.state.lock();
         if state.phase == LinkPhase::Closed {
             return;
@@ -240,14 +240,14 @@ impl Link {
         state.pending.fail_all(reason, unsent);
     }
 
-    fn rest_if_unwanted(&self) -> bool {
+    fn idle_if_unused(&self) -> bool {
         let mut state = self.state.lock();
-        let rest = matches!(state.phase, LinkPhase::Down(_))
-            && state.wanted.elapsed() > self.context.tuning.wanted_for;
-        if rest {
+        let is_unused = matches!(state.phase, LinkPhase::Down(_))
+            && state.last_used.elapsed() > self.context.tuning.redial_for;
+        if is_unused {
             state.phase = LinkPhase::Idle;
         }
-        rest
+        is_unused
     }
 }
 
@@ -256,23 +256,23 @@ impl super::connection::ConnectionEnd for Link {
         &self.wake
     }
 
-    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), Ended> {
+    fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         let LinkState { queue, pending, .. } = &mut *self.state.lock();
         queue.take(batch, |frame| frame.kind != FrameKind::Call || pending.mark_sent(frame.call));
         Ok(())
     }
 
-    fn beat(&self) {
-        self.state.lock().beat(&self.wake);
+    fn heartbeat(&self) {
+        self.state.lock().heartbeat(&self.wake);
     }
 
-    fn note_contact(&self) {
-        self.detector.hear(&self.context);
+    fn record_contact(&self) {
+        self.detector.record_contact(&self.context);
     }
 
-    fn receive(&self, frame: PeerFrame) -> Result<(), Ended> {
-        if !matches!(frame.kind, FrameKind::Answer | FrameKind::Dropped) {
-            return Err(Ended::Unexpected(frame.kind));
+    fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
+        if !matches!(frame.kind, FrameKind::Response | FrameKind::Dropped) {
+            return Err(CloseReason::Unexpected(frame.kind));
         }
         let call = frame.call;
         self.state.lock().pending.finish(call, result_of(frame));

@@ -1,4 +1,4 @@
-//! The state of a link, with its queue and its unanswered calls.
+//! The state of a link, with its send queue and pending calls.
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -10,7 +10,7 @@ use super::super::pending::Pending;
 use super::super::queue::SendQueue;
 use quorate_common::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
-/// The phase of a link. The diagram in `link.rs` shows the transitions.
+/// The phase of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LinkPhase {
     Idle,
@@ -29,7 +29,7 @@ pub(super) struct LinkState {
     pub(super) queue: SendQueue,
     pub(super) pending: Pending,
     pub(super) last_call: u64,
-    pub(super) wanted: Instant,
+    pub(super) last_used: Instant,
     /// The cluster id that this node announced to the peer on the present connection.
     pub(super) announced: u128,
 }
@@ -42,15 +42,15 @@ impl LinkState {
             queue: SendQueue::new(PEER_QUEUE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX),
             pending: Pending::default(),
             last_call: 0,
-            wanted: Instant::now(),
+            last_used: Instant::now(),
             announced: 0,
         }
     }
 
-    /// Queues a beat unless something else is queued.
-    pub(super) fn beat(&mut self, wake: &Notify) {
+    /// Queues a heartbeat, unless other frames are queued.
+    pub(super) fn heartbeat(&mut self, wake: &Notify) {
         if self.queue.len() == 0 {
-            self.queue.push_first(PeerFrame::control(FrameKind::Beat, Bytes::new()));
+            self.queue.push_first(PeerFrame::control(FrameKind::Heartbeat, Bytes::new()));
             wake.notify_one();
         }
     }

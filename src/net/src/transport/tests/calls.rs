@@ -1,4 +1,4 @@
-//! Calls while everything works.
+//! Transport tests of calls without failures.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::harness::*;
 use quorate_common::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX};
 
 #[tokio::test]
-async fn a_call_is_answered_on_either_lane_and_to_this_node_itself() {
+async fn calls_succeed_on_both_lanes_and_to_self() {
     let (one, two) = pair(echo()).await;
     for (node, lane) in [(2, Lane::Control), (2, Lane::Bulk), (1, Lane::Control)] {
         let body = Bytes::from(vec![7; 300_000]);
@@ -28,23 +28,23 @@ async fn calls_on_one_lane_arrive_in_the_order_they_were_made() {
     let (handler, mut calls) = collect();
     let (one, _two) = pair(handler).await;
     let made = (0..500u32).map(|n| one.call(2, Lane::Control, 0, Bytes::from(n.to_string()), LONG));
-    let answering = async {
+    let responding = async {
         let mut connections = Vec::new();
         for n in 0..500 {
-            let (from, body, answer) = calls.recv().await.unwrap();
+            let (from, body, responder) = calls.recv().await.unwrap();
             assert_eq!(body, n.to_string());
             connections.push(from.connection);
-            answer.send(body);
+            responder.send(body);
         }
         connections.dedup();
         assert_eq!(connections.len(), 1);
     };
-    let (answers, ()) = tokio::join!(join_all(made), answering);
-    assert!(answers.iter().all(Result::is_ok));
+    let (responses, ()) = tokio::join!(join_all(made), responding);
+    assert!(responses.iter().all(Result::is_ok));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_or_mixed_up_among_ten_thousand_calls_at_once() {
+async fn concurrent_calls_are_not_lost_or_mixed_up() {
     let (one, two) = pair(echo()).await;
     let calls = (0..10_000u32).map(|n| {
         let one = one.clone();
@@ -58,32 +58,32 @@ async fn nothing_is_lost_or_mixed_up_among_ten_thousand_calls_at_once() {
     }
     let TransportStats { frames_in, writes, .. } = two.stats();
     assert_eq!(frames_in, 10_000);
-    assert!(writes < 10_000, "{writes} writes: answers are coalesced");
+    assert!(writes < 10_000, "{writes} writes: responses are coalesced");
 }
 
 #[tokio::test]
-async fn a_lane_that_answers_nothing_holds_up_no_other() {
+async fn stalled_lane_does_not_block_the_other() {
     let (handler, mut calls) = collect();
     let (one, _two) = pair(handler).await;
     let body = Bytes::from(vec![0; 4 << 20]);
     let stuck = join_all((0..8).map(|_| one.call(2, Lane::Bulk, 0, body.clone(), LONG)));
-    let answering = async {
-        let mut held = Vec::new();
-        while let Some((_, body, answer)) = calls.recv().await {
+    let responding = async {
+        let mut pending = Vec::new();
+        while let Some((_, body, responder)) = calls.recv().await {
             if body == "heartbeat" {
-                return answer.send(body);
+                return responder.send(body);
             }
-            held.push(answer);
+            pending.push(responder);
         }
     };
     tokio::select! {
-        _ = stuck => panic!("nobody answers those"),
-        (answer, ()) = async { tokio::join!(call(&one, 2, "heartbeat"), answering) } => assert!(answer.is_ok()),
+        _ = stuck => panic!("the bulk calls must not complete"),
+        (result, ()) = async { tokio::join!(call(&one, 2, "heartbeat"), responding) } => assert!(result.is_ok()),
     }
 }
 
 #[tokio::test]
-async fn a_call_without_answer_is_lost_at_once_if_dropped_and_in_time_if_not() {
+async fn call_is_lost_when_dropped_or_timed_out() {
     let (handler, mut calls) = collect();
     let (one, _two) = pair(handler).await;
     let (result, ()) = tokio::join!(call(&one, 2, "x"), async { drop(calls.recv().await) });
@@ -94,26 +94,26 @@ async fn a_call_without_answer_is_lost_at_once_if_dropped_and_in_time_if_not() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_for_a_frame_is_refused_at_the_sender() {
+async fn oversized_call_and_response_are_rejected_by_their_sender() {
     let huge = || Bytes::from(vec![0; FRAME_BYTES_MAX]);
-    let (one, _two) = pair(std::sync::Arc::new(Fun(move |_, _, _, answer: super::super::AnswerSender| {
-        answer.send(huge());
+    let (one, _two) = pair(std::sync::Arc::new(FnHandler(move |_, _, _, responder: super::super::Responder| {
+        responder.send(huge());
     })))
     .await;
     let sent = one.call(2, Lane::Bulk, 0, Bytes::from(vec![0; FRAME_BYTES_MAX]), LONG).await;
     assert!(matches!(sent, Err(CallError::NotSent(_))));
-    let answered = call(&one, 2, "give me too much").await;
-    assert!(matches!(answered, Err(CallError::Lost(_))));
+    let result = call(&one, 2, "give me too much").await;
+    assert!(matches!(result, Err(CallError::Lost(_))));
     assert_eq!(one.stats().connects, 1, "the connection stands");
 }
 
 #[tokio::test]
-async fn a_full_queue_refuses_calls_and_given_up_calls_are_not_sent() {
+async fn full_queue_rejects_calls_and_cancelled_calls_are_not_sent() {
     let listener = TcpListener::bind(any_port()).await.unwrap();
     let one = start(1, echo()).await;
     one.set_peer(2, &listener.local_addr().unwrap().to_string());
     let body = Bytes::from(vec![0; PEER_QUEUE_BYTES_MAX / 2 - 100]);
-    // Nobody welcomes the connection yet, so all of it stays queued.
+    // The handshake has not completed, so everything stays queued.
     let mut queued: Vec<_> =
         (0..3).map(|_| Box::pin(one.call(2, Lane::Control, 0, body.clone(), LONG))).collect();
     let third = queued.pop().unwrap();
@@ -122,7 +122,7 @@ async fn a_full_queue_refuses_calls_and_given_up_calls_are_not_sent() {
     }
     assert!(matches!(third.await, Err(CallError::NotSent(reason)) if reason.contains("full")));
     drop(queued);
-    let (answer, _raw) = tokio::join!(call(&one, 2, "small"), async {
+    let (result, _raw) = tokio::join!(call(&one, 2, "small"), async {
         let mut raw = Raw::welcome(&listener, 2, 0).await;
         let mut frame = raw.read().await.unwrap();
         assert_eq!(
@@ -130,15 +130,15 @@ async fn a_full_queue_refuses_calls_and_given_up_calls_are_not_sent() {
             (FrameKind::Call, &b"small"[..]),
             "the dropped ones never came"
         );
-        frame.kind = FrameKind::Answer;
+        frame.kind = FrameKind::Response;
         raw.write(frame).await;
         raw
     });
-    assert!(answer.is_ok());
+    assert!(result.is_ok());
 }
 
 #[tokio::test]
-async fn both_ends_know_when_they_last_heard_each_other() {
+async fn both_ends_track_last_contact() {
     let (one, two) = pair(echo()).await;
     introduce(&two, 1, &one);
     assert_eq!((one.last_contact(2), one.last_contact(9)), (None, None));

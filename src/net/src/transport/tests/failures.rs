@@ -1,4 +1,4 @@
-//! Calls while something is broken.
+//! Transport tests with failing peers and connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
-use super::super::{AnswerSender, CallError, Lane, Net, Transport, TransportConfig};
+use super::super::{Responder, CallError, Lane, Net, Transport, TransportConfig};
 use super::harness::*;
 use quorate_common::limits::PEER_QUEUE_BYTES_MAX;
 
@@ -28,7 +28,7 @@ fn lost(result: &Result<Bytes, CallError>) -> bool {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_down_or_unknown_gets_nothing() {
+async fn calls_to_a_down_or_unknown_peer_are_not_sent() {
     let one = start(1, echo()).await;
     assert!(not_sent(&call(&one, 2, "unknown").await));
     drop(listener_for(&one).await);
@@ -40,7 +40,7 @@ async fn a_peer_that_is_down_or_unknown_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_peer_that_never_welcomes_gets_nothing_and_holds_calls_no_longer_than_a_dial() {
+async fn calls_fail_after_the_dial_timeout_without_a_welcome() {
     let tuning = Tuning { dial: Duration::from_millis(30), ..Tuning::default() };
     let one = start_at(1, any_port(), tuning, echo()).await;
     let _listener = listener_for(&one).await;
@@ -62,7 +62,7 @@ async fn a_call_whose_peer_dies_is_lost_at_once() {
 }
 
 #[tokio::test]
-async fn a_frame_of_which_a_part_was_written_is_lost_and_those_behind_it_are_not_sent() {
+async fn partly_written_call_is_lost_and_later_calls_are_not_sent() {
     let one = start(1, echo()).await;
     let listener = listener_for(&one).await;
     let large = Bytes::from(vec![0; 30 << 20]);
@@ -78,7 +78,7 @@ async fn a_frame_of_which_a_part_was_written_is_lost_and_those_behind_it_are_not
 }
 
 #[tokio::test]
-async fn a_peer_that_starts_again_on_its_port_is_found_again() {
+async fn reconnects_to_a_restarted_peer() {
     let (one, two) = pair(echo()).await;
     call(&one, 2, "x").await.unwrap();
     two.shutdown().await;
@@ -90,8 +90,8 @@ async fn a_peer_that_starts_again_on_its_port_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_closed_and_a_beating_one_is_not() {
-    let tuning = Tuning { beat: Duration::from_millis(10), ..Tuning::default() };
+async fn heartbeats_keep_an_idle_connection_open() {
+    let tuning = Tuning { liveness: Duration::from_millis(10), ..Tuning::default() };
     let one = start_at(1, any_port(), tuning, echo()).await;
     let two = start_at(2, any_port(), tuning, echo()).await;
     introduce(&one, 2, &two);
@@ -100,7 +100,7 @@ async fn a_silent_connection_is_closed_and_a_beating_one_is_not() {
     one.set_peer(3, &listener.local_addr().unwrap().to_string());
     let (result, _silent) = tokio::join!(call(&one, 3, "x"), Raw::welcome(&listener, 3, 0));
     assert!(
-        matches!(&result, Err(CallError::Lost(reason)) if reason.contains("nothing heard")),
+        matches!(&result, Err(CallError::Lost(reason)) if reason.contains("stopped sending heartbeats")),
         "{result:?}"
     );
     assert!(one.stats().peers[0].connected, "the other connection was idle longer and stands");
@@ -108,14 +108,14 @@ async fn a_silent_connection_is_closed_and_a_beating_one_is_not() {
 }
 
 #[tokio::test]
-async fn a_peer_nobody_calls_is_dialled_no_more_until_it_is_called() {
-    let tuning = Tuning { wanted_for: Duration::ZERO, ..Tuning::default() };
+async fn unused_peer_is_not_redialled_until_called() {
+    let tuning = Tuning { redial_for: Duration::ZERO, ..Tuning::default() };
     let one = start_at(1, any_port(), tuning, echo()).await;
     let listener = listener_for(&one).await;
     let addr = listener.local_addr().unwrap();
     drop(listener);
     assert!(not_sent(&call(&one, 2, "x").await));
-    // Resting, the link waits for the next dial again instead of failing calls at once.
+    // Once idle, the link makes calls wait for a new connection instead of failing them at once.
     let _two = start_at(2, addr, Tuning::default(), echo()).await;
     let again = async {
         while call(&one, 2, "y").await.is_err() {
@@ -134,7 +134,7 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
     call(&two, 1, "the other way").await.unwrap();
     let three = start(2, echo()).await;
     let moving = async {
-        let _unanswered = calls.recv().await;
+        let _pending = calls.recv().await;
         introduce(&one, 2, &three);
     };
     let (result, ()) = tokio::join!(call(&one, 2, "x"), moving);
@@ -146,20 +146,20 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_no_answers_is_cut_off() {
+async fn peer_that_reads_no_responses_is_disconnected() {
     let large = Bytes::from(vec![0; PEER_QUEUE_BYTES_MAX / 2 - 100]);
-    let handler = Fun(move |_, _, _, answer: AnswerSender| answer.send(large.clone()));
-    let tuning = Tuning { beat: 2 * LONG, ..Tuning::default() };
+    let handler = FnHandler(move |_, _, _, responder: Responder| responder.send(large.clone()));
+    let tuning = Tuning { liveness: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, Arc::new(handler)).await;
     let (mut raw, _welcome) = Raw::hello(&two, HELLO).await;
     let call = PeerFrame { kind: FrameKind::Call, service: 0, call: 1, body: Bytes::new() };
     raw.stream.write_all(&call.to_bytes().repeat(4)).await.unwrap();
-    // One answer may be on its way into the socket, two fit the queue.
+    // One response may be in the socket, and two fit into the queue.
     until(|| two.stats().frames_in >= 3 && two.stats().inbound == 0).await;
 }
 
 #[tokio::test]
-async fn connections_past_the_limit_are_closed_and_room_comes_back() {
+async fn connection_limit_is_enforced_and_released() {
     let tuning = Tuning { inbound_max: 1, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, echo()).await;
     let one = start(1, echo()).await;
@@ -172,19 +172,19 @@ async fn connections_past_the_limit_are_closed_and_room_comes_back() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_calls_and_frees_the_port_and_a_taken_port_is_named() {
+async fn shutdown_fails_calls_and_frees_the_port() {
     let (handler, mut calls) = collect();
     let (one, two) = pair(handler).await;
     let taken = Transport::bind(TransportConfig {
         node: 3,
         listen: two.local_addr(),
         net: Net::Tcp,
-        pulse: quorate_common::limits::pulse(50),
+        heartbeat: quorate_common::limits::peer_heartbeat_interval(50),
     })
     .await;
     assert!(taken.unwrap_err().to_string().contains(&two.local_addr().to_string()));
     let stopping = async {
-        let _unanswered = calls.recv().await;
+        let _pending = calls.recv().await;
         one.shutdown().await;
     };
     let (result, ()) = tokio::join!(call(&one, 2, "x"), stopping);

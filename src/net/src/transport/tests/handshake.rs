@@ -1,4 +1,4 @@
-//! Who may speak to whom, and strangers on the peer port.
+//! Handshake tests: cluster and node id checks, and invalid clients on the peer port.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::super::frame::{FrameKind, PeerFrame};
 use super::super::options::Tuning;
 use super::harness::*;
 
-fn refused(result: Result<Bytes, CallError>, why: &str) {
-    assert!(matches!(&result, Err(CallError::Refused(reason)) if reason.contains(why)), "{result:?}");
+fn refused(result: Result<Bytes, CallError>, expected: &str) {
+    assert!(matches!(&result, Err(CallError::Refused(reason)) if reason.contains(expected)), "{result:?}");
 }
 
 #[tokio::test]
-async fn another_cluster_is_refused_by_the_one_called() {
+async fn callee_refuses_another_cluster() {
     let (one, two) = pair(echo()).await;
     one.set_cluster(7);
     two.set_cluster(8);
@@ -45,7 +45,7 @@ async fn a_node_with_another_id_is_refused() {
 }
 
 #[tokio::test]
-async fn membership_follows_the_cluster_ids_also_on_a_standing_connection() {
+async fn membership_updates_on_an_open_connection() {
     let (one, two) = pair(membership()).await;
     assert_eq!(call(&one, 2, "neither has one").await.unwrap(), "false");
     two.set_cluster(7);
@@ -56,7 +56,7 @@ async fn membership_follows_the_cluster_ids_also_on_a_standing_connection() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_turns_out_different_ends_a_standing_connection() {
+async fn cluster_mismatch_closes_an_open_connection() {
     for callee_last in [true, false] {
         let (one, two) = pair(membership()).await;
         call(&one, 2, "x").await.unwrap();
@@ -69,7 +69,7 @@ async fn a_cluster_that_turns_out_different_ends_a_standing_connection() {
 }
 
 #[tokio::test]
-async fn garbage_is_closed_at_once_without_a_word() {
+async fn garbage_is_disconnected_without_a_response() {
     let tuning = Tuning { hello: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, echo()).await;
     let mut early_call = BytesMut::from(&PeerFrame::control(FrameKind::Call, Bytes::new()).to_bytes()[..]);
@@ -77,7 +77,7 @@ async fn garbage_is_closed_at_once_without_a_word() {
     for garbage in [b"GET / HTTP/1.1\r\nhost: x\r\n\r\n", &[0; 64][..], &[255; 64], &early_call] {
         let mut raw = Raw::dial(&two).await;
         raw.stream.write_all(garbage).await.unwrap();
-        // What was not read may turn the close into a reset; either way not one byte comes.
+        // Unread data may make the close a reset; either way, no byte arrives.
         let closed = tokio::time::timeout(LONG, raw.stream.read(&mut [0; 64])).await;
         assert!(matches!(closed, Ok(Ok(0) | Err(_))), "{closed:?}");
     }
@@ -87,20 +87,20 @@ async fn garbage_is_closed_at_once_without_a_word() {
 #[tokio::test]
 async fn bad_magic_and_version_are_refused_with_the_reason() {
     let two = start(2, echo()).await;
-    for (byte, why) in [(0, "not a Quorate peer"), (8, "protocol version")] {
+    for (byte, reason) in [(0, "not a Quorate peer"), (8, "protocol version")] {
         let mut hello = HELLO.to_bytes().to_vec();
         hello[byte] ^= 0x55;
         let mut raw = Raw::dial(&two).await;
         raw.write(PeerFrame::control(FrameKind::Hello, hello.into())).await;
-        let answer = raw.read().await.unwrap();
-        assert_eq!(answer.kind, FrameKind::Refuse);
-        assert!(String::from_utf8_lossy(&answer.body).contains(why));
+        let response = raw.read().await.unwrap();
+        assert_eq!(response.kind, FrameKind::Refuse);
+        assert!(String::from_utf8_lossy(&response.body).contains(reason));
         assert_eq!(raw.read().await, None);
     }
 }
 
 #[tokio::test]
-async fn a_stranger_that_says_nothing_is_closed() {
+async fn incomplete_hello_times_out() {
     let tuning = Tuning { hello: Duration::from_millis(20), ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, echo()).await;
     let mut raw = Raw::dial(&two).await;
@@ -109,12 +109,12 @@ async fn a_stranger_that_says_nothing_is_closed() {
 }
 
 #[tokio::test]
-async fn a_frame_too_large_or_out_of_place_closes_the_connection() {
+async fn oversized_or_unexpected_frame_closes_the_connection() {
     let two = start(2, echo()).await;
     let too_large = Bytes::from_static(&[255; 14]);
-    for bytes in [too_large, PeerFrame::control(FrameKind::Answer, Bytes::new()).to_bytes()] {
-        let (mut raw, answer) = Raw::hello(&two, HELLO).await;
-        assert_eq!(answer.kind, FrameKind::Welcome);
+    for bytes in [too_large, PeerFrame::control(FrameKind::Response, Bytes::new()).to_bytes()] {
+        let (mut raw, response) = Raw::hello(&two, HELLO).await;
+        assert_eq!(response.kind, FrameKind::Welcome);
         raw.stream.write_all(&bytes).await.unwrap();
         assert_eq!(raw.read().await, None);
     }

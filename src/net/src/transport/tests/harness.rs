@@ -12,13 +12,13 @@ use super::super::connection::FrameReader;
 use super::super::frame::{FrameKind, PeerFrame};
 use super::super::handshake::{Hello, PROTOCOL_VERSION, Welcome};
 use super::super::options::Tuning;
-use super::super::{AnswerSender, CallError, From, Handler, Lane, Net, Service, Transport, TransportConfig};
+use super::super::{Responder, CallError, CallOrigin, Handler, Lane, Net, Service, Transport, TransportConfig};
 use quorate_common::limits::FRAME_BYTES_MAX;
 
 /// Longer than anything here takes; reaching it is a failure.
 pub(super) const LONG: Duration = Duration::from_secs(8);
 
-/// How a stranger greets node 2.
+/// The hello of an unknown node 9 to node 2.
 pub(super) const HELLO: Hello =
     Hello { lane: Lane::Control, node: 9, cluster: 7, expected: 2, version: PROTOCOL_VERSION };
 
@@ -27,31 +27,31 @@ pub(super) fn any_port() -> SocketAddr {
 }
 
 /// A handler made of a function.
-pub(super) struct Fun<F>(pub(super) F);
+pub(super) struct FnHandler<F>(pub(super) F);
 
-impl<F: Fn(From, Service, Bytes, AnswerSender) + Send + Sync + 'static> Handler for Fun<F> {
-    fn handle(&self, from: From, service: Service, body: Bytes, answer: AnswerSender) {
-        self.0(from, service, body, answer);
+impl<F: Fn(CallOrigin, Service, Bytes, Responder) + Send + Sync + 'static> Handler for FnHandler<F> {
+    fn handle(&self, from: CallOrigin, service: Service, body: Bytes, responder: Responder) {
+        self.0(from, service, body, responder);
     }
 }
 
 pub(super) fn echo() -> Arc<dyn Handler> {
-    Arc::new(Fun(|_, _, body, answer: AnswerSender| answer.send(body)))
+    Arc::new(FnHandler(|_, _, body, responder: Responder| responder.send(body)))
 }
 
-/// Answers whether the caller is a member.
+/// Responds with whether the caller is a member.
 pub(super) fn membership() -> Arc<dyn Handler> {
-    Arc::new(Fun(|from: From, _, _, answer: AnswerSender| answer.send(Bytes::from(from.member.to_string()))))
+    Arc::new(FnHandler(|from: CallOrigin, _, _, responder: Responder| responder.send(Bytes::from(from.member.to_string()))))
 }
 
-/// The calls a handler was given, with what answers them.
-pub(super) type Calls = tokio::sync::mpsc::UnboundedReceiver<(From, Bytes, AnswerSender)>;
+/// The calls that a handler received, with their responders.
+pub(super) type Calls = tokio::sync::mpsc::UnboundedReceiver<(CallOrigin, Bytes, Responder)>;
 
-/// Hands every call to a channel, unanswered.
+/// Passes every call to a channel without responding.
 pub(super) fn collect() -> (Arc<dyn Handler>, Calls) {
     let (calls, received) = tokio::sync::mpsc::unbounded_channel();
-    let handler = Fun(move |from, _, body, answer| {
-        let _ = calls.send((from, body, answer));
+    let handler = FnHandler(move |from, _, body, responder| {
+        let _ = calls.send((from, body, responder));
     });
     (Arc::new(handler), received)
 }
@@ -72,7 +72,7 @@ pub(super) async fn start_on(
     tuning: Tuning,
     handler: Arc<dyn Handler>,
 ) -> Transport {
-    let config = TransportConfig { node, listen, net, pulse: quorate_common::limits::pulse(50) };
+    let config = TransportConfig { node, listen, net, heartbeat: quorate_common::limits::peer_heartbeat_interval(50) };
     let transport = Transport::bind_with(config, tuning).await.unwrap();
     transport.serve(handler);
     transport
@@ -86,7 +86,7 @@ pub(super) fn introduce(from: &Transport, node: u64, to: &Transport) {
     from.set_peer(node, &to.local_addr().to_string());
 }
 
-/// Node 1, which knows node 2, which answers by `handler`.
+/// Returns node 1, which knows node 2, and node 2, which serves `handler`.
 pub(super) async fn pair(handler: Arc<dyn Handler>) -> (Transport, Transport) {
     let (one, two) = (start(1, echo()).await, start(2, handler).await);
     introduce(&one, 2, &two);
@@ -104,7 +104,7 @@ pub(super) async fn until(mut done: impl FnMut() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(LONG, wait).await.expect("it never came to that");
+    tokio::time::timeout(LONG, wait).await.expect("timed out waiting for the condition");
 }
 
 /// One end of a connection driven by hand.
@@ -131,19 +131,19 @@ impl Raw {
     pub(super) async fn hello(to: &Transport, hello: Hello) -> (Self, PeerFrame) {
         let mut raw = Self::dial(to).await;
         raw.write(PeerFrame::control(FrameKind::Hello, hello.to_bytes())).await;
-        let answer = raw.read().await.unwrap();
-        (raw, answer)
+        let response = raw.read().await.unwrap();
+        (raw, response)
     }
 
     pub(super) async fn write(&mut self, frame: PeerFrame) {
         self.stream.write_all(&frame.to_bytes()).await.unwrap();
     }
 
-    /// The next frame but beats; `None`: the other end closed.
+    /// Returns the next frame other than a heartbeat, or `None` if the connection was closed.
     pub(super) async fn read(&mut self) -> Option<PeerFrame> {
         loop {
             let frame = self.reader.read(&mut self.stream, FRAME_BYTES_MAX).await.ok()?;
-            if frame.kind != FrameKind::Beat {
+            if frame.kind != FrameKind::Heartbeat {
                 return Some(frame);
             }
         }

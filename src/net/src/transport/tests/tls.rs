@@ -1,4 +1,4 @@
-//! Peers that show each other certificates.
+//! Transport tests with mutual TLS.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use super::super::{CallError, Lane, Net, Transport};
 use super::harness::*;
 use quorate_util::clock::wall_ms;
 use quorate_common::config::Config;
-use crate::tls::ca::{Authority, Purpose, Validity};
+use crate::tls::ca::{CertificateAuthority, Purpose, Validity};
 use crate::tls::{Dialer, Security};
 
-/// An authority, and what it signed, in a folder.
-struct Signed {
+/// A CA and its issued certificates, in a temporary directory.
+struct TestCa {
     dir: TempDir,
-    authority: Authority,
+    authority: CertificateAuthority,
 }
 
-impl Signed {
+impl TestCa {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Two authorities of one name would be told apart by their signatures only.
-        let authority = Authority::new(&dir.path().display().to_string(), for_hours(24)).unwrap();
+        // Use a unique name: two CAs with the same name differ only in their signatures.
+        let authority = CertificateAuthority::new(&dir.path().display().to_string(), for_hours(24)).unwrap();
         std::fs::write(dir.path().join("ca"), authority.certificate()).unwrap();
         Self { dir, authority }
     }
 
-    /// A network of those who show a certificate like this, and believe this authority.
+    /// Returns a TLS network with a new certificate that trusts this CA.
     fn net(&self, purpose: Purpose, hours: i64) -> Net {
         let hosts = ["127.0.0.1".to_owned()];
         let issued = self.authority.issue("n", &hosts, purpose, for_hours(hours)).unwrap();
@@ -61,8 +61,8 @@ fn for_hours(hours: i64) -> Validity {
 
 /// Node 1 with the one network, which knows node 2 with the other.
 async fn pair_on(one: Net, two: Net) -> (Transport, Transport) {
-    // Beats would push out what a session holds back by mistake.
-    let tuning = Tuning { beat: 10 * LONG, ..Tuning::default() };
+    // Heartbeats would hide a missing flush.
+    let tuning = Tuning { liveness: 10 * LONG, ..Tuning::default() };
     let one = start_on(one, 1, any_port(), tuning, echo()).await;
     let two = start_on(two, 2, any_port(), tuning, echo()).await;
     introduce(&one, 2, &two);
@@ -72,20 +72,20 @@ async fn pair_on(one: Net, two: Net) -> (Transport, Transport) {
 #[track_caller]
 fn not_sent(result: Result<Bytes, CallError>) -> String {
     match result {
-        Err(CallError::NotSent(why)) => why,
+        Err(CallError::NotSent(reason)) => reason,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn calls_of_every_size_are_answered_on_both_lanes() {
-    let signed = Signed::new();
+async fn calls_of_every_size_succeed_on_both_lanes() {
+    let signed = TestCa::new();
     let (one, _two) = pair_on(signed.node(), signed.node()).await;
     for lane in [Lane::Control, Lane::Bulk] {
         for size in [0, 1, 16 << 10, (64 << 10) + 1, 20 << 20] {
             let body = Bytes::from(vec![7; size]);
-            let answer = one.call(2, lane, 0, body.clone(), LONG).await.unwrap();
-            assert!(answer == body, "{lane:?} {size}");
+            let response = one.call(2, lane, 0, body.clone(), LONG).await.unwrap();
+            assert!(response == body, "{lane:?} {size}");
         }
     }
     assert_eq!(one.stats().connects, 2);
@@ -93,20 +93,20 @@ async fn calls_of_every_size_are_answered_on_both_lanes() {
 
 #[tokio::test]
 async fn a_wrong_cluster_is_refused_inside_tls() {
-    let signed = Signed::new();
+    let signed = TestCa::new();
     let (one, two) = pair_on(signed.node(), signed.node()).await;
     one.set_cluster(7);
     two.set_cluster(8);
     let refused = call(&one, 2, "x").await;
     assert!(
-        matches!(&refused, Err(CallError::Refused(why)) if why.contains("the peer says: cluster")),
+        matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("the peer says: cluster")),
         "{refused:?}"
     );
 }
 
 #[tokio::test]
-async fn of_two_authorities_neither_end_believes_the_other() {
-    let (ours, theirs) = (Signed::new(), Signed::new());
+async fn peers_with_different_cas_reject_each_other() {
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let (one, two) = pair_on(ours.node(), theirs.node()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("UnknownIssuer"));
     assert_eq!(two.stats().frames_in, 0);
@@ -114,7 +114,7 @@ async fn of_two_authorities_neither_end_believes_the_other() {
 
 #[tokio::test]
 async fn expired_nodes_neither_dial_nor_are_dialled() {
-    let signed = Signed::new();
+    let signed = TestCa::new();
     let (good, late) = (signed.node(), signed.net(Purpose::Node, -1));
     let (one, _two) = pair_on(good.clone(), late.clone()).await;
     assert!(not_sent(call(&one, 2, "x").await).contains("expired"));
@@ -124,8 +124,8 @@ async fn expired_nodes_neither_dial_nor_are_dialled() {
 }
 
 #[tokio::test]
-async fn a_clients_certificate_does_not_make_a_node() {
-    let signed = Signed::new();
+async fn client_certificate_is_rejected_as_a_peer() {
+    let signed = TestCa::new();
     let (one, two) = pair_on(signed.net(Purpose::Client, 24), signed.node()).await;
     not_sent(call(&one, 2, "x").await);
     assert_eq!(two.stats().frames_in, 0);
@@ -135,51 +135,51 @@ async fn a_clients_certificate_does_not_make_a_node() {
 }
 
 #[tokio::test]
-async fn who_shows_no_certificate_gets_no_answer() {
-    let signed = Signed::new();
+async fn peer_without_a_certificate_gets_no_response() {
+    let signed = TestCa::new();
     let two = start_on(signed.node(), 2, any_port(), Tuning::default(), echo()).await;
     let tcp = TcpStream::connect(two.local_addr()).await.unwrap();
     let dialled = Dialer::from_files(Path::new(&signed.ca()), None).unwrap().dial(tcp, "127.0.0.1").await;
-    // In TLS 1.3 a client is done before it hears that its certificate was missed.
+    // In TLS 1.3 the client completes its handshake before it learns that a certificate was required.
     if let Ok(mut stream) = dialled {
         let _ = stream.write_all(&PeerFrame::control(FrameKind::Hello, HELLO.to_bytes()).to_bytes()).await;
-        let mut answer = Vec::new();
-        assert!(stream.read_to_end(&mut answer).await.is_err() && answer.is_empty(), "{answer:?}");
+        let mut response = Vec::new();
+        assert!(stream.read_to_end(&mut response).await.is_err() && response.is_empty(), "{response:?}");
     }
     until(|| two.stats().inbound == 0).await;
     assert_eq!(two.stats().frames_in, 0);
 }
 
 #[tokio::test]
-async fn a_peer_in_plain_text_is_told() {
-    let (one, two) = pair_on(Net::Tcp, Signed::new().node()).await;
+async fn plaintext_peer_gets_a_refusal() {
+    let (one, two) = pair_on(Net::Tcp, TestCa::new().node()).await;
     let refused = call(&one, 2, "x").await;
-    assert!(matches!(&refused, Err(CallError::Refused(why)) if why.contains("speak TLS")), "{refused:?}");
+    assert!(matches!(&refused, Err(CallError::Refused(reason)) if reason.contains("speak TLS")), "{refused:?}");
     assert_eq!(two.stats().frames_in, 0);
 }
 
 #[tokio::test]
 async fn a_peer_with_tls_sends_nothing_to_one_without() {
-    let (one, two) = pair_on(Signed::new().node(), Net::Tcp).await;
+    let (one, two) = pair_on(TestCa::new().node(), Net::Tcp).await;
     not_sent(call(&one, 2, "x").await);
     assert_eq!(two.stats().frames_in, 0);
 }
 
 #[tokio::test]
-async fn a_handshake_that_never_ends_is_cut() {
-    let signed = Signed::new();
+async fn stalled_tls_handshake_times_out() {
+    let signed = TestCa::new();
     let tuning = Tuning { hello: Duration::from_millis(50), ..Tuning::default() };
     let two = start_on(signed.node(), 2, any_port(), tuning, echo()).await;
-    for begun in [&b""[..], b"\x16\x03\x01"] {
+    for prefix in [&b""[..], b"\x16\x03\x01"] {
         let mut tcp = TcpStream::connect(two.local_addr()).await.unwrap();
-        tcp.write_all(begun).await.unwrap();
+        tcp.write_all(prefix).await.unwrap();
         let closed = tokio::time::timeout(LONG, tcp.read(&mut [0; 64])).await;
         assert!(matches!(closed, Ok(Ok(0) | Err(_))), "{closed:?}");
     }
-    // Nor does a node that dials wait for ever.
+    // The dialling side times out too.
     let silent = TcpListener::bind(any_port()).await.unwrap();
     let tuning = Tuning { dial: Duration::from_millis(50), ..Tuning::default() };
     let one = start_on(signed.node(), 1, any_port(), tuning, echo()).await;
     one.set_peer(2, &silent.local_addr().unwrap().to_string());
-    assert!(not_sent(call(&one, 2, "x").await).contains("no connection in time"));
+    assert!(not_sent(call(&one, 2, "x").await).contains("connection timed out"));
 }

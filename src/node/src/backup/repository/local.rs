@@ -1,4 +1,4 @@
-//! Backups in a folder. A backup gets its name once all of it is on the disk.
+//! Backup storage in a local directory. A backup is renamed to its final name once it is durable.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,34 +8,34 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::blocking;
 
-/// The bytes that are read at once.
-const PIECE_BYTES: usize = 1 << 20;
-/// A file that is being written and was not for so long belongs to nobody.
+/// The size of one read, in bytes.
+const READ_CHUNK_BYTES: usize = 1 << 20;
+/// An unfinished file that has not been modified for this long is considered abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-/// The ending of a file that is being written.
+/// The suffix of a file that is being written.
 const UNFINISHED: &str = ".unfinished";
 
 /// A backup that is being written.
 #[derive(Debug)]
-pub(super) struct FolderWriter {
+pub(super) struct DirWriter {
     file: Option<File>,
     path: PathBuf,
 }
 
 /// A backup that is being read.
 #[derive(Debug)]
-pub(super) struct FolderReader(Option<File>);
+pub(super) struct DirReader(Option<File>);
 
 /// Returns the names and sizes of all files.
-pub(super) async fn list(folder: &Path) -> io::Result<Vec<(String, u64)>> {
-    let folder = folder.to_owned();
+pub(super) async fn list(dir: &Path) -> io::Result<Vec<(String, u64)>> {
+    let dir = dir.to_owned();
     run(move || {
         let mut files = Vec::new();
-        for found in fs::read_dir(folder)? {
+        for found in fs::read_dir(dir)? {
             let found = found?;
-            let (name, about) = (found.file_name().to_string_lossy().into_owned(), found.metadata()?);
-            if about.is_file() && !name.ends_with(UNFINISHED) {
-                files.push((name, about.len()));
+            let (name, meta) = (found.file_name().to_string_lossy().into_owned(), found.metadata()?);
+            if meta.is_file() && !name.ends_with(UNFINISHED) {
+                files.push((name, meta.len()));
             }
         }
         Ok(files)
@@ -44,51 +44,52 @@ pub(super) async fn list(folder: &Path) -> io::Result<Vec<(String, u64)>> {
 }
 
 /// Deletes a file.
-pub(super) async fn remove(folder: &Path, name: &str) -> io::Result<()> {
-    let path = folder.join(name);
+pub(super) async fn remove(dir: &Path, name: &str) -> io::Result<()> {
+    let path = dir.join(name);
     run(move || fs::remove_file(path)).await
 }
 
-impl FolderReader {
-    pub(super) async fn open(folder: &Path, name: &str) -> io::Result<Self> {
-        let path = folder.join(name);
+impl DirReader {
+    pub(super) async fn open(dir: &Path, name: &str) -> io::Result<Self> {
+        let path = dir.join(name);
         Ok(Self(Some(run(move || File::open(path)).await?)))
     }
 
-    /// Returns the next piece, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let Some(mut file) = self.0.take() else { return Ok(None) };
-        let (file, piece) = run(move || {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            Read::by_ref(&mut file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-            Ok((file, Bytes::from(piece)))
+        let (file, chunk) = run(move || {
+            let mut chunk = Vec::with_capacity(READ_CHUNK_BYTES);
+            Read::by_ref(&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+            Ok((file, Bytes::from(chunk)))
         })
         .await?;
-        self.0 = (!piece.is_empty()).then_some(file);
-        Ok(self.0.is_some().then_some(piece))
+        self.0 = (!chunk.is_empty()).then_some(file);
+        Ok(self.0.is_some().then_some(chunk))
     }
 }
 
-impl FolderWriter {
-    /// Begins a file, in a folder that is made if need be. What an earlier attempt left is overwritten.
-    pub(super) async fn create(folder: &Path, name: &str) -> io::Result<Self> {
-        let path = folder.join(format!("{name}{UNFINISHED}"));
-        let (folder, new) = (folder.to_owned(), path.clone());
+impl DirWriter {
+    /// Creates the temporary file, and the directory if necessary. Overwrites what an earlier attempt left
+    /// behind.
+    pub(super) async fn create(dir: &Path, name: &str) -> io::Result<Self> {
+        let path = dir.join(format!("{name}{UNFINISHED}"));
+        let (dir, new) = (dir.to_owned(), path.clone());
         let file = run(move || {
-            fs::create_dir_all(&folder)?;
-            remove_abandoned(&folder)?;
+            fs::create_dir_all(&dir)?;
+            remove_abandoned(&dir)?;
             File::create(new)
         });
         Ok(Self { file: Some(file.await?), path })
     }
 
-    pub(super) async fn write(&mut self, piece: Bytes) -> io::Result<()> {
+    pub(super) async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let mut file = self.file.take().ok_or_else(|| io::Error::other("an earlier write failed"))?;
-        self.file = Some(run(move || file.write_all(&piece).map(|()| file)).await?);
+        self.file = Some(run(move || file.write_all(&chunk).map(|()| file)).await?);
         Ok(())
     }
 
-    /// Gives the file its name, once it is on the disk.
+    /// Syncs the file, renames it to its final name, and syncs the directory.
     pub(super) async fn finish(mut self) -> io::Result<()> {
         let file = self.file.take().ok_or_else(|| io::Error::other("an earlier write failed"))?;
         let unfinished = self.path.clone();
@@ -97,23 +98,23 @@ impl FolderWriter {
             let name = unfinished.to_string_lossy();
             let finished = PathBuf::from(name.strip_suffix(UNFINISHED).unwrap_or(&name));
             fs::rename(&unfinished, &finished)?;
-            finished.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+            finished.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
         })
         .await
     }
 }
 
-impl Drop for FolderWriter {
+impl Drop for DirWriter {
     fn drop(&mut self) {
         // After `finish` there is no such file.
         let path = std::mem::take(&mut self.path);
-        blocking::begin(move || drop(fs::remove_file(path)));
+        blocking::spawn(move || drop(fs::remove_file(path)));
     }
 }
 
-/// Deletes what is left of backups whose process was killed.
-fn remove_abandoned(folder: &Path) -> io::Result<()> {
-    for found in fs::read_dir(folder)? {
+/// Deletes the unfinished files of backups whose process was killed.
+fn remove_abandoned(dir: &Path) -> io::Result<()> {
+    for found in fs::read_dir(dir)? {
         let path = found?.path();
         let is_old = || {
             path.metadata()?

@@ -1,7 +1,7 @@
-//! Backups outside of the cluster: where they are kept, how they are written, and how they are read again.
+//! Backup storage: writing, listing and reading backups in a directory or an S3 bucket.
 //!
-//! `quorate_state::backup` has their form. A cluster's node makes the stream (`node/backup`); the command line, or a node that follows a
-//! schedule, writes it to a [`BackupPlace`].
+//! A node produces the backup stream. The CLI, or a node that executes the backup schedule, writes it to a
+//! [`BackupStorage`].
 
 #[cfg(feature = "s3")]
 mod s3;
@@ -22,128 +22,130 @@ use quorate_common::limits::{BACKUP_EVERY_MIN, BACKUP_TIME_MAX};
 use quorate_common::namespace::NamespaceSettings;
 
 pub use reader::{BackupKeys, OpenBackup};
-pub use storage::{BackupPlace, StoredBackup};
+pub use storage::{BackupStorage, StoredBackup};
 pub use writer::{SavedBackup, expired, save};
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupFailure {
-    /// The folder or bucket does not do what it should.
+pub enum BackupStorageError {
+    /// The directory or bucket cannot be used.
     #[error("{0}")]
-    Place(String),
-    /// A backup is damaged or something else.
-    #[error("{name}: {why}")]
+    Storage(String),
+    /// A backup is damaged, or the file is not a backup.
+    #[error("{name}: {reason}")]
     Damaged {
-        /// Its name.
+        /// The backup's name.
         name: String,
         /// What is wrong.
-        why: String,
+        reason: String,
     },
-    /// The cluster could not go on.
-    #[error("the cluster could not go on: {0}")]
+    /// The cluster failed to produce the backup.
+    #[error("the cluster could not complete the backup: {0}")]
     Cluster(String),
 }
 
-impl From<std::io::Error> for BackupFailure {
+impl From<std::io::Error> for BackupStorageError {
     fn from(error: std::io::Error) -> Self {
-        Self::Place(error.to_string())
+        Self::Storage(error.to_string())
     }
 }
 
-pub(crate) type BackupResult<T> = Result<T, BackupFailure>;
+pub(crate) type BackupResult<T> = Result<T, BackupStorageError>;
 
-/// The first frame of a backup.
+/// The header of a backup: its first frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupHead {
-    /// The number of the backup, at random.
+    /// The backup's random id.
     pub id: String,
-    /// The cluster that it is of.
+    /// The id of the source cluster.
     pub cluster_id: String,
-    /// The moment that it shows, ms since 1970.
+    /// The point in time of the backup, as Unix time in ms.
     pub taken_ms: u64,
-    /// The id of the whole backup that has the keys which are not in this one. `None` if this one is whole.
+    /// For an incremental backup, the id of the full backup that contains its unchanged keys. `None` for a
+    /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub based_on: Option<String>,
-    /// The namespaces by their numbers in the keys.
+    /// The namespaces, by the ids that the keys use.
     pub namespaces: BTreeMap<NamespaceId, SavedNamespace>,
-    /// Every slot once, in order.
+    /// The versions of all slots, as sorted ranges that cover each slot once.
     pub versions: Vec<SavedSlots>,
 }
 
-/// Slots beside each other, which were of one group.
+/// A range of slots that belonged to one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SavedSlots {
-    /// The first one.
+    /// The first slot.
     #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 16383))]
     pub first: Slot,
-    /// The last one.
+    /// The last slot, inclusive.
     #[cfg_attr(feature = "openapi", schema(value_type = u16, maximum = 16383))]
     pub last: Slot,
-    /// The largest version of their entries.
+    /// The highest version of any entry in these slots.
     pub version: u64,
 }
 
-/// A namespace, as a backup knows it.
+/// A namespace as recorded in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SavedNamespace {
-    /// Its name.
+    /// The namespace's name.
     pub name: String,
-    /// Its settings.
+    /// The namespace's settings.
     pub settings: NamespaceSettings,
 }
 
-/// When a cluster takes backups by itself.
+/// The schedule of automatic backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BackupSchedule {
-    /// `s3://BUCKET/PATH`, or a folder that is the same for all nodes.
-    pub place: String,
-    /// The time from one to the next, ms.
+    /// `s3://BUCKET/PATH`, or a directory that all nodes share.
+    pub location: String,
+    /// The interval between backups, in ms.
     pub every_ms: u64,
-    /// The time from one whole backup to the next, ms. Those between have what differs from the last whole one.
-    #[serde(default = "whole_every_ms")]
-    pub whole_every_ms: u64,
-    /// How long backups are kept, ms. The last whole one is always kept.
+    /// The interval between full backups, in ms. The backups in between are incremental, relative to the last
+    /// full one.
+    #[serde(default = "default_full_every_ms")]
+    pub full_every_ms: u64,
+    /// The retention period, in ms. The last full backup is always kept.
     pub keep_ms: u64,
-    /// When the last one was taken, ms since 1970. Only the cluster sets it.
+    /// When the last backup was taken, as Unix time in ms. Set only by the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_ms: Option<u64>,
 }
 
-/// One whole backup each day.
-fn whole_every_ms() -> u64 {
+/// One full backup per day.
+fn default_full_every_ms() -> u64 {
     24 * 3600 * 1000
 }
 
 impl BackupSchedule {
-    /// Returns whether it is time for the next one.
+    /// Returns whether the next backup is due.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.every_ms)
     }
 
-    /// Checks the settings. The error is a sentence.
+    /// Validates the schedule. The error is a message for the user.
     pub fn check(&self) -> Result<(), String> {
         let shortest = BACKUP_EVERY_MIN.as_millis() as u64;
         if self.every_ms < shortest {
-            return Err(format!("the time between two backups is at least {} s", BACKUP_EVERY_MIN.as_secs()));
+            return Err(format!("the backup interval must be at least {} s", BACKUP_EVERY_MIN.as_secs()));
         }
-        let longest = [self.every_ms, self.whole_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
+        let longest = [self.every_ms, self.full_every_ms, self.keep_ms].into_iter().max().unwrap_or(0);
         if u128::from(longest) > BACKUP_TIME_MAX.as_millis() {
-            return Err("times of backups are at most 100 years".into());
+            return Err("backup intervals and retention must be at most 100 years".into());
         }
         if self.last_ms.is_some_and(|last_ms| i64::try_from(last_ms).is_err()) {
-            return Err("last_ms is no time; leave it out, as the cluster sets it".into());
+            return Err("last_ms is out of range; omit it, because the cluster sets it".into());
         }
-        let place = BackupPlace::new(&self.place).map_err(|error| error.to_string())?;
-        // Each node runs in a folder of its own, and any of them may take the backup.
-        if matches!(&place, BackupPlace::Folder(path) if !path.is_absolute()) {
+        let storage = BackupStorage::new(&self.location).map_err(|error| error.to_string())?;
+        // Any node may take the backup, and each has its own working directory.
+        if matches!(&storage, BackupStorage::Dir(path) if !path.is_absolute()) {
             return Err(format!(
-                "nodes need the whole path of the folder, from /, in place of {}",
-                self.place
+                "the backup directory must be an absolute path, got {}",
+                self.location
             ));
         }
         Ok(())
@@ -153,6 +155,6 @@ impl BackupSchedule {
 /// The last frame of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupEnd {
-    /// The number of all keys, with those that another backup has.
+    /// The total number of keys, including the unchanged ones in the base backup.
     pub keys: u64,
 }

@@ -1,4 +1,5 @@
-//! Reads the keys of a backup. One that is based on another is joined with it: both are in order of slot, so they are read side by side.
+//! Reads the keys of a backup. An incremental backup is merged with its full backup: both are sorted by slot,
+//! so they are read in a single pass.
 
 use std::collections::VecDeque;
 
@@ -7,23 +8,23 @@ use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, 
 use quorate_state::map::Entry;
 use quorate_base::slot::{SLOTS, Slot};
 
-use super::storage::PlaceReader;
-use super::{BackupEnd, BackupFailure, BackupHead, BackupPlace, BackupResult, StoredBackup};
+use super::storage::StorageReader;
+use super::{BackupEnd, BackupStorageError, BackupHead, BackupStorage, BackupResult, StoredBackup};
 
-/// One backup, as it is read from its place.
+/// One backup file that is open for reading.
 pub struct OpenBackup {
     name: String,
-    reader: PlaceReader,
+    reader: StorageReader,
     frames: BackupReader,
     end: Option<BackupEnd>,
 }
 
-/// All keys of a backup.
+/// A reader of all keys of a backup, including those that an incremental backup inherits.
 pub struct BackupKeys {
     newer: OpenBackup,
-    /// The whole backup with the keys that have not changed, and which these are.
+    /// The full backup that this one is based on, and the keys that are unchanged since then.
     base: Option<(OpenBackup, Unchanged)>,
-    /// The slot up to which `newer` was read, itself left out.
+    /// `newer` has been read completely up to this slot, exclusive.
     through: Slot,
     found: VecDeque<BackupKey>,
     count: u64,
@@ -42,13 +43,13 @@ impl std::fmt::Debug for BackupKeys {
 }
 
 impl OpenBackup {
-    async fn new(place: &BackupPlace, name: &str) -> BackupResult<Self> {
-        let (name, reader) = (name.to_owned(), place.open(name).await?);
+    async fn new(storage: &BackupStorage, name: &str) -> BackupResult<Self> {
+        let (name, reader) = (name.to_owned(), storage.open(name).await?);
         Ok(Self { name, reader, frames: BackupReader::default(), end: None })
     }
 
-    fn damaged(&self, why: impl ToString) -> BackupFailure {
-        BackupFailure::Damaged { name: self.name.clone(), why: why.to_string() }
+    fn damaged(&self, reason: impl ToString) -> BackupStorageError {
+        BackupStorageError::Damaged { name: self.name.clone(), reason: reason.to_string() }
     }
 
     /// Returns the records of the next page, or `None` at the end.
@@ -68,7 +69,7 @@ impl OpenBackup {
                 Some(BackupFrame::Head(_)) => {}
                 Some(BackupFrame::Failure(_)) => return Err(self.damaged("it was not finished")),
                 None => match self.reader.next().await? {
-                    Some(piece) => self.frames.push(&piece),
+                    Some(chunk) => self.frames.push(&chunk),
                     None => return self.frames.finish().map(|()| None).map_err(|error| self.damaged(error)),
                 },
             }
@@ -77,16 +78,16 @@ impl OpenBackup {
 }
 
 impl BackupKeys {
-    /// Opens a backup, and the one that it is based on.
+    /// Opens a backup and, if it is incremental, its full backup.
     ///
     /// # Errors
-    /// If one of them cannot be read, or if the whole one is missing.
+    /// If either cannot be read, or the full backup is missing.
     pub async fn open(
-        place: &BackupPlace,
+        storage: &BackupStorage,
         all: &[StoredBackup],
         name: &str,
     ) -> BackupResult<(BackupHead, Self)> {
-        let missing = |why: String| BackupFailure::Damaged { name: name.to_owned(), why };
+        let missing = |reason: String| BackupStorageError::Damaged { name: name.to_owned(), reason };
         let backup = all.iter().find(|backup| backup.name == name);
         let head = &backup.ok_or_else(|| missing("there is no such backup".into()))?.head;
         let base = match &head.based_on {
@@ -95,20 +96,20 @@ impl BackupKeys {
                 let base = all.iter().find(|backup| backup.head.id == *id);
                 let base =
                     base.ok_or_else(|| missing(format!("the backup {id} that it is based on is missing")))?;
-                Some((OpenBackup::new(place, &base.name).await?, Unchanged::default()))
+                Some((OpenBackup::new(storage, &base.name).await?, Unchanged::default()))
             }
         };
-        let newer = OpenBackup::new(place, name).await?;
+        let newer = OpenBackup::new(storage, name).await?;
         Ok((head.clone(), Self { newer, base, through: 0, found: VecDeque::new(), count: 0 }))
     }
 
-    /// Returns some of the next keys, or `None` at the end.
+    /// Returns the next batch of keys, or `None` at the end.
     ///
     /// # Errors
-    /// If a byte is not as it was written.
+    /// If the backup is damaged.
     pub async fn next(&mut self) -> BackupResult<Option<Vec<BackupKey>>> {
         while self.found.is_empty() {
-            if !self.read_on().await? && self.found.is_empty() {
+            if !self.read_next_page().await? && self.found.is_empty() {
                 self.check_count()?;
                 return Ok(None);
             }
@@ -120,7 +121,7 @@ impl BackupKeys {
     /// Reads every byte and decodes every value, with the validation that a restore applies. Returns the number of keys.
     ///
     /// # Errors
-    /// If a byte is not as it was written, or if a value is invalid.
+    /// If the backup is damaged, or a value is invalid.
     pub async fn check(mut self) -> BackupResult<u64> {
         while let Some(keys) = self.next().await? {
             for BackupKey { copied, .. } in keys {
@@ -135,13 +136,16 @@ impl BackupKeys {
         Ok(self.count)
     }
 
-    /// Reads one more page of the whole backup, after what is newer in its slots. Returns `false` at the end.
-    async fn read_on(&mut self) -> BackupResult<bool> {
+    /// Reads the next page of the full backup, after reading the incremental one past that page's slots.
+    /// Returns `false` at the end.
+    async fn read_next_page(&mut self) -> BackupResult<bool> {
         let Some((mut base, mut unchanged)) = self.base.take() else {
             return self.read_newer(&mut Unchanged::default()).await;
         };
         let page = base.page().await?;
         let last = page.iter().flatten().map(BackupRecord::slot).max();
+        // The incremental backup lists which keys are unchanged, so it must be read past this page's last
+        // slot first.
         while self.through <= last.unwrap_or(SLOTS) && self.read_newer(&mut unchanged).await? {}
         let has_ended = page.is_none();
         for record in page.into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Backups in a bucket of S3, or of a store that speaks its protocol.
+//! Backup storage in an S3 or S3-compatible bucket.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -7,10 +7,10 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
-use super::{BackupFailure, BackupResult};
+use super::{BackupStorageError, BackupResult};
 
-/// Parts of an object that are sent at once.
-const PARTS_AT_ONCE: usize = 4;
+/// The maximum number of parts of a multipart upload in flight.
+const PARTS_IN_FLIGHT: usize = 4;
 
 /// A bucket, and the path of the backups in it.
 #[derive(Debug)]
@@ -25,16 +25,16 @@ pub(super) struct BucketWriter(WriteMultipart);
 /// A backup that is being read.
 pub(super) struct BucketReader(BoxStream<'static, object_store::Result<Bytes>>);
 
-impl From<object_store::Error> for BackupFailure {
+impl From<object_store::Error> for BackupStorageError {
     fn from(error: object_store::Error) -> Self {
         // The error may quote AWS_ENDPOINT or a proxy URL, and it is shown in the list of operations.
-        Self::Place(quorate_util::redact::redact_urls_in(&error.to_string()))
+        Self::Storage(quorate_util::redact::redact_urls_in(&error.to_string()))
     }
 }
 
 impl Bucket {
-    /// Finds a bucket by its address, `s3://BUCKET/PATH`. The region, the keys and the endpoint come from the environment, as for AWS's
-    /// own tools.
+    /// Opens the bucket at `s3://BUCKET/PATH`. The region, credentials and endpoint come from the standard
+    /// AWS environment variables.
     pub(super) fn new(address: &str) -> BackupResult<Self> {
         let store = AmazonS3Builder::from_env().with_url(address).build()?;
         let path = address.trim_start_matches("s3://").split_once('/').map_or("", |(_, path)| path);
@@ -44,9 +44,9 @@ impl Bucket {
     pub(super) async fn list(&self) -> BackupResult<Vec<(String, u64)>> {
         let mut found = self.store.list(Some(&self.path));
         let mut files = Vec::new();
-        while let Some(about) = found.next().await {
-            let about = about?;
-            files.extend(about.location.filename().map(|name| (name.to_owned(), about.size)));
+        while let Some(meta) = found.next().await {
+            let meta = meta?;
+            files.extend(meta.location.filename().map(|name| (name.to_owned(), meta.size)));
         }
         Ok(files)
     }
@@ -72,20 +72,20 @@ impl BucketReader {
 }
 
 impl BucketWriter {
-    pub(super) async fn write(&mut self, piece: Bytes) -> BackupResult<()> {
-        self.0.wait_for_capacity(PARTS_AT_ONCE).await?;
-        self.0.put(piece);
+    pub(super) async fn write(&mut self, chunk: Bytes) -> BackupResult<()> {
+        self.0.wait_for_capacity(PARTS_IN_FLIGHT).await?;
+        self.0.put(chunk);
         Ok(())
     }
 
-    /// Makes the object visible. Without this there is none.
+    /// Completes the upload. The object does not exist until then.
     pub(super) async fn finish(self) -> BackupResult<()> {
         self.0.finish().await?;
         Ok(())
     }
 
     pub(super) async fn abort(self) {
-        // The store forgets parts that belong to nothing.
+        // Errors are ignored: the store eventually discards the parts of an incomplete upload.
         let _ = self.0.abort().await;
     }
 }

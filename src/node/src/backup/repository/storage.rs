@@ -1,4 +1,4 @@
-//! Where backups are kept: a folder or a bucket.
+//! The storage backend of backups: a directory or a bucket.
 
 use std::path::PathBuf;
 
@@ -8,88 +8,88 @@ use quorate_state::backup::{BackupFrame, BackupReader};
 #[cfg(feature = "s3")]
 use super::s3::{Bucket, BucketReader, BucketWriter};
 use super::local;
-use super::local::{FolderReader, FolderWriter};
-use super::{BackupFailure, BackupHead, BackupResult};
+use super::local::{DirReader, DirWriter};
+use super::{BackupStorageError, BackupHead, BackupResult};
 use quorate_util::redact::{has_credentials, redact_url};
 
-/// The ending of a backup's name.
-const ENDING: &str = ".quorate";
+/// The file extension of backups.
+const EXTENSION: &str = ".quorate";
 /// The scheme of a bucket's address.
 const BUCKET: &str = "s3://";
 
-/// A place for backups.
+/// A location in which backups are stored.
 #[derive(Debug)]
-pub enum BackupPlace {
-    /// A folder.
-    Folder(PathBuf),
+pub enum BackupStorage {
+    /// A local directory.
+    Dir(PathBuf),
     /// A bucket.
     #[cfg(feature = "s3")]
     Bucket(Bucket),
 }
 
-/// A backup in a place.
+/// A backup that was found in storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBackup {
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// Its size.
+    /// The size in bytes.
     pub bytes: u64,
-    /// What it says of itself.
+    /// The backup's header.
     pub head: BackupHead,
 }
 
 /// A backup that is being written.
-pub(super) enum PlaceWriter {
-    Folder(FolderWriter),
+pub(super) enum StorageWriter {
+    Dir(DirWriter),
     #[cfg(feature = "s3")]
     Bucket(Box<BucketWriter>),
 }
 
 /// A backup that is being read.
-pub(super) enum PlaceReader {
-    Folder(FolderReader),
+pub(super) enum StorageReader {
+    Dir(DirReader),
     #[cfg(feature = "s3")]
     Bucket(BucketReader),
 }
 
-impl BackupPlace {
-    /// Finds a place by its address: `s3://BUCKET/PATH`, or a folder.
+impl BackupStorage {
+    /// Opens the storage at `address`: `s3://BUCKET/PATH`, or a directory.
     ///
     /// # Errors
-    /// If this program cannot use buckets, or if the environment does not say how.
+    /// If this binary was built without S3 support, or the environment lacks the S3 configuration.
     pub fn new(address: &str) -> BackupResult<Self> {
         if has_credentials(address) {
-            return Err(BackupFailure::Place(format!(
+            return Err(BackupStorageError::Storage(format!(
                 "{}: credentials in the URL are not supported; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
                 redact_url(address)
             )));
         }
         if !address.starts_with(BUCKET) {
-            return Ok(Self::Folder(address.strip_prefix("file://").unwrap_or(address).into()));
+            return Ok(Self::Dir(address.strip_prefix("file://").unwrap_or(address).into()));
         }
         #[cfg(feature = "s3")]
         return Bucket::new(address).map(Self::Bucket);
         #[cfg(not(feature = "s3"))]
-        Err(BackupFailure::Place(
+        Err(BackupStorageError::Storage(
             "for s3://BUCKET/PATH, build with: cargo build --release --features s3".into(),
         ))
     }
 
-    /// Returns all backups, the oldest first. Files that are none are left out.
+    /// Returns all backups, oldest first. Other files are skipped.
     ///
     /// # Errors
-    /// If the place cannot be read.
+    /// If the storage cannot be read.
     pub async fn list(&self) -> BackupResult<Vec<StoredBackup>> {
         let files = match self {
-            Self::Folder(path) => local::list(path).await?,
+            Self::Dir(path) => local::list(path).await?,
             #[cfg(feature = "s3")]
             Self::Bucket(bucket) => bucket.list().await?,
         };
         let mut backups = Vec::new();
-        for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(ENDING)) {
+        for (name, bytes) in files.into_iter().filter(|(name, _)| name.ends_with(EXTENSION)) {
             match self.head(&name).await {
                 Ok(head) => backups.push(StoredBackup { name, bytes, head }),
-                Err(BackupFailure::Damaged { name, why }) => tracing::warn!(name, why, "this is no backup"),
+                Err(BackupStorageError::Damaged { name, reason }) => tracing::warn!(name, reason, "skipping a file that is not a valid backup"),
                 Err(error) => return Err(error),
             }
         }
@@ -99,18 +99,18 @@ impl BackupPlace {
 
     async fn head(&self, name: &str) -> BackupResult<BackupHead> {
         let (mut reader, mut file) = (BackupReader::default(), self.open(name).await?);
-        let damaged = |why: String| BackupFailure::Damaged { name: name.to_owned(), why };
-        while let Some(piece) = file.next().await? {
-            reader.push(&piece);
+        let damaged = |reason: String| BackupStorageError::Damaged { name: name.to_owned(), reason };
+        while let Some(chunk) = file.next().await? {
+            reader.push(&chunk);
             match reader.next_frame().map_err(|error| damaged(error.to_string()))? {
                 Some(BackupFrame::Head(head)) => {
                     return serde_json::from_slice(&head).map_err(|error| damaged(error.to_string()));
                 }
-                Some(_) => return Err(damaged("it does not begin as a backup".into())),
+                Some(_) => return Err(damaged("it does not start with a backup header".into())),
                 None => {}
             }
         }
-        Err(damaged("it ends too early".into()))
+        Err(damaged("the file is truncated".into()))
     }
 
     /// Deletes a backup.
@@ -119,75 +119,75 @@ impl BackupPlace {
     /// If there is none of that name, or if it cannot be deleted.
     pub async fn remove(&self, name: &str) -> BackupResult<()> {
         match self {
-            Self::Folder(path) => Ok(local::remove(path, name).await?),
+            Self::Dir(path) => Ok(local::remove(path, name).await?),
             #[cfg(feature = "s3")]
             Self::Bucket(bucket) => bucket.remove(name).await,
         }
     }
 
-    pub(super) async fn open(&self, name: &str) -> BackupResult<PlaceReader> {
+    pub(super) async fn open(&self, name: &str) -> BackupResult<StorageReader> {
         Ok(match self {
-            Self::Folder(path) => PlaceReader::Folder(FolderReader::open(path, name).await?),
+            Self::Dir(path) => StorageReader::Dir(DirReader::open(path, name).await?),
             #[cfg(feature = "s3")]
-            Self::Bucket(bucket) => PlaceReader::Bucket(bucket.open(name).await?),
+            Self::Bucket(bucket) => StorageReader::Bucket(bucket.open(name).await?),
         })
     }
 
-    /// Begins a backup. Nobody sees it before [`PlaceWriter::finish`].
-    pub(super) async fn create(&self, head: &BackupHead) -> BackupResult<(String, PlaceWriter)> {
+    /// Starts writing a backup. It is not visible until [`StorageWriter::finish`].
+    pub(super) async fn create(&self, head: &BackupHead) -> BackupResult<(String, StorageWriter)> {
         let name = name_of(head);
         let writer = match self {
-            Self::Folder(path) => PlaceWriter::Folder(FolderWriter::create(path, &name).await?),
+            Self::Dir(path) => StorageWriter::Dir(DirWriter::create(path, &name).await?),
             #[cfg(feature = "s3")]
-            Self::Bucket(bucket) => PlaceWriter::Bucket(Box::new(bucket.create(&name).await?)),
+            Self::Bucket(bucket) => StorageWriter::Bucket(Box::new(bucket.create(&name).await?)),
         };
         Ok((name, writer))
     }
 }
 
-/// Returns a name that says when the backup was taken, and whether it is whole.
+/// Returns a file name that contains the backup's time, and whether it is full or incremental.
 fn name_of(head: &BackupHead) -> String {
     let seconds = i64::try_from(head.taken_ms / 1000).unwrap_or_default();
     let time = time::OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
     let (hour, minute, second) = time.to_hms();
     let (kind, id) =
-        (if head.based_on.is_some() { "part" } else { "whole" }, head.id.get(..4).unwrap_or_default());
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z-{kind}-{id}{ENDING}")
+        (if head.based_on.is_some() { "incremental" } else { "full" }, head.id.get(..4).unwrap_or_default());
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z-{kind}-{id}{EXTENSION}")
 }
 
-impl PlaceReader {
-    /// Returns the next piece, or `None` at the end.
+impl StorageReader {
+    /// Returns the next chunk, or `None` at the end.
     pub(super) async fn next(&mut self) -> BackupResult<Option<Bytes>> {
         match self {
-            Self::Folder(file) => Ok(file.next().await?),
+            Self::Dir(file) => Ok(file.next().await?),
             #[cfg(feature = "s3")]
             Self::Bucket(object) => object.next().await,
         }
     }
 }
 
-impl PlaceWriter {
-    pub(super) async fn write(&mut self, piece: Bytes) -> BackupResult<()> {
+impl StorageWriter {
+    pub(super) async fn write(&mut self, chunk: Bytes) -> BackupResult<()> {
         match self {
-            Self::Folder(file) => Ok(file.write(piece).await?),
+            Self::Dir(file) => Ok(file.write(chunk).await?),
             #[cfg(feature = "s3")]
-            Self::Bucket(object) => object.write(piece).await,
+            Self::Bucket(object) => object.write(chunk).await,
         }
     }
 
     pub(super) async fn finish(self) -> BackupResult<()> {
         match self {
-            Self::Folder(file) => Ok(file.finish().await?),
+            Self::Dir(file) => Ok(file.finish().await?),
             #[cfg(feature = "s3")]
             Self::Bucket(object) => object.finish().await,
         }
     }
 
-    /// Gives the backup up. Nothing of it stays.
+    /// Aborts the backup and discards what was written.
     pub(super) async fn abort(self) {
         match self {
-            Self::Folder(file) => drop(file),
+            Self::Dir(file) => drop(file),
             #[cfg(feature = "s3")]
             Self::Bucket(object) => object.abort().await,
         }

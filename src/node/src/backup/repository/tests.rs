@@ -4,7 +4,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupPage, BackupWriter};
-use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Packer, Set};
+use quorate_state::command::{Command, Condition, Content, Delete, Expiry, BatchBuilder, Set};
 use quorate_base::key::Key;
 use quorate_state::map::{Position, TtlMap};
 use quorate_base::slot::SLOTS;
@@ -16,20 +16,20 @@ use quorate_common::error::{Error, ErrorKind};
 /// A cluster of one group, and its backups.
 struct Source {
     map: TtlMap,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Source {
     fn new() -> Self {
-        Self { map: TtlMap::owning_all(), folder: tempfile::tempdir().unwrap() }
+        Self { map: TtlMap::owning_all(), dir: tempfile::tempdir().unwrap() }
     }
 
-    fn place(&self) -> BackupPlace {
-        BackupPlace::new(self.folder.path().to_str().unwrap()).unwrap()
+    fn storage(&self) -> BackupStorage {
+        BackupStorage::new(self.dir.path().to_str().unwrap()).unwrap()
     }
 
     fn apply(&mut self, command: Command) {
-        let mut packer = Packer::new();
+        let mut packer = BatchBuilder::new();
         packer.push(&command);
         self.map.apply(&packer.finish(10, 1_000)).unwrap();
     }
@@ -69,19 +69,19 @@ impl Source {
 
     async fn save(&self, frames: Vec<BackupFrame>) -> BackupResult<SavedBackup> {
         let mut writer = BackupWriter::default();
-        let pieces: Vec<_> = frames.iter().map(|frame| Ok(writer.frame(frame))).collect();
-        save(&self.place(), stream::iter(pieces)).await
+        let chunks: Vec<_> = frames.iter().map(|frame| Ok(writer.frame(frame))).collect();
+        save(&self.storage(), stream::iter(chunks)).await
     }
 
     async fn check(&self, name: &str) -> BackupResult<()> {
-        let place = self.place();
-        BackupKeys::open(&place, &place.list().await?, name).await?.1.check().await.map(drop)
+        let storage = self.storage();
+        BackupKeys::open(&storage, &storage.list().await?, name).await?.1.check().await.map(drop)
     }
 
     /// Returns the keys of a backup with their values, in order.
     async fn read(&self, name: &str) -> BackupResult<Vec<(String, String)>> {
-        let (place, mut found) = (self.place(), Vec::new());
-        let (_, mut keys) = BackupKeys::open(&place, &place.list().await?, name).await?;
+        let (storage, mut found) = (self.storage(), Vec::new());
+        let (_, mut keys) = BackupKeys::open(&storage, &storage.list().await?, name).await?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         while let Some(some) = keys.next().await? {
             found.extend(some.iter().map(|BackupKey { copied, .. }| {
@@ -98,27 +98,27 @@ fn json(value: &impl Serialize) -> Bytes {
 }
 
 #[tokio::test]
-async fn what_was_saved_is_read_again_also_if_only_changes_were() {
+async fn full_and_incremental_backups_round_trip() {
     let mut source = Source::new();
     (0..300).for_each(|key| source.set(key, "old"));
-    let whole = source.save(source.frames("whole", 1_000, None)).await.unwrap();
+    let full = source.save(source.frames("whole", 1_000, None)).await.unwrap();
     (0..50).for_each(|key| source.set(key, "new"));
     (50..100).for_each(|key| source.delete(key));
-    let part = source.save(source.frames("part", 2_000, Some(&whole.head))).await.unwrap();
-    assert!(part.bytes < whole.bytes, "{} and {}", part.bytes, whole.bytes);
-    assert_eq!((whole.keys, part.keys), (300, 250));
-    let (old, new) = (source.read(&whole.name).await.unwrap(), source.read(&part.name).await.unwrap());
+    let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
+    assert!(incremental.bytes < full.bytes, "{} and {}", incremental.bytes, full.bytes);
+    assert_eq!((full.keys, incremental.keys), (300, 250));
+    let (old, new) = (source.read(&full.name).await.unwrap(), source.read(&incremental.name).await.unwrap());
     assert!(old.len() == 300 && old.iter().all(|(_, value)| value == "old"));
     assert_eq!(new.iter().filter(|(_, value)| value == "new").count(), 50);
     assert_eq!(new.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len(), 250);
 }
 
 #[tokio::test]
-async fn a_changed_byte_anywhere_is_found_and_the_file_named() {
+async fn any_corrupted_byte_is_detected_and_file_named() {
     let mut source = Source::new();
     (0..40).for_each(|key| source.set(key, "value"));
     let saved = source.save(source.frames("one", 1_000, None)).await.unwrap();
-    let path = source.folder.path().join(&saved.name);
+    let path = source.dir.path().join(&saved.name);
     let good = std::fs::read(&path).unwrap();
     for at in (0..good.len()).step_by(7) {
         let mut damaged = good.clone();
@@ -137,7 +137,7 @@ async fn a_changed_byte_anywhere_is_found_and_the_file_named() {
 }
 
 #[tokio::test]
-async fn nothing_stays_of_a_backup_that_did_not_come_to_its_end() {
+async fn incomplete_backup_leaves_no_file() {
     let source = Source::new();
     let mut broken = source.frames("one", 1_000, None);
     broken.pop();
@@ -145,13 +145,13 @@ async fn nothing_stays_of_a_backup_that_did_not_come_to_its_end() {
     broken.push(BackupFrame::Failure(json(&Error::of_read(ErrorKind::NoLeader, "the leader is gone"))));
     let error = source.save(broken).await.unwrap_err().to_string();
     assert!(error.contains("the leader is gone"), "{error}");
-    let left = || std::fs::read_dir(source.folder.path()).unwrap().count();
+    let left = || std::fs::read_dir(source.dir.path()).unwrap().count();
     while left() > 0 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(source.place().list().await.unwrap(), []);
-    // Nor of one whose process was killed, once the next one is written.
-    let killed = source.folder.path().join("killed.quorate.unfinished");
+    assert_eq!(source.storage().list().await.unwrap(), []);
+    // The file of a killed process is removed by a later backup, once it is old enough.
+    let killed = source.dir.path().join("killed.quorate.unfinished");
     let file = std::fs::File::create(&killed).unwrap();
     source.save(source.frames("next", 1_000, None)).await.unwrap();
     assert!(killed.exists(), "it may still be written");
@@ -161,17 +161,17 @@ async fn nothing_stays_of_a_backup_that_did_not_come_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_part_without_its_whole_backup_is_refused() {
+async fn incremental_backup_without_base_is_rejected() {
     let mut source = Source::new();
     source.set(1, "old");
-    let whole = source.save(source.frames("whole", 1_000, None)).await.unwrap();
-    let part = source.save(source.frames("part", 2_000, Some(&whole.head))).await.unwrap();
-    source.place().remove(&whole.name).await.unwrap();
-    assert!(source.read(&part.name).await.unwrap_err().to_string().contains("missing"));
+    let full = source.save(source.frames("whole", 1_000, None)).await.unwrap();
+    let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
+    source.storage().remove(&full.name).await.unwrap();
+    assert!(source.read(&incremental.name).await.unwrap_err().to_string().contains("missing"));
 }
 
 #[test]
-fn old_backups_go_with_those_that_need_them() {
+fn full_backups_expire_with_their_incrementals() {
     let stored = |id: &str, taken_ms, based_on: Option<&str>, cluster: &str| StoredBackup {
         name: id.into(),
         bytes: 1,
@@ -198,6 +198,6 @@ fn old_backups_go_with_those_that_need_them() {
     };
     assert_eq!(gone(2_400), [""; 0]);
     assert_eq!(gone(2_600), ["a", "a1"]);
-    assert_eq!(gone(4_400), ["a", "a1"], "a part of b is recent");
-    assert_eq!(gone(99_000), ["a", "a1", "b", "b1"], "the last whole one stays");
+    assert_eq!(gone(4_400), ["a", "a1"], "an incremental backup of b is recent");
+    assert_eq!(gone(99_000), ["a", "a1", "b", "b1"], "the last full backup is kept");
 }

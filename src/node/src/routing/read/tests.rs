@@ -1,27 +1,27 @@
-//! How reads end, and which of them are sent again.
+//! Tests for read results and retries.
 
 use quorate_base::key::DEFAULT_NAMESPACE;
 
 use super::*;
-use quorate_group::Reading;
+use quorate_group::QueryResult;
 
 fn read_within(staleness: Option<u64>) -> Read {
     let key = Key::new(DEFAULT_NAMESPACE, b"key").expect("a short key");
     let max_staleness = staleness.map(Duration::from_millis);
-    Read { key, consistency: Consistency::Local, max_staleness, part: ValuePart::Whole }
+    Read { key, consistency: Consistency::Local, max_staleness, part: ValuePart::Full }
 }
 
-fn looked(found: Lookup) -> Result<GroupAnswer> {
-    let answer = Reading { time_ms: 9, version: 1, parted: 0, findings: Findings::Keys(vec![found]) };
-    Ok(GroupAnswer { answer, staleness_ms: Some(100) })
+fn response_with(found: Lookup) -> Result<GroupResponse> {
+    let reading = QueryResult { time_ms: 9, version: 1, last_txn_version: 0, output: QueryOutput::Keys(vec![found]) };
+    Ok(GroupResponse { reading, staleness_ms: Some(100) })
 }
 
 #[test]
-fn a_read_that_met_an_outdated_table_goes_out_again_while_there_is_time() {
+fn misrouted_read_is_retried_until_the_deadline() {
     let later = Instant::now() + Duration::from_secs(60);
-    assert_eq!(found(1, &read_within(None), &mut looked(Lookup::NotOwner), 0, later), None);
-    let ended = found(1, &read_within(None), &mut looked(Lookup::NotOwner), 0, Instant::now());
-    let error = ended.expect("there is no time").unwrap_err();
+    assert_eq!(take_result(1, &read_within(None), &mut response_with(Lookup::NotOwner), 0, later), None);
+    let result = take_result(1, &read_within(None), &mut response_with(Lookup::NotOwner), 0, Instant::now());
+    let error = result.expect("the deadline has passed").unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::Moving, None));
 }
 
@@ -29,19 +29,19 @@ fn a_read_that_met_an_outdated_table_goes_out_again_while_there_is_time() {
 fn a_local_read_is_refused_past_the_staleness_allowed() {
     let later = Instant::now() + Duration::from_secs(60);
     let kind = |allowed| {
-        let ended = found(1, &read_within(allowed), &mut looked(Lookup::Miss), 0, later);
-        ended.expect("it has an answer").map(|ok| ok.staleness_ms).map_err(|error| error.kind)
+        let result = take_result(1, &read_within(allowed), &mut response_with(Lookup::Miss), 0, later);
+        result.expect("the read is not retried").map(|ok| ok.staleness_ms).map_err(|error| error.kind)
     };
     assert_eq!(kind(Some(99)), Err(ErrorKind::TooStale));
     assert_eq!((kind(Some(100)), kind(None)), (Ok(Some(100)), Ok(Some(100))));
 }
 
 #[test]
-fn a_replica_without_a_bound_states_none_and_keeps_within_none() {
+fn unknown_staleness_fails_any_staleness_limit() {
     let later = Instant::now() + Duration::from_secs(60);
-    let mut unconfirmed = looked(Lookup::Miss).map(|looked| GroupAnswer { staleness_ms: None, ..looked });
-    let mut ended =
-        |allowed| found(1, &read_within(allowed), &mut unconfirmed, 0, later).expect("it has an answer");
-    assert_eq!(ended(None).map(|ok| ok.staleness_ms), Ok(None));
-    assert_eq!(ended(Some(u64::MAX)).unwrap_err().kind, ErrorKind::TooStale);
+    let mut unconfirmed = response_with(Lookup::Miss).map(|range| GroupResponse { staleness_ms: None, ..range });
+    let mut result =
+        |allowed| take_result(1, &read_within(allowed), &mut unconfirmed, 0, later).expect("the read is not retried");
+    assert_eq!(result(None).map(|ok| ok.staleness_ms), Ok(None));
+    assert_eq!(result(Some(u64::MAX)).unwrap_err().kind, ErrorKind::TooStale);
 }

@@ -1,4 +1,4 @@
-//! What becomes of a proposal's error on its way to the client.
+//! Tests for the mapping of proposal errors to client errors.
 
 use quorate_base::codec::DecodeError;
 
@@ -14,9 +14,9 @@ fn error_of(error: ProposeError, deadline: Instant) -> Error {
     }
 }
 
-/// Only what was certainly not proposed may be tried elsewhere or be called not applied.
+/// Only a request that was certainly not proposed may be retried or reported as not applied.
 #[test]
-fn a_proposal_ends_as_what_is_certain_of_it() {
+fn proposal_errors_map_to_the_right_outcome() {
     let now = Instant::now();
     let later = now + Duration::from_secs(60);
     assert_eq!(declined(7, later, ProposeError::NotLeader(Some(2))), Declined::NotLeader(Some(2)));
@@ -31,16 +31,16 @@ fn a_proposal_ends_as_what_is_certain_of_it() {
 }
 
 #[test]
-fn only_a_node_that_does_not_lead_sends_a_request_elsewhere() {
-    assert!(matches!(attempt_of(Ok(1)), Attempt::Ended(Ok(1))));
-    assert!(matches!(attempt_of::<u8>(Err(Declined::NotLeader(Some(3)))), Attempt::Elsewhere(Some(3))));
+fn only_not_leader_redirects() {
+    assert!(matches!(attempt_of(Ok(1)), Attempt::Finished(Ok(1))));
+    assert!(matches!(attempt_of::<u8>(Err(Declined::NotLeader(Some(3)))), Attempt::Redirect(Some(3))));
     let unknown = Error::unknown(ErrorKind::NoLeader, "gone");
     let attempt = attempt_of::<u8>(Err(Declined::Error(unknown.clone())));
-    assert!(matches!(attempt, Attempt::Ended(Err(error)) if error == unknown));
+    assert!(matches!(attempt, Attempt::Finished(Err(error)) if error == unknown));
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_node_is_told_how_long_it_has() {
+async fn remaining_time_is_forwarded_in_milliseconds() {
     assert_eq!(millis_until(Instant::now() + Duration::from_millis(250)), 250);
     assert_eq!(millis_until(Instant::now()), 0);
 }

@@ -1,83 +1,83 @@
-//! Places on Earth: members of sorted sets whose scores are positions.
+//! Geospatial commands. A location is a sorted set member whose score encodes its coordinates.
 
 use bytes::Bytes;
 use quorate_state::collection::GeoPosition;
 
 use crate::plan::{Context, Plan, StepsPlan};
-use super::super::args::{Planned, at_least, is, rejected, syntax};
+use super::super::args::{PlanResult, at_least, is_keyword, rejected, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::zset_ops::replace;
-use super::{on_one, plan, strings};
+use super::{collection_command, plan, strings};
 
-const SEARCH: &str = "O(N + log M) for N places in and near the area, and M in all";
+const SEARCH: &str = "O(N + log M) for N members in and near the area, and M in the index";
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("geo", "geoadd", -5, GROW, KeyPositions::ONE)
-        .docs("3.2.0", "O(log N) for each place", "Add places, or move them.")
+        .docs("3.2.0", "O(log N) for each member", "Add or update members of a geospatial index.")
         .planned_by(geoadd),
-    on_one("geo", "geodist", -4, READ, ["3.2.0", "O(1)", "How far two places are from each other."]),
-    on_one(
+    collection_command("geo", "geodist", -4, READ, ["3.2.0", "O(1)", "Get the distance between two members."]),
+    collection_command(
         "geo",
         "geohash",
         -2,
         READ,
-        ["3.2.0", "O(1) for each place", "The names of places at geohash.org."],
+        ["3.2.0", "O(1) for each member", "Get the geohash strings of members."],
     ),
-    on_one(
+    collection_command(
         "geo",
         "geopos",
         -2,
         READ,
-        ["3.2.0", "O(1) for each place", "The longitudes and latitudes of places."],
+        ["3.2.0", "O(1) for each member", "Get the longitude and latitude of members."],
     ),
-    on_one("geo", "geosearch", -7, READ, ["6.2.0", SEARCH, "The places in a circle or a box."]),
+    collection_command("geo", "geosearch", -7, READ, ["6.2.0", SEARCH, "Find members inside a circle or a box."]),
     Spec::new("geo", "geosearchstore", -8, GROW, KeyPositions::TWO)
-        .docs("6.2.0", SEARCH, "Keep the places in a circle or a box in another sorted set.")
+        .docs("6.2.0", SEARCH, "Store the members inside a circle or a box in another sorted set.")
         .planned_by(geosearchstore),
     Spec::new("geo", "georadius", -6, GROW, KeyPositions::ONE)
-        .docs("3.2.0", SEARCH, "The places around a position.")
-        .planned_by(|context, args| around(context, "georadius", args)),
+        .docs("3.2.0", SEARCH, "Find members within a radius of a position.")
+        .planned_by(|context, args| georadius(context, "georadius", args)),
     Spec::new("geo", "georadius_ro", -6, READ, KeyPositions::ONE)
-        .docs("3.2.10", SEARCH, "The places around a position.")
-        .planned_by(|context, args| around(context, "georadius_ro", args)),
+        .docs("3.2.10", SEARCH, "Find members within a radius of a position (read-only).")
+        .planned_by(|context, args| georadius(context, "georadius_ro", args)),
     Spec::new("geo", "georadiusbymember", -5, GROW, KeyPositions::ONE)
-        .docs("3.2.0", SEARCH, "The places around another place.")
-        .planned_by(|context, args| around(context, "georadiusbymember", args)),
+        .docs("3.2.0", SEARCH, "Find members within a radius of another member.")
+        .planned_by(|context, args| georadius(context, "georadiusbymember", args)),
     Spec::new("geo", "georadiusbymember_ro", -5, READ, KeyPositions::ONE)
-        .docs("3.2.10", SEARCH, "The places around another place.")
-        .planned_by(|context, args| around(context, "georadiusbymember_ro", args)),
+        .docs("3.2.10", SEARCH, "Find members within a radius of another member (read-only).")
+        .planned_by(|context, args| georadius(context, "georadiusbymember_ro", args)),
 ];
 
-/// The search of a command that stores its result. Clients cannot call it.
-pub(super) const STEPS: &[DataCommand] = &[on_one("geo", "geoquery", -3, READ, ["", "", ""])];
+/// The internal search step shared by the geo commands. Clients cannot call it.
+pub(super) const STEPS: &[DataCommand] = &[collection_command("geo", "geoquery", -3, READ, ["", "", ""])];
 
-fn geoadd(context: &Context, args: &[Bytes]) -> Planned {
-    let is_option = |word: &&Bytes| ["nx", "xx", "ch"].iter().any(|option| is(word, option));
+fn geoadd(context: &Context, args: &[Bytes]) -> PlanResult {
+    let is_option = |arg: &&Bytes| ["nx", "xx", "ch"].iter().any(|option| is_keyword(arg, option));
     let ([key], rest) = at_least(args)?;
-    let (options, places) = rest.split_at(rest.iter().take_while(is_option).count());
-    let (places, odd) = places.as_chunks::<3>();
-    let has = |option| options.iter().any(|word| is(word, option));
-    if !odd.is_empty() || has("nx") && has("xx") {
-        return Err(syntax());
+    let (options, locations) = rest.split_at(rest.iter().take_while(is_option).count());
+    let (locations, leftover) = locations.as_chunks::<3>();
+    let has = |option| options.iter().any(|arg| is_keyword(arg, option));
+    if !leftover.is_empty() || has("nx") && has("xx") {
+        return Err(syntax_error());
     }
-    let mut words = [std::slice::from_ref(key), options].concat();
-    for [longitude, latitude, member] in places {
-        let position = GeoPosition::read(longitude, latitude).map_err(|rejection| rejected(&rejection))?;
-        words.extend([position.score().to_string().into(), member.clone()]);
+    let mut command_args = [std::slice::from_ref(key), options].concat();
+    for [longitude, latitude, member] in locations {
+        let position = GeoPosition::parse(longitude, latitude).map_err(|rejection| rejected(&rejection))?;
+        command_args.extend([position.score().to_string().into(), member.clone()]);
     }
-    plan("zadd", context, &words)
+    plan("zadd", context, &command_args)
 }
 
 /// Plans `GEORADIUS` and its variants. The store parses the options; only the destination key is needed here.
-fn around(context: &Context, name: &'static str, args: &[Bytes]) -> Planned {
+fn georadius(context: &Context, name: &'static str, args: &[Bytes]) -> PlanResult {
     let ([key], arguments) = at_least(args)?;
     let search = [&[key.clone(), Bytes::from_static(name.as_bytes())], arguments].concat();
     let positional = if name.starts_with("georadiusbymember") { 3 } else { 4 };
     let (mut options, mut target) = (arguments.get(positional..).unwrap_or_default(), None);
-    while let [word, after @ ..] = options {
+    while let [arg, after @ ..] = options {
         options = match after {
-            [key, after @ ..] if is(word, "store") || is(word, "storedist") => {
+            [key, after @ ..] if is_keyword(arg, "store") || is_keyword(arg, "storedist") => {
                 target = Some(key);
                 after
             }
@@ -85,18 +85,18 @@ fn around(context: &Context, name: &'static str, args: &[Bytes]) -> Planned {
         };
     }
     match target {
-        Some(target) if !name.ends_with("_ro") => Ok(stored(target.clone(), search)),
+        Some(target) if !name.ends_with("_ro") => Ok(search_and_store(target.clone(), search)),
         _ => plan("geoquery", context, &search),
     }
 }
 
-fn geosearchstore(_: &Context, args: &[Bytes]) -> Planned {
+fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     let ([target, source], options) = at_least(args)?;
-    Ok(stored(target.clone(), [&[source.clone(), Bytes::from_static(b"geosearchstore")], options].concat()))
+    Ok(search_and_store(target.clone(), [&[source.clone(), Bytes::from_static(b"geosearchstore")], options].concat()))
 }
 
 /// Plans a search whose result replaces `target`.
-fn stored(target: Bytes, search: Vec<Bytes>) -> Plan {
+fn search_and_store(target: Bytes, search: Vec<Bytes>) -> Plan {
     StepsPlan::plan(move |call| {
         let found = strings(call("geoquery", search)?);
         let found = found.as_chunks::<2>().0.iter().map(|[member, score]| (member.clone(), score.clone()));

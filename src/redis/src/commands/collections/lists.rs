@@ -1,53 +1,53 @@
-//! Lists: elements in order.
+//! List commands.
 
 use super::super::spec::{DataCommand, GROW, GROW_FAST, READ, READ_FAST, WRITE, WRITE_FAST};
-use super::on_one;
+use super::collection_command;
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    on_one("list", "lpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Add elements in front."]),
-    on_one("list", "rpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Add elements at the end."]),
-    on_one(
+    collection_command("list", "lpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Prepend elements to a list."]),
+    collection_command("list", "rpush", -3, GROW_FAST, ["1.0.0", "O(1) for each element", "Append elements to a list."]),
+    collection_command(
         "list",
         "lpushx",
         -3,
         GROW_FAST,
-        ["2.2.0", "O(1) for each element", "Add elements in front of a list that exists."],
+        ["2.2.0", "O(1) for each element", "Prepend elements to a list if it exists."],
     ),
-    on_one(
+    collection_command(
         "list",
         "rpushx",
         -3,
         GROW_FAST,
-        ["2.2.0", "O(1) for each element", "Add elements at the end of a list that exists."],
+        ["2.2.0", "O(1) for each element", "Append elements to a list if it exists."],
     ),
-    on_one("list", "lpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Take elements from the front."]),
-    on_one("list", "rpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Take elements from the end."]),
-    on_one("list", "lset", 4, GROW, ["1.0.0", "O(log N)", "Replace an element."]),
-    on_one(
+    collection_command("list", "lpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Pop elements from the head of a list."]),
+    collection_command("list", "rpop", -2, WRITE_FAST, ["1.0.0", "O(N) for N elements", "Pop elements from the tail of a list."]),
+    collection_command("list", "lset", 4, GROW, ["1.0.0", "O(log N)", "Set the list element at an index."]),
+    collection_command(
         "list",
         "linsert",
         5,
         GROW,
-        ["2.2.0", "O(N) for N elements before it", "Add an element beside another one."],
+        ["2.2.0", "O(N) for N elements before it", "Insert an element before or after another one."],
     ),
-    on_one(
+    collection_command(
         "list",
         "lrem",
         4,
         WRITE,
-        ["1.0.0", "O(N) for N elements", "Remove elements that are equal to one."],
+        ["1.0.0", "O(N) for N elements", "Remove list elements equal to a value."],
     ),
-    on_one(
+    collection_command(
         "list",
         "ltrim",
         4,
         WRITE,
-        ["1.0.0", "O(N) for N removed elements", "Keep only some elements in a row."],
+        ["1.0.0", "O(N) for N removed elements", "Trim a list to a range."],
     ),
-    on_one("list", "llen", 2, READ_FAST, ["1.0.0", "O(1)", "How long a list is."]),
-    on_one("list", "lindex", 3, READ, ["1.0.0", "O(log N)", "The element at an index."]),
-    on_one("list", "lrange", 4, READ, ["1.0.0", "O(N) for N answered elements", "Elements in a row."]),
-    on_one("list", "lpos", -3, READ, ["6.0.6", "O(N) for N elements", "Where an element is."])
+    collection_command("list", "llen", 2, READ_FAST, ["1.0.0", "O(1)", "Get the length of a list."]),
+    collection_command("list", "lindex", 3, READ, ["1.0.0", "O(log N)", "Get the list element at an index."]),
+    collection_command("list", "lrange", 4, READ, ["1.0.0", "O(N) for N returned elements", "Get a range of list elements."]),
+    collection_command("list", "lpos", -3, READ, ["6.0.6", "O(N) for N elements", "Find the indexes of matching list elements."])
         .differs("RANK -9223372036854775808 is an error, as in Redis 7.2."),
 ];

@@ -1,7 +1,7 @@
-//! The commands of hashes, lists, sets, sorted sets and streams.
+//! Planners for hashes, lists, sets, sorted sets and streams.
 //!
-//! What a command on one collection does stands in the store (`quorate_state::collection`): it has to be done where the group
-//! applies its log. So most of them are only described here. Commands on several collections are made of those.
+//! Commands on a single collection are implemented in the store, because they run when the group applies its
+//! log, so most are only described here. Commands on several collections are composed of them.
 
 mod blocking;
 mod hashes;
@@ -23,13 +23,13 @@ use quorate_state::command::{Command, Content, OnCollection, Rejection, Reply};
 use quorate_base::key::Key;
 use quorate_state::map::{Entry, ValuePart};
 
-pub use blocking::{refusal_in_script, time_to_wait};
-pub use streams::from_now_on;
+pub use blocking::{script_rejection, block_timeout};
+pub use streams::dollar_id_positions;
 
-use crate::plan::{Context, Found, Plan, ReadShape};
+use crate::plan::{Context, ReadResult, Plan, ReadReplyBuilder};
 use quorate_common::Few;
 use crate::protocol::Value;
-use super::args::{Planned, at_least, key, otherwise, rejected, unanswered, value, write_one};
+use super::args::{PlanResult, at_least, key, fallback_reply, rejected, unexpected_reply, value, write_one};
 use super::spec::{DataCommand, KeyPositions, Spec};
 
 /// The commands of each file.
@@ -48,14 +48,14 @@ pub(super) const FAMILIES: &[&[DataCommand]] = &[
     set_ops::COMMANDS,
 ];
 
-/// The commands that draw some parts at random.
-const DRAWING: [&str; 4] = ["spop", "srandmember", "hrandfield", "zrandmember"];
+/// Commands that pick random elements, and so need a seed.
+const RANDOM_COMMANDS: [&str; 4] = ["spop", "srandmember", "hrandfield", "zrandmember"];
 
-/// The commands that need to know the time.
-const TIMED: [&str; 7] = ["xadd", "xgroup", "xreadgroup", "xclaim", "xautoclaim", "xpending", "xinfo"];
+/// Commands that need the wall-clock time.
+const TIMED_COMMANDS: [&str; 7] = ["xadd", "xgroup", "xreadgroup", "xclaim", "xautoclaim", "xpending", "xinfo"];
 
-/// Describes a command on the collection of its first argument.
-const fn on_one(
+/// Describes a command whose first argument is the key of a collection.
+const fn collection_command(
     group: &'static str,
     name: &'static str,
     arity: i32,
@@ -66,66 +66,66 @@ const fn on_one(
     Spec::new(group, name, arity, flags, KeyPositions::ONE).docs(since, complexity, summary).on_collection()
 }
 
-/// Returns the part of a command that clients cannot call by itself.
+/// Looks up an internal step, which clients cannot call directly.
 pub(super) fn find_step(name: &str) -> Option<&'static DataCommand> {
     streams::STEPS.iter().chain(geo::STEPS).find(|step| step.spec.name == name)
 }
 
-/// Returns the command of the store that answers the largest id of a stream so far.
-pub fn last_id(context: &Context, key: &Bytes) -> Planned {
+/// Plans a read of a stream's last generated id.
+pub fn last_id(context: &Context, key: &Bytes) -> PlanResult {
     plan("xlast", context, std::slice::from_ref(key))
 }
 
 /// Plans the command of the store with this name.
-pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> Planned {
+pub(super) fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name_of_key], arguments) = at_least(args)?;
     let mut arguments: Vec<Bytes> =
         arguments.iter().map(|arg| value(context, arg)).collect::<Result<_, _>>()?;
-    if DRAWING.contains(&name) {
-        arguments.push(Bytes::copy_from_slice(&context.chance.to_le_bytes()));
+    if RANDOM_COMMANDS.contains(&name) {
+        arguments.push(Bytes::copy_from_slice(&context.seed.to_le_bytes()));
     }
-    if TIMED.contains(&name) {
+    if TIMED_COMMANDS.contains(&name) {
         arguments.push(Bytes::copy_from_slice(&context.wall_ms.to_le_bytes()));
     }
     let key = key(context, name_of_key)?;
     let call = call(name, arguments)?;
-    Ok(if call.command.edits() {
-        write_one(Command::OnCollection(OnCollection { key, call }), answered)
+    Ok(if call.command.is_write() {
+        write_one(Command::OnCollection(OnCollection { key, call }), write_reply)
     } else {
-        ask(key, call, to_value)
+        plan_read(key, call, to_value)
     })
 }
 
-/// Returns the answer to a change.
-fn answered(reply: Reply) -> Value {
+/// Converts the store's reply to a collection write.
+fn write_reply(reply: Reply) -> Value {
     match reply {
-        Reply::Answered(answer) => CollectionReply::decode(answer).map_or_else(|_| unanswered(), to_value),
-        reply => otherwise(reply),
+        Reply::Collection(encoded) => CollectionReply::decode(encoded).map_or_else(|_| unexpected_reply(), to_value),
+        reply => fallback_reply(reply),
     }
 }
 
 fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, Value> {
-    let command = CollectionCommand::find(name.as_bytes()).ok_or_else(unanswered)?;
+    let command = CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?;
     CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))
 }
 
-/// Plans a command that only looks. `to_value` gets its answer.
-fn ask(
+/// Plans a read-only collection command. `to_value` converts its reply.
+fn plan_read(
     key: Key,
     call: CollectionCall,
     to_value: impl FnOnce(CollectionReply) -> Value + Send + 'static,
 ) -> Plan {
-    let part = ValuePart::Answer(call.clone());
-    let shape = ReadShape::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
-        Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unanswered(), to_value),
+    let part = ValuePart::Call(call.clone());
+    let builder = ReadReplyBuilder::new(move |_, mut found| match found.pop().and_then(|found| found.entry) {
+        Some(entry) => CollectionReply::decode(entry.value).map_or_else(|_| unexpected_reply(), to_value),
         None => call
-            .look(None, &mut ReplyBudget::default())
+            .execute_read(None, &mut ReplyBudget::default())
             .map_or_else(|rejection| rejected(&rejection), to_value),
     });
-    Plan::Read { keys: Few::from([key]), part, shape }
+    Plan::Read { keys: Few::from([key]), part, builder }
 }
 
-/// Returns the answer of a collection as clients get it.
+/// Converts a collection reply to a RESP value.
 fn to_value(reply: CollectionReply) -> Value {
     let all = |replies: Vec<CollectionReply>| replies.into_iter().map(to_value).collect();
     let pairs =
@@ -133,7 +133,7 @@ fn to_value(reply: CollectionReply) -> Value {
     match reply {
         CollectionReply::Done => Value::OK,
         CollectionReply::Null => Value::Null,
-        CollectionReply::NoList => Value::NullArray,
+        CollectionReply::NullArray => Value::NullArray,
         CollectionReply::Int(number) => Value::Int(number),
         CollectionReply::Bytes(bytes) => Value::Bulk(bytes),
         CollectionReply::Double(number) => Value::Double(number),
@@ -145,11 +145,11 @@ fn to_value(reply: CollectionReply) -> Value {
     }
 }
 
-/// Returns the collection of an entry, or `None` if there is no entry.
+/// Returns the collection stored at a key, or `None` if the key does not exist.
 ///
 /// # Errors
-/// The answer to a command for collections if the key holds something else.
-fn held(found: Found) -> Result<Option<Collection>, Value> {
+/// `WRONGTYPE` if the key is not a collection.
+fn collection_of(found: ReadResult) -> Result<Option<Collection>, Value> {
     match found.entry {
         None => Ok(None),
         Some(Entry { content: Content::Collection(collection), .. }) => Ok(Some(collection)),
@@ -161,7 +161,7 @@ fn wrong_type() -> Value {
     rejected(&Rejection::WrongType)
 }
 
-/// Returns the strings that an answer holds, one after the other.
+/// Flattens a reply into the strings that it contains.
 fn strings(value: Value) -> Vec<Bytes> {
     match value {
         Value::Bulk(bytes) => vec![bytes],

@@ -1,4 +1,4 @@
-//! What several sets have in common, have together, or have not.
+//! Union, intersection and difference of sets.
 
 use std::collections::BTreeSet;
 
@@ -7,38 +7,38 @@ use quorate_state::budget::ReplyBudget;
 use quorate_state::collection::{Collection, Dict};
 use quorate_state::map::ValuePart;
 
-use crate::plan::{Context, Plan, ReadShape, StepsPlan};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepsPlan};
 use crate::protocol::Value;
-use super::super::args::{Planned, at_least, is, keys, parse_integer, syntax};
+use super::super::args::{PlanResult, at_least, is_keyword, keys, parse_integer, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
-use super::move_element::counted;
-use super::{held, strings, wrong_type};
+use super::move_element::split_numkeys;
+use super::{collection_of, strings, wrong_type};
 
 const COMPLEXITY: &str = "O(N) for N members of all sets";
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("set", "sinter", -2, READ, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "The members that all sets have.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Intersection)),
+        .docs("1.0.0", COMPLEXITY, "Get the intersection of sets.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Intersection)),
     Spec::new("set", "sunion", -2, READ, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "The members that any of the sets has.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Union)),
+        .docs("1.0.0", COMPLEXITY, "Get the union of sets.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Union)),
     Spec::new("set", "sdiff", -2, READ, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "The members that only the first set has.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Difference)),
-    Spec::new("set", "sintercard", -3, READ, KeyPositions::COUNTED_FIRST)
-        .docs("7.0.0", COMPLEXITY, "How many members all sets have in common.")
+        .docs("1.0.0", COMPLEXITY, "Get the difference between the first set and the others.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Difference)),
+    Spec::new("set", "sintercard", -3, READ, KeyPositions::NUMKEYS_FIRST)
+        .docs("7.0.0", COMPLEXITY, "Count the members in the intersection of sets.")
         .planned_by(sintercard),
     Spec::new("set", "sinterstore", -3, GROW, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "Keep the members that all sets have in another set.")
-        .planned_by(|_, args| stored("sinter", args)),
+        .docs("1.0.0", COMPLEXITY, "Store the intersection of sets.")
+        .planned_by(|_, args| plan_store("sinter", args)),
     Spec::new("set", "sunionstore", -3, GROW, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "Keep the members that any of the sets has in another set.")
-        .planned_by(|_, args| stored("sunion", args)),
+        .docs("1.0.0", COMPLEXITY, "Store the union of sets.")
+        .planned_by(|_, args| plan_store("sunion", args)),
     Spec::new("set", "sdiffstore", -3, GROW, KeyPositions::ALL)
-        .docs("1.0.0", COMPLEXITY, "Keep the members that only the first set has in another set.")
-        .planned_by(|_, args| stored("sdiff", args)),
+        .docs("1.0.0", COMPLEXITY, "Store the difference between the first set and the others.")
+        .planned_by(|_, args| plan_store("sdiff", args)),
 ];
 
 /// How sets are combined.
@@ -49,10 +49,10 @@ pub(super) enum SetOperation {
     Difference,
 }
 
-fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned {
+fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
     read_sets(context, args, move |sets| {
         let (mut members, mut budget) = (Vec::new(), ReplyBudget::default());
-        for member in combined(&sets, operation) {
+        for member in combine(&sets, operation) {
             if let Err(error) = budget.charge(member.len()) {
                 return Value::err(error);
             }
@@ -62,27 +62,27 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
     })
 }
 
-fn sintercard(context: &Context, args: &[Bytes]) -> Planned {
-    let (keys, options) = counted(args).map_err(|refused| match refused == syntax() {
+fn sintercard(context: &Context, args: &[Bytes]) -> PlanResult {
+    let (keys, options) = split_numkeys(args).map_err(|error| match error == syntax_error() {
         true => Value::err("Number of keys can't be greater than number of args"),
-        false => refused,
+        false => error,
     })?;
-    let limit = limit(options)?;
+    let limit = parse_limit(options)?;
     read_sets(context, keys, move |sets| {
-        Value::count(combined(&sets, SetOperation::Intersection).len().min(limit))
+        Value::count(combine(&sets, SetOperation::Intersection).len().min(limit))
     })
 }
 
-/// Reads the option `LIMIT`, in which 0 stands for no limit.
-pub(super) fn limit(options: &[Bytes]) -> Result<usize, Value> {
+/// Parses the `LIMIT` option. 0 means no limit.
+pub(super) fn parse_limit(options: &[Bytes]) -> Result<usize, Value> {
     let mut limit = 0;
     for option in options.chunks(2) {
         match option {
-            [word, number] if is(word, "limit") => {
+            [arg, number] if is_keyword(arg, "limit") => {
                 let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
                 limit = number.ok_or_else(|| Value::err("LIMIT can't be negative"))?;
             }
-            _ => return Err(syntax()),
+            _ => return Err(syntax_error()),
         }
     }
     Ok(if limit == 0 { usize::MAX } else { limit })
@@ -91,28 +91,28 @@ pub(super) fn limit(options: &[Bytes]) -> Result<usize, Value> {
 fn read_sets(
     context: &Context,
     args: &[Bytes],
-    answer: impl FnOnce(Vec<Dict>) -> Value + Send + 'static,
-) -> Planned {
-    let shape = ReadShape::new(|_, found| {
-        let set = |found| match held(found)? {
+    to_reply: impl FnOnce(Vec<Dict>) -> Value + Send + 'static,
+) -> PlanResult {
+    let builder = ReadReplyBuilder::new(|_, found| {
+        let set = |found| match collection_of(found)? {
             None => Ok(Dict::default()),
             Some(Collection::Set(set)) => Ok(set),
             Some(_) => Err(wrong_type()),
         };
-        found.into_iter().map(set).collect::<Result<_, _>>().map_or_else(|wrong| wrong, answer)
+        found.into_iter().map(set).collect::<Result<_, _>>().map_or_else(|error| error, to_reply)
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Whole, shape })
+    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
 }
 
-fn combined(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
+fn combine(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
     let Some((first, others)) = sets.split_first() else { return Vec::new() };
     let of_first = first.iter().map(|(member, _)| member);
     match operation {
         SetOperation::Intersection => {
-            of_first.filter(|member| others.iter().all(|set| set.has(member))).collect()
+            of_first.filter(|member| others.iter().all(|set| set.contains(member))).collect()
         }
         SetOperation::Difference => {
-            of_first.filter(|member| !others.iter().any(|set| set.has(member))).collect()
+            of_first.filter(|member| !others.iter().any(|set| set.contains(member))).collect()
         }
         SetOperation::Union => {
             let mut all = BTreeSet::new();
@@ -122,7 +122,7 @@ fn combined(sets: &[Dict], operation: SetOperation) -> Vec<&[u8]> {
     }
 }
 
-fn stored(command: &'static str, args: &[Bytes]) -> Planned {
+fn plan_store(command: &'static str, args: &[Bytes]) -> PlanResult {
     let ([target], sources) = at_least(args)?;
     let (target, sources) = (target.clone(), sources.to_vec());
     Ok(StepsPlan::plan(move |call| {

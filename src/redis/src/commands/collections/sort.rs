@@ -1,4 +1,4 @@
-//! `SORT`: the parts of a collection in an order of their own, or in that of other keys.
+//! `SORT` and `SORT_RO`: sort the elements of a collection by their own values or by those of other keys.
 
 use std::cmp::Ordering;
 
@@ -9,7 +9,7 @@ use quorate_base::limits::KEY_BYTES_MAX;
 
 use crate::plan::{StepCall, StepsPlan};
 use crate::protocol::Value;
-use super::super::args::{Planned, at_least, integer, is, syntax};
+use super::super::args::{PlanResult, at_least, integer, is_keyword, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
 use super::{strings, wrong_type};
 
@@ -18,16 +18,16 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     Spec::new("generic", "sort", -2, GROW, KeyPositions::ONE)
         .docs(
             "1.0.0",
-            "O(N log N) for N parts",
-            "The parts of a collection in order, which may be kept in a list.",
+            "O(N log N) for N elements",
+            "Sort the elements of a list, set or sorted set, optionally storing the result.",
         )
         .planned_by(|_, args| sort(args, true)),
     Spec::new("generic", "sort_ro", -2, READ, KeyPositions::ONE)
-        .docs("7.0.0", "O(N log N) for N parts", "The parts of a collection in order.")
+        .docs("7.0.0", "O(N log N) for N elements", "Sort the elements of a list, set or sorted set (read-only).")
         .planned_by(|_, args| sort(args, false)),
 ];
 
-/// What a client asked for.
+/// The options of `SORT`.
 #[derive(Debug, Default)]
 struct SortOptions {
     by: Option<Bytes>,
@@ -41,85 +41,85 @@ struct SortOptions {
 }
 
 impl SortOptions {
-    fn read(mut rest: &[Bytes], may_store: bool) -> Result<Self, Value> {
+    fn parse(mut rest: &[Bytes], may_store: bool) -> Result<Self, Value> {
         let mut options = Self::default();
         loop {
             rest = match rest {
                 [] => return Ok(options),
-                [word, rest @ ..] if is(word, "asc") => {
+                [arg, rest @ ..] if is_keyword(arg, "asc") => {
                     options.is_descending = false;
                     rest
                 }
-                [word, rest @ ..] if is(word, "desc") => {
+                [arg, rest @ ..] if is_keyword(arg, "desc") => {
                     options.is_descending = true;
                     rest
                 }
-                [word, rest @ ..] if is(word, "alpha") => {
+                [arg, rest @ ..] if is_keyword(arg, "alpha") => {
                     options.is_alpha = true;
                     rest
                 }
-                [word, start, count, rest @ ..] if is(word, "limit") => {
+                [arg, start, count, rest @ ..] if is_keyword(arg, "limit") => {
                     options.limit = Some((integer(start)?, integer(count)?));
                     rest
                 }
-                [word, pattern, rest @ ..] if is(word, "by") => {
+                [arg, pattern, rest @ ..] if is_keyword(arg, "by") => {
                     options.by = Some(pattern.clone());
                     options.keeps_order |= !pattern.contains(&b'*');
                     rest
                 }
-                [word, pattern, rest @ ..] if is(word, "get") => {
+                [arg, pattern, rest @ ..] if is_keyword(arg, "get") => {
                     options.get.push(pattern.clone());
                     rest
                 }
-                [word, target, rest @ ..] if may_store && is(word, "store") => {
+                [arg, target, rest @ ..] if may_store && is_keyword(arg, "store") => {
                     options.target = Some(target.clone());
                     rest
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             };
         }
     }
 
-    fn limited<T>(&self, parts: Vec<T>) -> Vec<T> {
-        let Some((start, count)) = self.limit else { return parts };
+    fn apply_limit<T>(&self, elements: Vec<T>) -> Vec<T> {
+        let Some((start, count)) = self.limit else { return elements };
         let start = usize::try_from(start).unwrap_or(0);
-        parts.into_iter().skip(start).take(usize::try_from(count).unwrap_or(usize::MAX)).collect()
+        elements.into_iter().skip(start).take(usize::try_from(count).unwrap_or(usize::MAX)).collect()
     }
 }
 
-fn sort(args: &[Bytes], may_store: bool) -> Planned {
+fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     let ([key], rest) = at_least(args)?;
-    let (key, options) = (key.clone(), SortOptions::read(rest, may_store)?);
+    let (key, options) = (key.clone(), SortOptions::parse(rest, may_store)?);
     Ok(StepsPlan::plan(move |call| {
-        let parts = parts(call, key, &options)?;
-        let parts = if options.keeps_order { parts } else { ordered(call, parts, &options)? };
-        let parts = options.limited(parts);
+        let elements = load_elements(call, key, &options)?;
+        let elements = if options.keeps_order { elements } else { sort_elements(call, elements, &options)? };
+        let elements = options.apply_limit(elements);
         let (mut columns, mut budget) = (Vec::new(), ReplyBudget::default());
         for pattern in &options.get {
-            let column = looked_up(call, pattern, &parts)?;
+            let column = lookup_pattern(call, pattern, &elements)?;
             for value in &column {
                 budget.charge(value.as_ref().map_or(0, Bytes::len)).map_err(Value::err)?;
             }
             columns.push(column);
         }
-        let answer: Vec<Option<Bytes>> = match columns.is_empty() {
-            true => parts.into_iter().map(Some).collect(),
+        let results: Vec<Option<Bytes>> = match columns.is_empty() {
+            true => elements.into_iter().map(Some).collect(),
             false => {
-                (0..parts.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
+                (0..elements.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
             }
         };
         let Some(target) = options.target else {
-            return Ok(Value::Array(answer.into_iter().map(Value::bulk_or_null).collect()));
+            return Ok(Value::Array(results.into_iter().map(Value::bulk_or_null).collect()));
         };
         call("del", vec![target.clone()])?;
-        if answer.is_empty() {
+        if results.is_empty() {
             return Ok(Value::Int(0));
         }
-        call("rpush", [target].into_iter().chain(answer.into_iter().map(Option::unwrap_or_default)).collect())
+        call("rpush", [target].into_iter().chain(results.into_iter().map(Option::unwrap_or_default)).collect())
     }))
 }
 
-fn parts(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+fn load_elements(call: &mut StepCall<'_>, key: Bytes, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
     let all = |key| vec![key, Bytes::from_static(b"0"), Bytes::from_static(b"-1")];
     let kind = call("type", vec![key.clone()])?;
     let mut elements = strings(match kind {
@@ -147,10 +147,10 @@ fn parse_weight(text: &[u8]) -> Option<f64> {
     }
 }
 
-fn ordered(call: &mut StepCall<'_>, parts: Vec<Bytes>, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
+fn sort_elements(call: &mut StepCall<'_>, elements: Vec<Bytes>, options: &SortOptions) -> Result<Vec<Bytes>, Value> {
     let weights = match &options.by {
-        Some(pattern) => looked_up(call, pattern, &parts)?,
-        None => parts.iter().cloned().map(Some).collect(),
+        Some(pattern) => lookup_pattern(call, pattern, &elements)?,
+        None => elements.iter().cloned().map(Some).collect(),
     };
     let mut numbers = Vec::new();
     if !options.is_alpha {
@@ -165,40 +165,40 @@ fn ordered(call: &mut StepCall<'_>, parts: Vec<Bytes>, options: &SortOptions) ->
             weights[one].cmp(&weights[other])
         } else {
             let by_weight = numbers[one].partial_cmp(&numbers[other]).unwrap_or(Ordering::Equal);
-            by_weight.then_with(|| parts[one].cmp(&parts[other]))
+            by_weight.then_with(|| elements[one].cmp(&elements[other]))
         };
         if options.is_descending { order.reverse() } else { order }
     };
-    let mut places: Vec<usize> = (0..parts.len()).collect();
-    places.sort_by(compare);
-    Ok(places.into_iter().map(|place| parts[place].clone()).collect())
+    let mut indexes: Vec<usize> = (0..elements.len()).collect();
+    indexes.sort_by(compare);
+    Ok(indexes.into_iter().map(|index| elements[index].clone()).collect())
 }
 
-/// Returns for each part the value that a pattern names: `#` is the part itself, `*` stands for it, and a field of a hash
-/// comes behind `->`.
-fn looked_up(call: &mut StepCall<'_>, pattern: &Bytes, parts: &[Bytes]) -> Result<Vec<Option<Bytes>>, Value> {
+/// Resolves a `BY` or `GET` pattern for each element: `#` is the element itself, `*` is replaced by the
+/// element, and `->` selects a hash field.
+fn lookup_pattern(call: &mut StepCall<'_>, pattern: &Bytes, elements: &[Bytes]) -> Result<Vec<Option<Bytes>>, Value> {
     if pattern == "#" {
-        return Ok(parts.iter().cloned().map(Some).collect());
+        return Ok(elements.iter().cloned().map(Some).collect());
     }
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-        return Ok(vec![None; parts.len()]);
+        return Ok(vec![None; elements.len()]);
     };
-    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
-    let arrow = behind.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < behind.len());
-    let (behind, field) = arrow.map_or((behind, None), |at| (&behind[..at], Some(&behind[at + 2..])));
+    let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = suffix.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < suffix.len());
+    let (suffix, field) = arrow.map_or((suffix, None), |at| (&suffix[..at], Some(&suffix[at + 2..])));
     let (mut keys, mut budget) = (Vec::new(), ReplyBudget::default());
-    for part in parts {
-        budget.charge(before.len() + part.len() + behind.len()).map_err(Value::err)?;
-        keys.push(Bytes::from([before, part, behind].concat()));
+    for element in elements {
+        budget.charge(prefix.len() + element.len() + suffix.len()).map_err(Value::err)?;
+        keys.push(Bytes::from([prefix, element, suffix].concat()));
     }
     // A key of an invalid length does not exist, which is not an error here.
     let is_valid = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
     let valid: Vec<Bytes> = keys.iter().filter(|key| is_valid(key)).cloned().collect();
     if valid.is_empty() {
-        return Ok(vec![None; parts.len()]);
+        return Ok(vec![None; elements.len()]);
     }
-    // This reads all of them together.
-    let Value::Array(values) = call("mget", valid)? else { return Err(syntax()) };
+    // Fetches all keys in one read.
+    let Value::Array(values) = call("mget", valid)? else { return Err(syntax_error()) };
     let (mut values, field) = (values.into_iter(), field.map(Bytes::copy_from_slice));
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {

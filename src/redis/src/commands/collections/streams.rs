@@ -1,84 +1,85 @@
-//! Streams: entries in the order in which they were added, and groups of consumers.
+//! Stream and consumer group commands.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_state::collection::NO_GROUP;
 
-use crate::plan::{Context, Plan, ReadShape, StepCall, StepsPlan, WriteShape};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan, WriteReplyBuilder};
 use crate::protocol::Value;
-use super::super::args::{Planned, at_least, integer, is, parse_integer, syntax, wrong_number};
+use super::super::args::{PlanResult, at_least, integer, is_keyword, parse_integer, syntax_error, arity_error};
 use super::super::spec::{
     DataCommand, GROW, GROW_FAST, KeyPositions, READ, READ_FAST, Spec, WRITE, WRITE_FAST,
 };
-use super::{on_one, plan};
+use super::{collection_command, plan};
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    on_one("stream", "xadd", -5, GROW_FAST, ["5.0.0", "O(1), and O(N) to trim N entries", "Add an entry."])
+    collection_command("stream", "xadd", -5, GROW_FAST, ["5.0.0", "O(1), and O(N) to trim N entries", "Append an entry to a stream."])
         .differs("`~` trims exactly."),
-    on_one("stream", "xlen", 2, READ_FAST, ["5.0.0", "O(1)", "How many entries a stream has."]),
-    on_one(
+    collection_command("stream", "xlen", 2, READ_FAST, ["5.0.0", "O(1)", "Get the number of entries in a stream."]),
+    collection_command(
         "stream",
         "xrange",
         -4,
         READ,
-        ["5.0.0", "O(N) for N answered entries", "The entries of a range of ids."],
+        ["5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids."],
     ),
-    on_one(
+    collection_command(
         "stream",
         "xrevrange",
         -4,
         READ,
-        ["5.0.0", "O(N) for N answered entries", "The entries of a range of ids, from the last one on."],
+        ["5.0.0", "O(N) for N returned entries", "Get the entries in a range of ids, in reverse order."],
     ),
-    on_one("stream", "xdel", -3, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Delete entries."]),
-    on_one("stream", "xtrim", -4, WRITE, ["5.0.0", "O(N) for N entries", "Delete the oldest entries."])
+    collection_command("stream", "xdel", -3, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Delete entries from a stream."]),
+    collection_command("stream", "xtrim", -4, WRITE, ["5.0.0", "O(N) for N entries", "Trim a stream by deleting its oldest entries."])
         .differs("`~` trims exactly."),
-    on_one("stream", "xsetid", -3, GROW_FAST, ["5.0.0", "O(1)", "Set the largest id so far."]),
-    on_one("stream", "xack", -4, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Say that entries are done."]),
+    collection_command("stream", "xsetid", -3, GROW_FAST, ["5.0.0", "O(1)", "Set the last generated id of a stream."]),
+    collection_command("stream", "xack", -4, WRITE_FAST, ["5.0.0", "O(1) for each entry", "Acknowledge entries on behalf of a consumer group."]),
     Spec::new("stream", "xclaim", -6, WRITE_FAST, KeyPositions::ONE)
-        .docs("5.0.0", "O(log N)", "Take over entries of another consumer.")
+        .docs("5.0.0", "O(log N)", "Claim pending entries from another consumer.")
         .planned_by(|context, args| on_group("xclaim", context, args)),
     Spec::new("stream", "xautoclaim", -6, WRITE_FAST, KeyPositions::ONE)
-        .docs("6.2.0", "O(1) for a small COUNT", "Take over entries that others have held for long.")
+        .docs("6.2.0", "O(1) for a small COUNT", "Claim pending entries that have been idle for a minimum time.")
         .planned_by(|context, args| on_group("xautoclaim", context, args)),
     Spec::new("stream", "xpending", -3, READ, KeyPositions::ONE)
-        .docs("5.0.0", "O(N) for N pending entries", "The entries that consumers got and have not acknowledged.")
+        .docs("5.0.0", "O(N) for N pending entries", "List entries that were delivered but not acknowledged.")
         .planned_by(|context, args| on_group("xpending", context, args)),
     Spec::new("stream", "xgroup", -2, WRITE, KeyPositions::NONE)
-        .docs("5.0.0", "O(1)", "Create, change and delete groups of consumers.")
-        .differs("`ENTRIESREAD` is checked and not needed: the number follows from the stream.")
-        .with(&GROUP_SUBCOMMANDS)
+        .docs("5.0.0", "O(1)", "Manage consumer groups.")
+        .differs("`ENTRIESREAD` is validated but ignored: the number is computed from the stream.")
+        .with_subcommands(&GROUP_SUBCOMMANDS)
         .planned_by(|context, args| subcommand(context, args, "xgroup", &GROUP_SUBCOMMANDS, &GROUP_HELP)),
     Spec::new("stream", "xinfo", -2, READ, KeyPositions::NONE)
-        .docs("5.0.0", "O(1)", "Facts about a stream, its groups and their consumers.")
-        .differs("The numbers about the radix tree are those of the pages that hold the entries. `entries-read` and `lag` are computed from the stream, so `lag` is always known and exact.")
-        .with(&INFO_SUBCOMMANDS)
+        .docs("5.0.0", "O(1)", "Inspect a stream, its consumer groups and their consumers.")
+        .differs("The radix tree fields describe the pages that store the entries. `entries-read` and `lag` are \
+             computed from the stream, so `lag` is always known and exact.")
+        .with_subcommands(&INFO_SUBCOMMANDS)
         .planned_by(|context, args| subcommand(context, args, "xinfo", &INFO_SUBCOMMANDS, &INFO_HELP)),
     Spec::new("stream", "xread", -4, &["readonly", "blocking"], KeyPositions::STREAMS)
         .docs(
             "5.0.0",
-            "O(N) for N answered entries",
-            "The entries behind given ids, of several streams, or wait for one.",
+            "O(N) for N returned entries",
+            "Read entries after given ids from several streams, optionally blocking.",
         )
-        .planned_by(|_, args| read(args, false)),
+        .planned_by(|_, args| plan_xread(args, false)),
     Spec::new("stream", "xreadgroup", -7, &["write", "blocking"], KeyPositions::STREAMS_OF_GROUP)
         .docs(
             "5.0.0",
-            "O(N) for N answered entries",
-            "The next entries for a consumer of a group, or wait for one.",
+            "O(N) for N returned entries",
+            "Read entries as a member of a consumer group, optionally blocking.",
         )
-        .planned_by(|_, args| read(args, true)),
+        .planned_by(|_, args| plan_xread(args, true)),
 ];
 
-/// The parts of `XREAD` and `XREADGROUP` about one stream. Clients cannot call them.
+/// The per-stream steps of `XREAD` and `XREADGROUP`. Clients cannot call them.
 pub(super) const STEPS: &[DataCommand] = &[
-    on_one("stream", "xread", 4, READ, ["", "", ""]),
-    on_one("stream", "xreadgroup", 7, WRITE, ["", "", ""]),
+    collection_command("stream", "xread", 4, READ, ["", "", ""]),
+    collection_command("stream", "xreadgroup", 7, WRITE, ["", "", ""]),
 ];
 
-const fn about(
+const fn subcommand_spec(
     name: &'static str,
     arity: i32,
     flags: &'static [&'static str],
@@ -88,25 +89,25 @@ const fn about(
 }
 
 const GROUP_SUBCOMMANDS: [Spec; 6] = [
-    about("xgroup|create", -5, GROW, "Create a group."),
-    about("xgroup|setid", -5, WRITE, "Set the entry behind which a group goes on."),
-    about("xgroup|destroy", 4, WRITE, "Delete a group."),
-    about("xgroup|createconsumer", 5, GROW, "Create a consumer."),
-    about("xgroup|delconsumer", 5, WRITE, "Delete a consumer and its pending entries."),
-    Spec::new("stream", "xgroup|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "The subcommands."),
+    subcommand_spec("xgroup|create", -5, GROW, "Create a consumer group."),
+    subcommand_spec("xgroup|setid", -5, WRITE, "Set the last delivered id of a consumer group."),
+    subcommand_spec("xgroup|destroy", 4, WRITE, "Delete a consumer group."),
+    subcommand_spec("xgroup|createconsumer", 5, GROW, "Create a consumer."),
+    subcommand_spec("xgroup|delconsumer", 5, WRITE, "Delete a consumer and its pending entries."),
+    Spec::new("stream", "xgroup|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "List the subcommands."),
 ];
 
 const INFO_SUBCOMMANDS: [Spec; 4] = [
-    about("xinfo|stream", -3, READ, "Facts about a stream."),
-    about("xinfo|groups", 3, READ, "Facts about its groups."),
-    about("xinfo|consumers", 4, READ, "Facts about the consumers of a group."),
-    Spec::new("stream", "xinfo|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "The subcommands."),
+    subcommand_spec("xinfo|stream", -3, READ, "Get information about a stream."),
+    subcommand_spec("xinfo|groups", 3, READ, "List the consumer groups of a stream."),
+    subcommand_spec("xinfo|consumers", 4, READ, "List the consumers of a group."),
+    Spec::new("stream", "xinfo|help", 2, &[], KeyPositions::NONE).docs("5.0.0", "O(1)", "List the subcommands."),
 ];
 
 const GROUP_HELP: [&str; 11] = [
     "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
-    "    Create a group that goes on behind <id>.",
+    "    Create a consumer group that reads entries after <id>.",
     "CREATECONSUMER <key> <groupname> <consumer>",
     "    Create a consumer.",
     "DELCONSUMER <key> <groupname> <consumer>",
@@ -114,7 +115,7 @@ const GROUP_HELP: [&str; 11] = [
     "DESTROY <key> <groupname>",
     "    Delete a group.",
     "SETID <key> <groupname> <id|$> [ENTRIESREAD <count>]",
-    "    Set the id behind which the group goes on.",
+    "    Set the last delivered id of the group.",
 ];
 
 const INFO_HELP: [&str; 7] = [
@@ -124,30 +125,30 @@ const INFO_HELP: [&str; 7] = [
     "GROUPS <key>",
     "    Show the groups.",
     "STREAM <key> [FULL [COUNT <count>]]",
-    "    Show facts about the stream.",
+    "    Show information about the stream.",
 ];
 
-/// Plans a command whose subcommand stands before the key.
+/// Plans a command whose subcommand precedes the key.
 fn subcommand(
     context: &Context,
     args: &[Bytes],
     name: &'static str,
     all: &[Spec],
     help: &'static [&'static str],
-) -> Planned {
-    let (word, rest) = args.split_first().ok_or_else(syntax)?;
-    let is_meant = |spec: &&Spec| spec.name.split_once('|').is_some_and(|(_, own)| is(word, own));
-    let Some(spec) = all.iter().find(is_meant) else {
-        let (word, name) = (String::from_utf8_lossy(word), name.to_ascii_uppercase());
-        return Err(Value::err(format_args!("unknown subcommand '{word}'. Try {name} HELP.")));
+) -> PlanResult {
+    let (arg, rest) = args.split_first().ok_or_else(syntax_error)?;
+    let is_match = |spec: &&Spec| spec.name.split_once('|').is_some_and(|(_, own)| is_keyword(arg, own));
+    let Some(spec) = all.iter().find(is_match) else {
+        let (arg, name) = (String::from_utf8_lossy(arg), name.to_ascii_uppercase());
+        return Err(Value::err(format_args!("unknown subcommand '{arg}'. Try {name} HELP.")));
     };
-    if !spec.takes(args.len() + 1) {
-        return Err(wrong_number(spec.name));
+    if !spec.accepts_arity(args.len() + 1) {
+        return Err(arity_error(spec.name));
     }
     let Some((key, rest)) = rest.split_first() else {
-        return Ok(Plan::Now(Value::Array(help.iter().copied().map(Value::Simple).collect())));
+        return Ok(Plan::Immediate(Value::Array(help.iter().copied().map(Value::Simple).collect())));
     };
-    let plan = plan(name, context, &[&[key.clone(), word.clone()], rest].concat())?;
+    let plan = plan(name, context, &[&[key.clone(), arg.clone()], rest].concat())?;
     let (key, group) = (key.clone(), rest.first().cloned().unwrap_or_default());
     Ok(with_group_error(plan, move || {
         let (key, group) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&group));
@@ -156,7 +157,7 @@ fn subcommand(
 }
 
 /// Plans a command whose arguments begin with a key and a group.
-fn on_group(name: &str, context: &Context, args: &[Bytes]) -> Planned {
+fn on_group(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
     let [key, group] = at_least(args)?.0.clone();
     Ok(with_group_error(plan(name, context, args)?, move || no_key_or_group(&key, &group)))
 }
@@ -169,13 +170,13 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> String {
 /// Returns the plan with `message` in place of the store's `NOGROUP` error, which does not name the key and the group.
 fn with_group_error(plan: Plan, message: impl FnOnce() -> String + Send + 'static) -> Plan {
     match plan {
-        Plan::Read { keys, part, shape } => {
-            let shape = ReadShape::new(|context, found| group_error(shape.answer(context, found), message));
-            Plan::Read { keys, part, shape }
+        Plan::Read { keys, part: element, builder } => {
+            let builder = ReadReplyBuilder::new(|context, found| group_error(builder.build(context, found), message));
+            Plan::Read { keys, part: element, builder }
         }
-        Plan::Write { commands, shape } => {
-            let shape = WriteShape::new(|context, done| group_error(shape.answer(context, done), message));
-            Plan::Write { commands, shape }
+        Plan::Write { commands, builder } => {
+            let builder = WriteReplyBuilder::new(|context, done| group_error(builder.build(context, done), message));
+            Plan::Write { commands, builder }
         }
         plan => plan,
     }
@@ -197,19 +198,19 @@ struct StreamArguments {
     /// Whether parsing reached a `BLOCK` option, valid or not.
     has_block: bool,
     block: Option<Duration>,
-    /// Whether what the consumer gets does not become pending.
-    forgets: bool,
-    /// Each stream with the id behind which its entries are wanted.
+    /// `NOACK`: delivered entries are not added to the pending entries list.
+    no_ack: bool,
+    /// Each stream's key, and the id after which to read.
     streams: Vec<(Bytes, Bytes)>,
 }
 
 impl StreamArguments {
-    fn read(args: &[Bytes], is_of_group: bool) -> Result<Self, Value> {
+    fn from_args(args: &[Bytes], is_xreadgroup: bool) -> Result<Self, Value> {
         let mut read = Self::default();
-        read.parse(args, is_of_group).map(|()| read)
+        read.parse(args, is_xreadgroup).map(|()| read)
     }
 
-    fn parse(&mut self, mut rest: &[Bytes], is_of_group: bool) -> Result<(), Value> {
+    fn parse(&mut self, mut rest: &[Bytes], is_xreadgroup: bool) -> Result<(), Value> {
         let only_in_xreadgroup = |option: &str| {
             Value::err(format_args!(
                 "The {option} option is only supported by XREADGROUP. You called XREAD instead."
@@ -217,7 +218,7 @@ impl StreamArguments {
         };
         loop {
             rest = match rest {
-                [word, streams @ ..] if is(word, "streams") && !streams.is_empty() => {
+                [arg, streams @ ..] if is_keyword(arg, "streams") && !streams.is_empty() => {
                     let (keys, ids) = streams.split_at(streams.len() / 2);
                     if keys.len() != ids.len() {
                         return Err(Value::err(
@@ -227,11 +228,11 @@ impl StreamArguments {
                     self.streams = keys.iter().cloned().zip(ids.iter().cloned()).collect();
                     return Ok(());
                 }
-                [word, count, after @ ..] if is(word, "count") => {
+                [arg, count, after @ ..] if is_keyword(arg, "count") => {
                     self.count = integer(count)?;
                     after
                 }
-                [word, time, after @ ..] if is(word, "block") => {
+                [arg, time, after @ ..] if is_keyword(arg, "block") => {
                     self.has_block = true;
                     let ms = parse_integer(time);
                     let ms = ms.ok_or_else(|| Value::err("timeout is not an integer or out of range"))?;
@@ -239,19 +240,19 @@ impl StreamArguments {
                     self.block = Some(Duration::from_millis(ms));
                     after
                 }
-                [word, _, _, ..] if is(word, "group") && !is_of_group => {
+                [arg, _, _, ..] if is_keyword(arg, "group") && !is_xreadgroup => {
                     return Err(only_in_xreadgroup("GROUP"));
                 }
-                [word, group, consumer, after @ ..] if is(word, "group") => {
+                [arg, group, consumer, after @ ..] if is_keyword(arg, "group") => {
                     self.group = Some([group.clone(), consumer.clone()]);
                     after
                 }
-                [word, ..] if is(word, "noack") && !is_of_group => return Err(only_in_xreadgroup("NOACK")),
-                [word, after @ ..] if is(word, "noack") => {
-                    self.forgets = true;
+                [arg, ..] if is_keyword(arg, "noack") && !is_xreadgroup => return Err(only_in_xreadgroup("NOACK")),
+                [arg, after @ ..] if is_keyword(arg, "noack") => {
+                    self.no_ack = true;
                     after
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             };
         }
     }
@@ -264,37 +265,37 @@ pub(super) fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
     read.has_block
 }
 
-/// Returns how long one of the two commands waits, if it does.
-pub(super) fn time_to_wait(args: &[Bytes]) -> Option<Duration> {
-    StreamArguments::read(args, true).ok()?.block
+/// Returns the `BLOCK` timeout of `XREAD` or `XREADGROUP`, if any.
+pub(super) fn block_timeout(args: &[Bytes]) -> Option<Duration> {
+    StreamArguments::from_args(args, true).ok()?.block
 }
 
-/// Returns the places of the keys and ids of an `XREAD` for which only entries are wanted that are added from now on.
-pub fn from_now_on(frame: &[Bytes]) -> Vec<(usize, usize)> {
-    let is_xread = frame.first().is_some_and(|name| is(name, "xread"));
+/// Returns the argument indexes (key, id) of each stream that a blocking `XREAD` reads from `$`.
+pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
+    let is_xread = frame.first().is_some_and(|name| is_keyword(name, "xread"));
     if !is_xread || !frame.iter().any(|id| id == "$") {
         return Vec::new();
     }
     // Without BLOCK the command is not executed again, so `$` need not be resolved.
-    let blocking = StreamArguments::read(&frame[1..], false).ok().filter(|read| read.block.is_some());
+    let blocking = StreamArguments::from_args(&frame[1..], false).ok().filter(|read| read.block.is_some());
     let count = blocking.map_or(0, |read| read.streams.len());
     let ids = frame.len() - count..frame.len();
     ids.filter(|id| frame[*id] == "$").map(|id| (id - count, id)).collect()
 }
 
-fn read(args: &[Bytes], is_of_group: bool) -> Planned {
-    let StreamArguments { group, count, forgets, streams, .. } = StreamArguments::read(args, is_of_group)?;
-    if is_of_group && group.is_none() {
+fn plan_xread(args: &[Bytes], is_xreadgroup: bool) -> PlanResult {
+    let StreamArguments { group, count, no_ack, streams, .. } = StreamArguments::from_args(args, is_xreadgroup)?;
+    if is_xreadgroup && group.is_none() {
         return Err(Value::err("Missing GROUP option for XREADGROUP"));
     }
-    let (count, forgets) = (Bytes::from(count.to_string()), if forgets { "1" } else { "0" });
+    let (count, no_ack) = (Bytes::from(count.to_string()), if no_ack { "1" } else { "0" });
     Ok(StepsPlan::plan(move |call| {
         let mut found = Vec::new();
         for (key, id) in streams {
             let entries = match &group {
                 Some([group, consumer]) => {
                     let args =
-                        vec![key.clone(), group.clone(), consumer.clone(), id, count.clone(), forgets.into()];
+                        vec![key.clone(), group.clone(), consumer.clone(), id, count.clone(), no_ack.into()];
                     let message = || no_key_or_group(&key, group) + " in XREADGROUP with GROUP option";
                     call("xreadgroup", args).map_err(|error| group_error(error, message))?
                 }

@@ -1,4 +1,4 @@
-//! What several sorted sets have in common, have together, or have not. Plain sets count as if each member had the score 1.
+//! Union, intersection and difference of sorted sets. Members of an ordinary set have the score 1.
 
 use std::collections::BTreeMap;
 
@@ -8,48 +8,48 @@ use quorate_state::collection::{Collection, Dict, parse_double};
 use quorate_state::map::ValuePart;
 
 use crate::protocol::encode::double;
-use crate::plan::{Context, Plan, ReadShape, StepCall, StepsPlan};
+use crate::plan::{Context, Plan, ReadReplyBuilder, StepCall, StepsPlan};
 use crate::protocol::Value;
-use super::super::args::{Planned, at_least, integer, is, keys, syntax};
+use super::super::args::{PlanResult, at_least, integer, is_keyword, keys, syntax_error};
 use super::super::spec::{DataCommand, GROW, KeyPositions, READ, Spec};
-use super::move_element::counted;
-use super::set_ops::{SetOperation, limit};
-use super::{held, strings, wrong_type};
+use super::move_element::split_numkeys;
+use super::set_ops::{SetOperation, parse_limit};
+use super::{collection_of, strings, wrong_type};
 
 const COMPLEXITY: &str = "O(N log N) for N members of all sets";
 
 /// The commands of this file.
 pub(super) const COMMANDS: &[DataCommand] = &[
-    Spec::new("sorted-set", "zunion", -3, READ, KeyPositions::COUNTED_FIRST)
-        .docs("6.2.0", COMPLEXITY, "The members that any of the sets has.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Union)),
-    Spec::new("sorted-set", "zinter", -3, READ, KeyPositions::COUNTED_FIRST)
-        .docs("6.2.0", COMPLEXITY, "The members that all sets have.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Intersection)),
-    Spec::new("sorted-set", "zdiff", -3, READ, KeyPositions::COUNTED_FIRST)
-        .docs("6.2.0", COMPLEXITY, "The members that only the first set has.")
-        .planned_by(|context, args| looked(context, args, SetOperation::Difference)),
-    Spec::new("sorted-set", "zintercard", -3, READ, KeyPositions::COUNTED_FIRST)
-        .docs("7.0.0", COMPLEXITY, "How many members all sets have in common.")
+    Spec::new("sorted-set", "zunion", -3, READ, KeyPositions::NUMKEYS_FIRST)
+        .docs("6.2.0", COMPLEXITY, "Get the union of sorted sets.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Union)),
+    Spec::new("sorted-set", "zinter", -3, READ, KeyPositions::NUMKEYS_FIRST)
+        .docs("6.2.0", COMPLEXITY, "Get the intersection of sorted sets.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Intersection)),
+    Spec::new("sorted-set", "zdiff", -3, READ, KeyPositions::NUMKEYS_FIRST)
+        .docs("6.2.0", COMPLEXITY, "Get the difference between the first sorted set and the others.")
+        .planned_by(|context, args| plan_read(context, args, SetOperation::Difference)),
+    Spec::new("sorted-set", "zintercard", -3, READ, KeyPositions::NUMKEYS_FIRST)
+        .docs("7.0.0", COMPLEXITY, "Count the members in the intersection of sorted sets.")
         .planned_by(zintercard),
     Spec::new("sorted-set", "zunionstore", -4, GROW, KeyPositions::ONE)
-        .docs("2.0.0", COMPLEXITY, "Keep the members that any of the sets has in another sorted set.")
-        .planned_by(|_, args| stored("zunion", SetOperation::Union, args)),
+        .docs("2.0.0", COMPLEXITY, "Store the union of sorted sets.")
+        .planned_by(|_, args| plan_store("zunion", SetOperation::Union, args)),
     Spec::new("sorted-set", "zinterstore", -4, GROW, KeyPositions::ONE)
-        .docs("2.0.0", COMPLEXITY, "Keep the members that all sets have in another sorted set.")
-        .planned_by(|_, args| stored("zinter", SetOperation::Intersection, args)),
+        .docs("2.0.0", COMPLEXITY, "Store the intersection of sorted sets.")
+        .planned_by(|_, args| plan_store("zinter", SetOperation::Intersection, args)),
     Spec::new("sorted-set", "zdiffstore", -4, GROW, KeyPositions::ONE)
-        .docs("6.2.0", COMPLEXITY, "Keep the members that only the first set has in another sorted set.")
-        .planned_by(|_, args| stored("zdiff", SetOperation::Difference, args)),
+        .docs("6.2.0", COMPLEXITY, "Store the difference between the first sorted set and the others.")
+        .planned_by(|_, args| plan_store("zdiff", SetOperation::Difference, args)),
     Spec::new("sorted-set", "zrangestore", -5, GROW, KeyPositions::TWO)
-        .docs("6.2.0", "O(log N + M) for M kept members", "Keep members in a range in another sorted set.")
+        .docs("6.2.0", "O(log N + M) for M stored members", "Store a range of members in another sorted set.")
         .planned_by(zrangestore),
 ];
 
 /// A member of one set, and its score.
 type MemberScore<'a> = (&'a [u8], f64);
 
-/// How the scores of a member in several sets become one.
+/// The `AGGREGATE` option: how a member's scores in several sets are combined.
 #[derive(Debug, Clone, Copy, Default)]
 enum Aggregate {
     #[default]
@@ -59,7 +59,7 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    fn of(self, one: f64, other: f64) -> f64 {
+    fn apply(self, one: f64, other: f64) -> f64 {
         match self {
             // Opposite infinities cancel each other.
             Self::Sum if (one + other).is_nan() => 0.0,
@@ -70,7 +70,7 @@ impl Aggregate {
     }
 }
 
-/// The options behind the keys.
+/// The options that follow the keys.
 #[derive(Debug, Default)]
 struct CombineOptions {
     weights: Vec<f64>,
@@ -79,35 +79,35 @@ struct CombineOptions {
 }
 
 impl CombineOptions {
-    fn read(
+    fn parse(
         mut rest: &[Bytes],
         keys: usize,
         operation: SetOperation,
         is_stored: bool,
     ) -> Result<Self, Value> {
         let (mut options, has_scores) = (Self::default(), operation != SetOperation::Difference);
-        while let [word, after @ ..] = rest {
-            rest = match word {
-                word if is(word, "withscores") && !is_stored => {
+        while let [arg, after @ ..] = rest {
+            rest = match arg {
+                arg if is_keyword(arg, "withscores") && !is_stored => {
                     options.with_scores = true;
                     after
                 }
-                word if is(word, "weights") && has_scores => {
-                    let (weights, after) = after.split_at_checked(keys).ok_or_else(syntax)?;
+                arg if is_keyword(arg, "weights") && has_scores => {
+                    let (weights, after) = after.split_at_checked(keys).ok_or_else(syntax_error)?;
                     options.weights = weights.iter().map(weight).collect::<Result<_, _>>()?;
                     after
                 }
-                word if is(word, "aggregate") && has_scores => {
-                    let ([how], after) = at_least(after).map_err(|_| syntax())?;
-                    options.aggregate = match how {
-                        how if is(how, "sum") => Aggregate::Sum,
-                        how if is(how, "min") => Aggregate::Min,
-                        how if is(how, "max") => Aggregate::Max,
-                        _ => return Err(syntax()),
+                arg if is_keyword(arg, "aggregate") && has_scores => {
+                    let ([mode], after) = at_least(after).map_err(|_| syntax_error())?;
+                    options.aggregate = match mode {
+                        mode if is_keyword(mode, "sum") => Aggregate::Sum,
+                        mode if is_keyword(mode, "min") => Aggregate::Min,
+                        mode if is_keyword(mode, "max") => Aggregate::Max,
+                        _ => return Err(syntax_error()),
                     };
                     after
                 }
-                _ => return Err(syntax()),
+                _ => return Err(syntax_error()),
             };
         }
         Ok(options)
@@ -118,7 +118,7 @@ fn weight(text: &Bytes) -> Result<f64, Value> {
     parse_double(text).ok_or_else(|| Value::err("weight value is not a float"))
 }
 
-fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned {
+fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
     let name = match operation {
         SetOperation::Union => "zunion",
         SetOperation::Intersection => "zinter",
@@ -126,13 +126,13 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
     };
     let (names, rest) = sources(args, name)?;
     // Redis checks the types of the keys before the options.
-    let options = CombineOptions::read(rest, names.len(), operation, false);
+    let options = CombineOptions::parse(rest, names.len(), operation, false);
     read_scored(context, names, move |sets| {
         let options = match options {
             Ok(options) => options,
             Err(error) => return error,
         };
-        let mut members = combined(&sets, operation, &options);
+        let mut members = combine(&sets, operation, &options);
         let mut budget = ReplyBudget::default();
         if let Err(error) = members.iter().try_for_each(|(member, _)| budget.charge(member.len())) {
             return Value::err(error);
@@ -151,20 +151,20 @@ fn looked(context: &Context, args: &[Bytes], operation: SetOperation) -> Planned
     })
 }
 
-/// Returns the keys of the sets, whose number is the first argument, and what is behind them.
+/// Splits the arguments into the `numkeys` source keys and the options.
 fn sources<'a>(args: &'a [Bytes], name: &str) -> Result<(&'a [Bytes], &'a [Bytes]), Value> {
-    match integer(args.first().ok_or_else(syntax)?)? {
+    match integer(args.first().ok_or_else(syntax_error)?)? {
         ..1 => Err(Value::err(format_args!("at least 1 input key is needed for '{name}' command"))),
-        _ => counted(args),
+        _ => split_numkeys(args),
     }
 }
 
-fn zintercard(context: &Context, args: &[Bytes]) -> Planned {
+fn zintercard(context: &Context, args: &[Bytes]) -> PlanResult {
     let (names, rest) = sources(args, "zintercard")?;
-    let limit = limit(rest);
+    let limit = parse_limit(rest);
     read_scored(context, names, move |sets| match limit {
         Ok(limit) => {
-            let common = combined(&sets, SetOperation::Intersection, &CombineOptions::default());
+            let common = combine(&sets, SetOperation::Intersection, &CombineOptions::default());
             Value::count(common.len().min(limit))
         }
         Err(error) => error,
@@ -174,17 +174,17 @@ fn zintercard(context: &Context, args: &[Bytes]) -> Planned {
 fn read_scored(
     context: &Context,
     args: &[Bytes],
-    answer: impl FnOnce(Vec<Collection>) -> Value + Send + 'static,
-) -> Planned {
-    let shape = ReadShape::new(|_, found| {
-        let members = |found| match held(found)? {
+    to_reply: impl FnOnce(Vec<Collection>) -> Value + Send + 'static,
+) -> PlanResult {
+    let builder = ReadReplyBuilder::new(|_, found| {
+        let members = |found| match collection_of(found)? {
             None => Ok(Collection::Set(Dict::default())),
             Some(set @ (Collection::Set(_) | Collection::SortedSet(_))) => Ok(set),
             Some(_) => Err(wrong_type()),
         };
-        found.into_iter().map(members).collect::<Result<_, _>>().map_or_else(|wrong| wrong, answer)
+        found.into_iter().map(members).collect::<Result<_, _>>().map_or_else(|error| error, to_reply)
     });
-    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Whole, shape })
+    Ok(Plan::Read { keys: keys(context, args)?, part: ValuePart::Full, builder })
 }
 
 fn scored_members(set: &Collection) -> Box<dyn Iterator<Item = MemberScore<'_>> + '_> {
@@ -195,7 +195,7 @@ fn scored_members(set: &Collection) -> Box<dyn Iterator<Item = MemberScore<'_>> 
     }
 }
 
-fn combined<'a>(
+fn combine<'a>(
     sets: &'a [Collection],
     operation: SetOperation,
     options: &CombineOptions,
@@ -217,27 +217,27 @@ fn combined<'a>(
                 score = 0.0;
             }
             match all.get_mut(member) {
-                Some((known, sets)) => (*known, *sets) = (options.aggregate.of(*known, score), *sets + 1),
+                Some((known, sets)) => (*known, *sets) = (options.aggregate.apply(*known, score), *sets + 1),
                 None if at > 0 && operation != SetOperation::Union => {}
                 None => drop(all.insert(member, (score, 1))),
             }
         }
     }
-    let is_wanted = |sets: usize| match operation {
+    let is_included = |sets: usize| match operation {
         SetOperation::Union => true,
         SetOperation::Intersection => sets == count,
         SetOperation::Difference => sets == 1,
     };
     all.into_iter()
-        .filter(|(_, (_, sets))| is_wanted(*sets))
+        .filter(|(_, (_, sets))| is_included(*sets))
         .map(|(member, (score, _))| (member, score))
         .collect()
 }
 
-fn stored(command: &'static str, operation: SetOperation, args: &[Bytes]) -> Planned {
+fn plan_store(command: &'static str, operation: SetOperation, args: &[Bytes]) -> PlanResult {
     let ([target], rest) = at_least(args)?;
     let (names, options) = sources(rest, &format!("{command}store"))?;
-    let invalid = CombineOptions::read(options, names.len(), operation, true).err();
+    let invalid = CombineOptions::parse(options, names.len(), operation, true).err();
     let (target, mut rest) = (target.clone(), rest.to_vec());
     if invalid.is_some() {
         // The sets are still read, because a wrong type is reported before an invalid option.
@@ -255,7 +255,7 @@ fn stored(command: &'static str, operation: SetOperation, args: &[Bytes]) -> Pla
     }))
 }
 
-/// Makes a key hold exactly these members with their scores. Answers with their number.
+/// Replaces `target` with a sorted set of these members and scores, and returns their count.
 pub(super) fn replace(
     call: &mut StepCall<'_>,
     target: Bytes,
@@ -265,15 +265,16 @@ pub(super) fn replace(
     if members.is_empty() {
         return Ok(Value::Int(0));
     }
-    let words = members.into_iter().flat_map(|(member, score)| [score, member]);
-    call("zadd", [target].into_iter().chain(words).collect())
+    let command_args = members.into_iter().flat_map(|(member, score)| [score, member]);
+    call("zadd", [target].into_iter().chain(command_args).collect())
 }
 
-fn zrangestore(_: &Context, args: &[Bytes]) -> Planned {
+fn zrangestore(_: &Context, args: &[Bytes]) -> PlanResult {
     let ([target], range) = at_least(args)?;
     let (target, mut range) = (target.clone(), range.to_vec());
-    // WITHSCORES is not an option here. ZRANGE reports an empty argument in the same way as ZRANGESTORE reports that one.
-    for option in range.iter_mut().skip(3).filter(|option| is(option, "withscores")) {
+    // `ZRANGESTORE` does not accept `WITHSCORES`. Blanking the argument makes `ZRANGE` fail with the same
+    // error as `ZRANGESTORE` would.
+    for option in range.iter_mut().skip(3).filter(|option| is_keyword(option, "withscores")) {
         option.clear();
     }
     Ok(StepsPlan::plan(move |call| {
@@ -282,8 +283,8 @@ fn zrangestore(_: &Context, args: &[Bytes]) -> Planned {
         if members.is_empty() {
             return replace(call, target, Vec::new());
         }
-        let asked = [source].into_iter().chain(members.iter().cloned()).collect();
-        let Value::Array(scores) = call("zmscore", asked)? else { return Err(syntax()) };
+        let zmscore_args = [source].into_iter().chain(members.iter().cloned()).collect();
+        let Value::Array(scores) = call("zmscore", zmscore_args)? else { return Err(syntax_error()) };
         let scores = scores.into_iter().map(|score| match score {
             Value::Double(score) => Bytes::from(double(score)),
             _ => Bytes::from_static(b"0"),

@@ -1,13 +1,13 @@
-//! Answers as `redis-cli --no-raw` prints them.
+//! Formats replies as `redis-cli --no-raw` prints them.
 
 use crate::protocol::encode::double;
 use crate::protocol::Value;
 
-pub(super) fn shown(value: &Value) -> String {
-    shown_below(value, "")
+pub(super) fn format_reply(value: &Value) -> String {
+    format_indented(value, "")
 }
 
-fn shown_below(value: &Value, indent: &str) -> String {
+fn format_indented(value: &Value, indent: &str) -> String {
     match value {
         Value::Simple(text) => format!("{text}\n"),
         Value::Error(text) => format!("(error) {text}\n"),
@@ -23,7 +23,7 @@ fn shown_below(value: &Value, indent: &str) -> String {
         Value::Map(pairs) | Value::Pairs(pairs) => {
             list(pairs.iter().flat_map(|(key, value)| [key, value]), indent)
         }
-        other => panic!("no command answers {other:?}"),
+        other => panic!("unexpected reply type: {other:?}"),
     }
 }
 
@@ -36,7 +36,7 @@ fn list<'a>(values: impl Iterator<Item = &'a Value>, indent: &str) -> String {
     let below = format!("{indent}{}", " ".repeat(width + 2));
     let lines = values.iter().enumerate().map(|(at, value)| {
         let before = if at == 0 { "" } else { indent };
-        format!("{before}{:>width$}) {}", at + 1, shown_below(value, &below))
+        format!("{before}{:>width$}) {}", at + 1, format_indented(value, &below))
     });
     lines.collect()
 }

@@ -1,12 +1,12 @@
-//! What is refused before anything is asked for: each with Redis's own words.
+//! Tests that invalid commands are rejected with Redis's error texts and change nothing.
 
 use quorate_base::limits::TXN_COMMANDS_MAX;
 
 use super::server::Server;
-use super::cli_format::shown;
+use super::cli_format::format_reply;
 
 /// A command line and its error.
-const REFUSED: &[(&str, &str)] = &[
+const INVALID_COMMANDS: &[(&str, &str)] = &[
     ("SET k v EX", "ERR syntax error"),
     ("SET k v EX x", "ERR value is not an integer or out of range"),
     ("SET k v EX 0", "ERR invalid expire time in 'set' command"),
@@ -36,18 +36,18 @@ const REFUSED: &[(&str, &str)] = &[
     ("FLUSHALL NOW", "ERR syntax error"),
     ("FLUSHDB SYNC ASYNC", "ERR syntax error"),
     ("GET", "ERR wrong number of arguments for 'get' command"),
-    ("GET \"\"", "ERR a key has at least one byte"),
+    ("GET \"\"", "ERR a key must not be empty"),
 ];
 
 #[test]
-fn what_is_refused_is_refused_in_the_words_of_redis() {
-    for (line, error) in REFUSED {
-        assert_eq!(shown(&Server::new().call(line)), format!("(error) {error}\n"), "{line}");
+fn invalid_commands_return_redis_errors() {
+    for (line, error) in INVALID_COMMANDS {
+        assert_eq!(format_reply(&Server::new().call(line)), format!("(error) {error}\n"), "{line}");
     }
 }
 
 #[test]
-fn what_is_refused_changes_nothing() {
+fn rejected_commands_change_nothing() {
     let mut server = Server::new();
     server.call("SET k 1 EX 100");
     let version = server.version("k");
@@ -60,26 +60,26 @@ fn what_is_refused_changes_nothing() {
 }
 
 #[test]
-fn a_value_past_the_bound_is_refused_wherever_it_comes_from() {
+fn oversized_values_are_rejected_by_every_write_command() {
     let mut server = Server::new();
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)\n";
-    let (most, more) = ("x".repeat(1 << 20), "x".repeat((1 << 20) + 1));
-    assert_eq!(shown(&server.call(&format!("SET k {most}"))), "OK\n");
+    let (largest, oversized) = ("x".repeat(1 << 20), "x".repeat((1 << 20) + 1));
+    assert_eq!(format_reply(&server.call(&format!("SET k {largest}"))), "OK\n");
     for line in
         ["SET l", "SETNX l", "GETSET l", "MSET l", "SETEX l 1", "APPEND l", "APPEND k", "SETRANGE l 0"]
     {
-        assert_eq!(shown(&server.call(&format!("{line} {more}"))), too_long, "{line}");
+        assert_eq!(format_reply(&server.call(&format!("{line} {oversized}"))), too_long, "{line}");
     }
-    assert_eq!(shown(&server.call("APPEND k x")), too_long);
+    assert_eq!(format_reply(&server.call("APPEND k x")), too_long);
     assert_eq!(server.version("l"), None);
 }
 
 #[test]
-fn too_many_keys_at_once_are_refused_and_none_is_set() {
+fn mset_with_too_many_keys_sets_nothing() {
     let mut server = Server::new();
-    let most = format!("MSET{}", " k v".repeat(TXN_COMMANDS_MAX));
-    assert_eq!(shown(&server.call(&most)), "OK\n");
-    let refused = format!("(error) ERR at most {TXN_COMMANDS_MAX} keys are set together\n");
-    assert_eq!(shown(&server.call(&format!("{most} l v"))), refused);
+    let largest = format!("MSET{}", " k v".repeat(TXN_COMMANDS_MAX));
+    assert_eq!(format_reply(&server.call(&largest)), "OK\n");
+    let error = format!("(error) ERR too many keys: at most {TXN_COMMANDS_MAX} can be set atomically\n");
+    assert_eq!(format_reply(&server.call(&format!("{largest} l v"))), error);
     assert_eq!(server.version("l"), None);
 }

@@ -1,7 +1,7 @@
-//! The data commands against a real map: what Redis 7.0.15 answered, what differs, and what is asked for.
+//! Tests of the data commands against a real map.
 //!
-//! `transcripts` holds sessions of `redis-cli --no-raw` with Redis 7.0.15, command by command; every answer must be the
-//! same here. What differs from Redis is tested by hand beside them.
+//! Recorded `redis-cli --no-raw` sessions with Redis 7.0.15 are replayed, and every reply must match.
+//! Deliberate differences from Redis and the shape of plans have hand-written tests.
 
 mod plans;
 mod differences;
@@ -12,10 +12,10 @@ mod transcripts;
 
 use crate::plan::Context;
 
-/// Wall clock of the tests, far from group time, so that one taken for the other shows.
+/// The tests' wall clock. It is far from group time, so that confusing the two fails a test.
 const WALL_MS: u64 = 1_800_000_000_000;
 /// Group time when a test begins.
 const TIME_MS: u64 = 5_000_000;
 
 const CONTEXT: Context =
-    Context { namespace: 0, databases: 16, value_bytes_max: 1 << 20, wall_ms: WALL_MS, chance: 7 };
+    Context { namespace: 0, databases: 16, value_bytes_max: 1 << 20, wall_ms: WALL_MS, seed: 7 };

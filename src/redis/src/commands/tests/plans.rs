@@ -1,26 +1,27 @@
-//! What commands ask of the cluster: one command where it must happen together, and no write for a read.
+//! Tests of the plans that commands produce: an atomic operation is one store command, and a read never
+//! writes.
 
 use bytes::Bytes;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, Growth, Rejection, Reply};
 use quorate_base::key::Key;
-use quorate_state::map::{Ends, ValuePart};
+use quorate_state::map::{IndexRange, ValuePart};
 
-use crate::plan::{Applied, Keyspace, Plan};
+use crate::plan::{Applied, KeyspaceOp, Plan};
 use crate::protocol::Value;
 use super::super::glob::Glob;
-use super::super::keyspace::{drawn, matching, scanned};
+use super::super::keyspace::{random_key_reply, matching, scan_reply};
 use super::super::{commands, find};
 use super::CONTEXT;
-use super::server::words;
+use super::server::split_args;
 
 fn plan(line: &str) -> Plan {
-    let words = words(line);
-    find(&words[0]).unwrap().plan(&CONTEXT, &words[1..]).unwrap()
+    let args = split_args(line);
+    find(&args[0]).unwrap().plan(&CONTEXT, &args[1..]).unwrap()
 }
 
-/// The commands of a write, by kind.
-fn written(line: &str) -> Vec<&'static str> {
+/// Returns the kinds of the store commands in a write plan.
+fn write_kinds(line: &str) -> Vec<&'static str> {
     let Plan::Write { commands, .. } = plan(line) else { panic!("{line} writes nothing") };
     commands.iter().map(kind).collect()
 }
@@ -39,51 +40,52 @@ fn kind(command: &Command) -> &'static str {
 }
 
 #[test]
-fn what_must_happen_together_is_one_command() {
+fn atomic_operations_plan_a_single_command() {
     for line in ["MSET a 1 b 2", "PERSIST a"] {
-        assert_eq!(written(line), ["txn"], "{line}");
+        assert_eq!(write_kinds(line), ["txn"], "{line}");
     }
-    // These need a plain value or none.
+    // These require the key to be a string or missing.
     for line in ["MSETNX a 1 b 2", "SET a 1 GET", "GETSET a 1", "GETDEL a", "GETEX a EX 10"] {
-        assert_eq!(written(line), ["watched txn"], "{line}");
+        assert_eq!(write_kinds(line), ["watched txn"], "{line}");
     }
-    assert_eq!(written("RENAME a b"), ["rename"]);
-    assert_eq!(written("COPY a b"), ["copy"]);
-    assert_eq!(written("MSET a 1"), ["set"]);
+    assert_eq!(write_kinds("RENAME a b"), ["rename"]);
+    assert_eq!(write_kinds("COPY a b"), ["copy"]);
+    assert_eq!(write_kinds("MSET a 1"), ["set"]);
 }
 
 #[test]
-fn keys_are_deleted_and_read_each_on_its_own() {
-    assert_eq!(written("DEL a b a"), ["delete", "delete", "delete"]);
-    assert_eq!(written("UNLINK a"), ["delete"]);
+fn multi_key_deletes_and_reads_are_planned_per_key() {
+    assert_eq!(write_kinds("DEL a b a"), ["delete", "delete", "delete"]);
+    assert_eq!(write_kinds("UNLINK a"), ["delete"]);
     for line in ["MGET a b", "EXISTS a b", "TOUCH a b", "LCS a b"] {
         let Plan::Read { keys, .. } = plan(line) else { panic!("{line}") };
         assert_eq!(keys[..], ["a", "b"].map(|key| Key::new(0, key.as_bytes()).unwrap()), "{line}");
     }
 }
 
-/// A value of a megabyte stays where it is when only its key is asked about.
+/// A large value is not fetched if only its metadata is needed.
 #[test]
-fn no_more_of_a_value_is_asked_for_than_the_answer_takes() {
-    let asked = |line| if let Plan::Read { part, .. } = plan(line) { part } else { panic!("{line}") };
+fn reads_fetch_only_what_the_reply_needs() {
+    let requested = |line| if let Plan::Read { part, .. } = plan(line) { part } else { panic!("{line}") };
     for line in ["EXISTS a", "TTL a", "PTTL a", "EXPIRETIME a", "TYPE a", "STRLEN a", "TOUCH a"] {
-        assert_eq!(asked(line), ValuePart::Head, "{line}");
+        assert_eq!(requested(line), ValuePart::Metadata, "{line}");
     }
-    assert_eq!(asked("GETRANGE a 1 -2"), ValuePart::Between(Ends { start: 1, end: -2 }));
-    assert_eq!(asked("GET a"), ValuePart::Whole);
+    assert_eq!(requested("GETRANGE a 1 -2"), ValuePart::Range(IndexRange { start: 1, end: -2 }));
+    assert_eq!(requested("GET a"), ValuePart::Full);
 }
 
 #[test]
-fn what_reads_writes_nothing_and_what_writes_says_so() {
+fn write_flag_matches_plan() {
     for command in commands() {
         let args: Vec<Bytes> = (0..command.spec.arity.unsigned_abs() - 1).map(|_| "1".into()).collect();
         let writes = match command.plan(&CONTEXT, &args) {
-            Ok(Plan::Write { .. } | Plan::Keyspace(Keyspace::Flush | Keyspace::FlushAll)) => true,
-            Ok(Plan::Now(_) | Plan::Read { .. } | Plan::Keyspace(_)) => false,
-            // `COPY 1 1`, `OBJECT 1`; each step of a command says for itself what it does.
-            Err(_) | Ok(Plan::Steps(_) | Plan::Take(..)) => command.spec.writes(),
+            Ok(Plan::Write { .. } | Plan::Keyspace(KeyspaceOp::Flush | KeyspaceOp::FlushAll)) => true,
+            Ok(Plan::Immediate(_) | Plan::Read { .. } | Plan::Keyspace(_)) => false,
+            // Errors come from calls like `COPY 1 1` and `OBJECT 1`. In a multi-step command, each step has
+            // its own flags.
+            Err(_) | Ok(Plan::Steps(_) | Plan::Pop(..)) => command.spec.writes(),
         };
-        // Without an option that changes something, or with a value that is none, these only read.
+        // These only read if they have no modifying option, or an invalid value.
         let may_read =
             ["bitfield", "georadius", "georadiusbymember", "getex", "restore"].contains(&command.spec.name);
         assert_eq!(writes, command.spec.writes() && !may_read, "{}", command.spec.name);
@@ -91,26 +93,26 @@ fn what_reads_writes_nothing_and_what_writes_says_so() {
 }
 
 #[test]
-fn a_time_that_has_passed_deletes() {
-    assert_eq!(written("SET k v PXAT 1"), ["delete"]);
-    assert_eq!(written("SET k v PX 1"), ["set"]);
-    assert_eq!(written("EXPIRE k 0"), ["expire"]);
+fn expiry_in_the_past_deletes_key() {
+    assert_eq!(write_kinds("SET k v PXAT 1"), ["delete"]);
+    assert_eq!(write_kinds("SET k v PX 1"), ["set"]);
+    assert_eq!(write_kinds("EXPIRE k 0"), ["expire"]);
 }
 
 #[test]
-fn no_planner_minds_how_many_arguments_there_are() {
+fn planners_do_not_panic_on_any_argument_count() {
     for command in commands() {
         for count in 0..6 {
-            // Not a panic is all that is asked.
+            // Only checks that there is no panic.
             let _ = command.plan(&CONTEXT, &vec![Bytes::from_static(b"1"); count]);
         }
     }
 }
 
 #[test]
-fn scan_asks_for_a_page() {
+fn scan_options_are_parsed() {
     let scan = |line: &str| match plan(line) {
-        Plan::Keyspace(Keyspace::Scan(scan)) => scan,
+        Plan::Keyspace(KeyspaceOp::Scan(scan)) => scan,
         other => panic!("{other:?}"),
     };
     let plain = scan("SCAN 0");
@@ -126,39 +128,40 @@ fn scan_asks_for_a_page() {
 }
 
 #[test]
-fn keys_are_answered_as_their_users_named_them() {
+fn keys_are_returned_without_namespace() {
     let keys = || ["ab", "b", "a"].map(|key| Key::new(3, key.as_bytes()).unwrap());
     let bulk = |text: &'static str| Value::text(text);
     let pattern = Glob::new(b"a*");
     let page = Value::Array(vec![bulk("17"), Value::Array(vec![bulk("ab"), bulk("a")])]);
-    assert_eq!(scanned(Some(&pattern), keys(), 17), page);
+    assert_eq!(scan_reply(Some(&pattern), keys(), 17), page);
     assert_eq!(matching(None, keys()).count(), 3);
-    assert_eq!((drawn(keys().first()), drawn(None)), (bulk("ab"), Value::Null));
+    assert_eq!((random_key_reply(keys().first()), random_key_reply(None)), (bulk("ab"), Value::Null));
 }
 
 #[test]
-fn every_command_is_found_by_its_name_once() {
+fn command_names_are_unique_and_case_insensitive() {
     for command in commands() {
-        let shouted = command.spec.name.to_uppercase();
-        assert_eq!(find(shouted.as_bytes()).unwrap().spec, command.spec);
+        let uppercase = command.spec.name.to_uppercase();
+        assert_eq!(find(uppercase.as_bytes()).unwrap().spec, command.spec);
         assert_eq!(commands().filter(|other| other.spec.name == command.spec.name).count(), 1);
     }
     assert!(find(b"fcall").is_none());
 }
 
-/// In a large `EXEC` the value may be withheld; the write was made all the same, so no error may deny it.
+/// In a large `EXEC`, the value may be too large to return. The write was still applied, so the error must be
+/// `UNKNOWN`.
 #[test]
-fn a_write_whose_read_is_withheld_is_not_denied() {
-    let Plan::Write { shape, .. } = plan("GETDEL k") else { panic!("it writes") };
+fn applied_write_with_oversized_read_returns_unknown() {
+    let Plan::Write { builder, .. } = plan("GETDEL k") else { panic!("it writes") };
     let deleted = Reply::Deleted { deleted: true, version: 7 };
     let reply = Reply::Many(vec![Reply::Rejected(Rejection::TooLarge), deleted]);
-    let answer = shape.answer(&CONTEXT, [Applied { reply, time_ms: 1 }].into());
-    assert!(matches!(answer, Value::Error(text) if text.starts_with("UNKNOWN ")));
+    let value = builder.build(&CONTEXT, [Applied { reply, time_ms: 1 }].into());
+    assert!(matches!(value, Value::Error(text) if text.starts_with("UNKNOWN ")));
 }
 
-/// When memory is full, a queue can still be emptied.
+/// A queue must remain drainable when memory is full.
 #[test]
-fn commands_on_collections_need_memory_where_redis_says_so() {
+fn collection_memory_growth_matches_denyoom_flag() {
     for command in commands() {
         if let Some(stored) = CollectionCommand::find(command.spec.name.as_bytes()) {
             let is_denied = command.spec.flags.contains(&"denyoom");

@@ -1,60 +1,61 @@
-//! Every answer in the transcripts is given here too.
+//! Replays recorded Redis sessions and checks that every reply matches.
 
 use super::server::Server;
-use super::cli_format::shown;
+use super::cli_format::format_reply;
 
-/// Plays a transcript on an empty map: lines that begin with `> ` are commands, the lines behind them the answer.
-fn play(transcript: &str) {
+/// Replays a transcript on an empty map. A line that starts with `> ` is a command, and the following lines
+/// are its reply.
+fn replay(transcript: &str) {
     let mut server = Server::new();
-    let (mut calls, mut wrong) = (0, Vec::new());
+    let (mut calls, mut mismatches) = (0, Vec::new());
     for exchange in format!("\n{transcript}").split("\n> ").skip(1) {
         let lines = exchange.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>();
-        let (expected, answer) = (lines[1..].join("\n") + "\n", shown(&server.call(lines[0])));
+        let (expected, reply) = (lines[1..].join("\n") + "\n", format_reply(&server.call(lines[0])));
         calls += 1;
-        if answer != expected {
-            wrong.push(format!("{}\nRedis: {expected}here:  {answer}", lines[0]));
+        if reply != expected {
+            mismatches.push(format!("{}\nRedis: {expected}here:  {reply}", lines[0]));
         }
     }
     assert!(calls > 50, "only {calls} commands");
-    assert!(wrong.is_empty(), "{} of {calls} differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of {calls} differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
-fn set_and_its_forms_answer_as_redis() {
-    play(include_str!("transcripts/set.txt"));
+fn set_commands_reply_as_redis() {
+    replay(include_str!("transcripts/set.txt"));
 }
 
 #[test]
-fn reading_answers_as_redis() {
-    play(include_str!("transcripts/get.txt"));
+fn string_reads_reply_as_redis() {
+    replay(include_str!("transcripts/get.txt"));
 }
 
 #[test]
-fn numbers_answer_as_redis() {
-    play(include_str!("transcripts/numbers.txt"));
+fn numeric_commands_reply_as_redis() {
+    replay(include_str!("transcripts/numbers.txt"));
 }
 
 #[test]
-fn editing_and_bits_answer_as_redis() {
-    play(include_str!("transcripts/edit.txt"));
+fn string_edits_and_bitmaps_reply_as_redis() {
+    replay(include_str!("transcripts/edit.txt"));
 }
 
 #[test]
-fn keys_and_deadlines_answer_as_redis() {
-    play(include_str!("transcripts/keys.txt"));
+fn key_and_expiry_commands_reply_as_redis() {
+    replay(include_str!("transcripts/keys.txt"));
 }
 
 #[test]
 fn streams_and_consumer_groups_reply_as_redis() {
-    play(include_str!("transcripts/streams.txt"));
+    replay(include_str!("transcripts/streams.txt"));
 }
 
 #[test]
 fn sort_replies_as_redis() {
-    play(include_str!("transcripts/sort.txt"));
+    replay(include_str!("transcripts/sort.txt"));
 }
 
 #[test]
 fn collections_handle_edge_arguments_as_redis() {
-    play(include_str!("transcripts/collections.txt"));
+    replay(include_str!("transcripts/collections.txt"));
 }

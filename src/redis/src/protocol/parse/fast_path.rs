@@ -1,7 +1,7 @@
-//! The usual case: a complete command, written as every client writes one.
+//! The parser's fast path, for a complete and canonically encoded command.
 //!
-//! The parser handles all other cases, errors included. Guarantees: the parser would take the same command in
-//! the same way.
+//! The general parser handles all other input, including errors. It gives the same result for any command
+//! that the fast path accepts.
 
 use std::ops::Range;
 
@@ -9,27 +9,27 @@ use bytes::BytesMut;
 
 use super::{Frame, LINE_END, Limits};
 
-/// The most digits of a number that is read here.
+/// The maximum number of digits in a length on the fast path.
 const DIGITS_MAX: usize = 9;
 
 /// A complete command at the front of a buffer.
-pub(super) struct Whole {
+pub(super) struct CompleteCommand {
     count: usize,
     end: usize,
 }
 
 /// Finds the command at the front of `buffer`, if it is complete and within its limits.
-pub(super) fn find(buffer: &[u8], limits: &Limits) -> Option<Whole> {
+pub(super) fn find(buffer: &[u8], limits: &Limits) -> Option<CompleteCommand> {
     let (mut count, mut bytes) = (0, 0);
     let end = walk(buffer, |argument| {
         count += 1;
         bytes += argument.len();
         argument.len() <= limits.bulk_bytes && count <= limits.arguments && bytes <= limits.command_bytes
     })?;
-    Some(Whole { count, end })
+    Some(CompleteCommand { count, end })
 }
 
-impl Whole {
+impl CompleteCommand {
     /// Takes the command into `arguments`, which is empty. The arguments share the buffer, so code that keeps
     /// one for longer than its batch of commands must copy it.
     pub(super) fn take(self, buffer: &mut BytesMut, mut arguments: Frame) -> Frame {
@@ -65,8 +65,8 @@ fn number(bytes: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
         match byte {
             b'0'..=b'9' => number = number * 10 + usize::from(byte - b'0'),
             b'\r' if digits > 0 && line.get(digits + 1) == Some(&b'\n') => {
-                let plain = digits == 1 || line[0] != b'0';
-                return plain.then_some((number, at + 1 + digits + LINE_END));
+                let is_canonical = digits == 1 || line[0] != b'0';
+                return is_canonical.then_some((number, at + 1 + digits + LINE_END));
             }
             _ => return None,
         }

@@ -1,21 +1,21 @@
-//! Inline commands: splits a line into words, as Redis's `sdssplitargs` does.
+//! Inline commands: splits a line into arguments, as Redis's `sdssplitargs` does.
 
 use bytes::Bytes;
 
 use super::Frame;
 
-/// Returns the words of `line`. Within double quotes, a backslash begins an escape (`\n`, `\x41`). Within
-/// single quotes, `\'` stands for a quote. Returns `None` if a quote is not closed, or if no space follows a
-/// closing quote.
+/// Splits `line` into arguments. Inside double quotes, a backslash starts an escape such as `\t` or `\x41`.
+/// Inside single quotes, `\'` is a quote. Returns `None` if a quote is unclosed, or a closing quote is not
+/// followed by a space.
 pub(super) fn split(line: &[u8]) -> Option<Frame> {
-    let mut words = Frame::new();
-    let mut rest = without_spaces(line);
+    let mut args = Frame::new();
+    let mut rest = skip_spaces(line);
     while !rest.is_empty() {
-        let (word, after) = word(rest)?;
-        words.push(word);
-        rest = without_spaces(after);
+        let (arg, after) = next_arg(rest)?;
+        args.push(arg);
+        rest = skip_spaces(after);
     }
-    Some(words)
+    Some(args)
 }
 
 /// Returns whether C's `isspace` accepts the byte, or whether it ends a C string.
@@ -23,21 +23,21 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c | 0)
 }
 
-fn without_spaces(line: &[u8]) -> &[u8] {
+fn skip_spaces(line: &[u8]) -> &[u8] {
     &line[line.iter().take_while(|byte| is_space(**byte)).count()..]
 }
 
-/// Returns the first word and the rest of the line. A closing quote ends the word.
-fn word(mut rest: &[u8]) -> Option<(Bytes, &[u8])> {
-    let mut word = Vec::new();
+/// Returns the first argument and the rest of the line. A closing quote ends the argument.
+fn next_arg(mut rest: &[u8]) -> Option<(Bytes, &[u8])> {
+    let mut arg = Vec::new();
     loop {
         let quoted = match rest {
             [] => break,
             [byte, ..] if is_space(*byte) => break,
-            [b'"', quoted @ ..] => double(quoted, &mut word),
-            [b'\'', quoted @ ..] => single(quoted, &mut word),
+            [b'"', quoted @ ..] => double_quoted(quoted, &mut arg),
+            [b'\'', quoted @ ..] => single_quoted(quoted, &mut arg),
             [byte, after @ ..] => {
-                word.push(*byte);
+                arg.push(*byte);
                 rest = after;
                 continue;
             }
@@ -45,43 +45,43 @@ fn word(mut rest: &[u8]) -> Option<(Bytes, &[u8])> {
         rest = quoted?;
         break;
     }
-    Some((word.into(), rest))
+    Some((arg.into(), rest))
 }
 
-/// Adds the text between double quotes to `word`. `rest` begins after the opening quote. Returns what follows
-/// the closing quote.
-fn double<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Appends double-quoted text to `arg`. `rest` starts after the opening quote. Returns the input after the
+/// closing quote.
+fn double_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, after) = match rest {
             [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex(*high) << 4 | hex(*low), after)
             }
             [b'\\', escaped, after @ ..] => (unescaped(*escaped), after),
-            [b'"', after @ ..] => return ends_word(after).then_some(after),
+            [b'"', after @ ..] => return ends_arg(after).then_some(after),
             [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
-        word.push(byte);
+        arg.push(byte);
         rest = after;
     }
 }
 
-/// Does the same as `double` for single quotes.
-fn single<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Like `double_quoted`, for single quotes.
+fn single_quoted<'a>(mut rest: &'a [u8], arg: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, after) = match rest {
             [b'\\', b'\'', after @ ..] => (b'\'', after),
-            [b'\'', after @ ..] => return ends_word(after).then_some(after),
+            [b'\'', after @ ..] => return ends_arg(after).then_some(after),
             [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
-        word.push(byte);
+        arg.push(byte);
         rest = after;
     }
 }
 
-/// Returns whether a closing quote may stand before `rest`.
-fn ends_word(rest: &[u8]) -> bool {
+/// Returns whether `rest` may follow a closing quote.
+fn ends_arg(rest: &[u8]) -> bool {
     rest.first().is_none_or(|byte| is_space(*byte))
 }
 
@@ -109,24 +109,24 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn assert_words(line: &[u8], expected: &[&[u8]]) {
-        let words = split(line).expect("its quotes are closed");
-        assert_eq!(words, expected, "{}", line.escape_ascii());
+    fn assert_args(line: &[u8], expected: &[&[u8]]) {
+        let args = split(line).expect("quotes should be balanced");
+        assert_eq!(args, expected, "{}", line.escape_ascii());
     }
 
     #[test]
-    fn words_are_split_and_unquoted_as_redis_does() {
-        assert_words(b"", &[]);
-        assert_words(b"  \t ", &[]);
-        assert_words(b" SET  a b ", &[b"SET", b"a", b"b"]);
-        assert_words(b"SET a \"b c\"", &[b"SET", b"a", b"b c"]);
-        assert_words(br#"SET a "\x41\n\"\q\\" 'it\'s "' "#, &[b"SET", b"a", b"A\n\"q\\", b"it's \""]);
-        assert_words(br#"a"b c" "" '\n'"#, &[b"ab c", b"", b"\\n"]);
-        assert_words(br#""\xZZ\x4""#, &[b"xZZx4"]);
+    fn arguments_are_split_and_unquoted_as_in_redis() {
+        assert_args(b"", &[]);
+        assert_args(b"  \t ", &[]);
+        assert_args(b" SET  a b ", &[b"SET", b"a", b"b"]);
+        assert_args(b"SET a \"b c\"", &[b"SET", b"a", b"b c"]);
+        assert_args(br#"SET a "\x41\n\"\q\\" 'it\'s "' "#, &[b"SET", b"a", b"A\n\"q\\", b"it's \""]);
+        assert_args(br#"a"b c" "" '\n'"#, &[b"ab c", b"", b"\\n"]);
+        assert_args(br#""\xZZ\x4""#, &[b"xZZx4"]);
     }
 
     #[test]
-    fn quotes_that_do_not_close_or_do_not_end_a_word_are_refused() {
+    fn unbalanced_quotes_are_rejected() {
         for line in [&br#"SET "a"#[..], b"SET 'a", br#"SET "a"b"#, b"SET 'a'b", br#"SET "a\"#, br#""a\""#] {
             assert_eq!(split(line), None, "{}", line.escape_ascii());
         }

@@ -1,29 +1,33 @@
-//! Parses the requests of the Redis protocol: arrays of bulk strings, and inline commands.
+//! The incremental parser for RESP requests: arrays of bulk strings, and inline commands.
 //!
-//! Relies on nothing except the bytes. Guarantees: the commands are the same however the bytes are cut into
-//! pieces. No byte of an incomplete command is searched twice. Nothing panics. No command takes more than its
-//! [`Limits`]: a longer one is discarded as it comes. The rules and the error texts are those of Redis 7
-//! (`networking.c`, `processMultibulkBuffer` and `processInlineBuffer`).
+//! Guarantees:
+//!
+//! - The result does not depend on how the input is split into reads.
+//! - No byte of an incomplete command is scanned twice, and no input causes a panic.
+//! - A command that exceeds the [`Limits`] is discarded as it arrives.
+//!
+//! The rules and error texts are those of Redis 7 (`processMultibulkBuffer` and `processInlineBuffer` in
+//! `networking.c`).
 
 mod inline;
 mod fast_path;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use quorate_common::limits::{RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX, RESP_STRANGER_ARGUMENTS_MAX, RESP_STRANGER_BULK_BYTES_MAX, resp_command_bytes_max};
+use quorate_common::limits::{RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX, RESP_UNAUTHENTICATED_ARGUMENTS_MAX, RESP_UNAUTHENTICATED_BULK_BYTES_MAX, resp_command_bytes_max};
 
 /// Arguments up to this length, in bytes, are copied out of the buffer while their command is incomplete.
 /// Otherwise each of them could keep another buffer alive.
 const COPIED_BYTES_MAX: usize = 512;
-/// The most arguments to reserve room for before they have come.
-const ARGUMENTS_AHEAD_MAX: usize = 1024;
+/// The maximum number of arguments to preallocate before they arrive.
+const PREALLOCATED_ARGUMENTS_MAX: usize = 1024;
 /// The length of `\r\n`.
 const LINE_END: usize = 2;
 
 /// One command: its name and its arguments.
 pub type Frame = Vec<Bytes>;
 
-/// An error in a request: it is malformed, or it cannot be carried out.
+/// A request that is malformed or too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The number of arguments is not a number, or is too large.
@@ -47,21 +51,20 @@ pub enum ProtocolError {
     /// An inline command is too long.
     #[error("Protocol error: too big inline request")]
     LongInline,
-    /// The client speaks HTTP, TLS or another protocol. Perhaps a web page reaches this node through
-    /// somebody's browser.
+    /// The client speaks HTTP, TLS or another protocol. This may be a cross-protocol attack from a web page.
     #[error("Protocol error: this port speaks the Redis protocol")]
     Foreign,
     /// An argument is longer than a value may be.
     #[error("string exceeds maximum allowed size (proto-max-bulk-len)")]
     LongArgument,
-    /// The command has too many arguments, or they are too long together.
-    #[error("the command has too many arguments, or they are too long together")]
+    /// The command has too many arguments, or their total size is too large.
+    #[error("the command has too many arguments, or their total size is too large")]
     LongCommand,
 }
 
 impl ProtocolError {
-    /// Returns whether the connection is of no use after this error. After a command that was only too long,
-    /// the connection goes on.
+    /// Returns whether the connection must be closed after this error. It stays usable after an oversized
+    /// command.
     pub const fn ends_connection(self) -> bool {
         !matches!(self, Self::LongArgument | Self::LongCommand)
     }
@@ -70,7 +73,7 @@ impl ProtocolError {
 /// The limits of one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The most arguments, the name included.
+    /// The maximum number of arguments, including the command name.
     pub arguments: usize,
     /// The longest argument, in bytes.
     pub bulk_bytes: usize,
@@ -78,10 +81,11 @@ pub struct Limits {
     pub line_bytes: usize,
     /// The longest command, in bytes.
     pub command_bytes: usize,
-    /// The most arguments a client may announce. A command with more than `arguments` is discarded.
+    /// The largest argument count that a client may declare without a protocol error. A command with more
+    /// than `arguments` is discarded.
     pub announced_arguments: usize,
-    /// The longest argument a client may announce, in bytes. A command with one longer than `bulk_bytes` is
-    /// discarded.
+    /// The largest argument length that a client may declare without a protocol error, in bytes. A command
+    /// with an argument longer than `bulk_bytes` is discarded.
     pub announced_bulk_bytes: usize,
 }
 
@@ -102,42 +106,41 @@ impl Limits {
         }
     }
 
-    /// Returns the limits for a client that still has to authenticate: enough for that, and the same as in
-    /// Redis.
-    pub const fn for_strangers() -> Self {
+    /// Returns the limits for an unauthenticated client. They match those of Redis and suffice for `AUTH`.
+    pub const fn unauthenticated() -> Self {
         Self {
-            arguments: RESP_STRANGER_ARGUMENTS_MAX,
-            bulk_bytes: RESP_STRANGER_BULK_BYTES_MAX,
-            line_bytes: RESP_STRANGER_BULK_BYTES_MAX,
-            command_bytes: RESP_STRANGER_ARGUMENTS_MAX * RESP_STRANGER_BULK_BYTES_MAX,
-            announced_arguments: RESP_STRANGER_ARGUMENTS_MAX,
-            announced_bulk_bytes: RESP_STRANGER_BULK_BYTES_MAX,
+            arguments: RESP_UNAUTHENTICATED_ARGUMENTS_MAX,
+            bulk_bytes: RESP_UNAUTHENTICATED_BULK_BYTES_MAX,
+            line_bytes: RESP_UNAUTHENTICATED_BULK_BYTES_MAX,
+            command_bytes: RESP_UNAUTHENTICATED_ARGUMENTS_MAX * RESP_UNAUTHENTICATED_BULK_BYTES_MAX,
+            announced_arguments: RESP_UNAUTHENTICATED_ARGUMENTS_MAX,
+            announced_bulk_bytes: RESP_UNAUTHENTICATED_BULK_BYTES_MAX,
         }
     }
 }
 
-/// The parser's state within a command whose arguments come one by one.
+/// The state of a partially received multibulk command.
 #[derive(Debug)]
 struct Multibulk {
     arguments: Frame,
-    /// The number of arguments that have not come yet.
-    left: usize,
-    /// The number of bytes still to take for the next argument and its line end. `None` until the length is
-    /// read.
+    /// The number of arguments not received yet.
+    remaining: usize,
+    /// The bytes still needed for the next argument, including its line end. `None` until its length is
+    /// parsed.
     next: Option<usize>,
     /// The bytes of all arguments announced so far.
     bytes: usize,
     /// The reason why the whole command is discarded, if it is.
     too_long: Option<ProtocolError>,
-    /// The same as [`Parser::searched`], while the arguments come.
+    /// Like [`Parser::searched`], for the length lines of arguments.
     searched: usize,
 }
 
-/// Takes commands from the front of a buffer that grows at its end.
+/// Parses commands from the front of a growing buffer.
 #[derive(Debug)]
 pub struct Parser {
     limits: Limits,
-    open: Option<Multibulk>,
+    partial: Option<Multibulk>,
     /// The number of bytes at the front of the buffer that are known to hold no line end.
     searched: usize,
 }
@@ -145,34 +148,34 @@ pub struct Parser {
 impl Parser {
     /// Creates the parser of a new connection.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, open: None, searched: 0 }
+        Self { limits, partial: None, searched: 0 }
     }
 
     /// Sets the limits that apply from now on.
-    pub fn limit(&mut self, limits: Limits) {
+    pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// Takes the next complete command from `buffer`. Returns `None` if the command is incomplete. Skips
-    /// commands without arguments, which clients may send.
+    /// Takes the next complete command from `buffer`, or returns `None` if more input is needed. Empty
+    /// commands are skipped.
     ///
     /// # Errors
-    /// Fails if the request is malformed. Then the rest of the buffer means nothing. Also fails if the
-    /// command was too long. Then the next command follows (see [`ProtocolError::ends_connection`]).
+    /// If the request is malformed, the rest of the buffer is unusable. If the command was only too long,
+    /// parsing can continue with the next one (see [`ProtocolError::ends_connection`]).
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
         self.next_in(buffer, Frame::new)
     }
 
-    /// Does the same as [`Self::next`], but puts the arguments into the caller's frame `empty`.
+    /// Like [`Self::next`], but calls `empty` for the frame to fill, so that the caller can reuse one.
     pub fn next_in(
         &mut self,
         buffer: &mut BytesMut,
         empty: impl FnOnce() -> Frame,
     ) -> Result<Option<Frame>, ProtocolError> {
         loop {
-            let frame = match (&mut self.open, buffer.first()) {
-                (Some(open), _) => match open.proceed(buffer, &self.limits)? {
-                    true => self.open.take().map(Multibulk::whole).transpose()?,
+            let frame = match (&mut self.partial, buffer.first()) {
+                (Some(partial), _) => match partial.proceed(buffer, &self.limits)? {
+                    true => self.partial.take().map(Multibulk::finish).transpose()?,
                     false => None,
                 },
                 (None, None) => None,
@@ -183,7 +186,7 @@ impl Parser {
                     }
                     let Some(count) = self.count(buffer)? else { return Ok(None) };
                     if count > 0 {
-                        self.open = Some(Multibulk::of(count, &self.limits));
+                        self.partial = Some(Multibulk::new(count, &self.limits));
                     }
                     continue;
                 }
@@ -196,28 +199,27 @@ impl Parser {
         }
     }
 
-    /// Returns how many bytes of the current argument are still to come, so that the caller can make room for
-    /// them.
+    /// Returns how many bytes of the current argument are missing, so that the caller can reserve capacity.
     pub fn missing_bytes(&self, buffer: &BytesMut) -> usize {
-        let kept = self.open.as_ref().filter(|open| open.too_long.is_none());
-        kept.and_then(|open| open.next).map_or(0, |len| len.saturating_sub(buffer.len()))
+        let stored = self.partial.as_ref().filter(|partial| partial.too_long.is_none());
+        stored.and_then(|partial| partial.next).map_or(0, |len| len.saturating_sub(buffer.len()))
     }
 
     /// Returns the number of arguments that the parser stores for an incomplete command, and their total bytes.
     pub fn stored_arguments(&self) -> (usize, usize) {
-        let Some(open) = self.open.as_ref().filter(|open| open.too_long.is_none()) else { return (0, 0) };
-        (open.arguments.len(), open.bytes.saturating_sub(open.next.unwrap_or(0)))
+        let Some(partial) = self.partial.as_ref().filter(|partial| partial.too_long.is_none()) else { return (0, 0) };
+        (partial.arguments.len(), partial.bytes.saturating_sub(partial.next.unwrap_or(0)))
     }
 
     /// Returns whether a command has begun but is incomplete.
     pub fn is_within_command(&self) -> bool {
-        self.open.is_some()
+        self.partial.is_some()
     }
 
     /// Reads the number of arguments, such as `*3`.
     fn count(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
         let Some(end) = find(buffer, &mut self.searched, b'\r', self.limits.line_bytes) else {
-            return not_yet(buffer, self.limits.line_bytes, ProtocolError::LongMultibulkLength);
+            return incomplete_line(buffer, self.limits.line_bytes, ProtocolError::LongMultibulkLength);
         };
         let Some(count) = take_number(buffer, end, &mut self.searched) else { return Ok(None) };
         match count.map(|count| usize::try_from(count.max(0))) {
@@ -229,25 +231,24 @@ impl Parser {
 
     fn inline(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
         let Some(end) = find(buffer, &mut self.searched, b'\n', self.limits.line_bytes) else {
-            return not_yet(buffer, self.limits.line_bytes, ProtocolError::LongInline);
+            return incomplete_line(buffer, self.limits.line_bytes, ProtocolError::LongInline);
         };
         let line = &buffer[..end];
-        // Redis waits for ever after a zero byte. Every TLS handshake has one before anything that an
-        // attacker can choose.
+        // Redis hangs after a NUL byte. Every TLS handshake contains one before any attacker-controlled data.
         if line.contains(&0) {
             return Err(ProtocolError::Foreign);
         }
-        let words = inline::split(line.strip_suffix(b"\r").unwrap_or(line)).ok_or(ProtocolError::Quotes)?;
+        let args = inline::split(line.strip_suffix(b"\r").unwrap_or(line)).ok_or(ProtocolError::Quotes)?;
         buffer.advance(end + 1);
-        Ok(Some(words))
+        Ok(Some(args))
     }
 }
 
 impl Multibulk {
-    fn of(count: usize, limits: &Limits) -> Self {
+    fn new(count: usize, limits: &Limits) -> Self {
         Self {
-            arguments: Vec::with_capacity(count.min(ARGUMENTS_AHEAD_MAX)),
-            left: count,
+            arguments: Vec::with_capacity(count.min(PREALLOCATED_ARGUMENTS_MAX)),
+            remaining: count,
             next: None,
             bytes: 0,
             too_long: (count > limits.arguments).then_some(ProtocolError::LongCommand),
@@ -256,13 +257,13 @@ impl Multibulk {
     }
 
     /// Returns the command, or the reason why it was discarded.
-    fn whole(self) -> Result<Frame, ProtocolError> {
+    fn finish(self) -> Result<Frame, ProtocolError> {
         self.too_long.map_or(Ok(self.arguments), Err)
     }
 
-    /// Takes the arguments that have come. Returns whether the command is complete.
+    /// Consumes the arguments that have arrived. Returns whether the command is complete.
     fn proceed(&mut self, buffer: &mut BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             let len = match self.next {
                 Some(len) => len,
                 None => match self.length(buffer, limits)? {
@@ -270,19 +271,19 @@ impl Multibulk {
                     None => return Ok(false),
                 },
             };
-            let there = len.min(buffer.len());
+            let available = len.min(buffer.len());
             if self.too_long.is_some() {
-                buffer.advance(there);
-                self.next = Some(len - there);
+                buffer.advance(available);
+                self.next = Some(len - available);
             }
-            if there < len {
+            if available < len {
                 return Ok(false);
             }
             if self.too_long.is_none() {
                 self.arguments.push(take_argument(buffer, len - LINE_END));
             }
             self.next = None;
-            self.left -= 1;
+            self.remaining -= 1;
         }
         Ok(true)
     }
@@ -296,23 +297,23 @@ impl Multibulk {
             return Err(ProtocolError::NoBulk(first));
         }
         let Some(end) = find(buffer, &mut self.searched, b'\r', limits.line_bytes) else {
-            return not_yet(buffer, limits.line_bytes, ProtocolError::LongBulkLength);
+            return incomplete_line(buffer, limits.line_bytes, ProtocolError::LongBulkLength);
         };
         let Some(len) = take_number(buffer, end, &mut self.searched) else { return Ok(None) };
         let len = len.and_then(|len| usize::try_from(len).ok());
         let len = len.filter(|len| *len <= limits.announced_bulk_bytes).ok_or(ProtocolError::BulkLength)?;
         self.bytes += len;
         if len > limits.bulk_bytes {
-            self.throw_away(ProtocolError::LongArgument);
+            self.discard(ProtocolError::LongArgument);
         } else if self.bytes > limits.command_bytes {
-            self.throw_away(ProtocolError::LongCommand);
+            self.discard(ProtocolError::LongCommand);
         }
         Ok(Some(len + LINE_END))
     }
 
-    /// Discards the command: the arguments that have come, and those that will.
-    fn throw_away(&mut self, why: ProtocolError) {
-        self.too_long.get_or_insert(why);
+    /// Discards the command, including the arguments that have yet to arrive.
+    fn discard(&mut self, reason: ProtocolError) {
+        self.too_long.get_or_insert(reason);
         self.arguments = Frame::new();
     }
 }
@@ -329,17 +330,17 @@ fn take_argument(buffer: &mut BytesMut, len: usize) -> Bytes {
     argument
 }
 
-/// Finds the first byte `wanted` among the first `bytes_max + 1` bytes. Skips the bytes that were already
-/// `searched`.
-fn find(buffer: &BytesMut, searched: &mut usize, wanted: u8, bytes_max: usize) -> Option<usize> {
+/// Finds `needle` in the first `bytes_max + 1` bytes, skipping those already `searched`.
+fn find(buffer: &BytesMut, searched: &mut usize, needle: u8, bytes_max: usize) -> Option<usize> {
     let line = &buffer[..buffer.len().min(bytes_max + 1)];
-    let found = line[*searched..].iter().position(|byte| *byte == wanted).map(|at| *searched + at);
+    let found = line[*searched..].iter().position(|byte| *byte == needle).map(|at| *searched + at);
     *searched = if found.is_some() { 0 } else { line.len() };
     found
 }
 
-/// Handles a line without an end: returns `None` if more may come, and `too_long` if the line is too long.
-fn not_yet<T>(
+/// Handles an unterminated line: returns `None` if more input may complete it, or `too_long` if it is over
+/// the limit.
+fn incomplete_line<T>(
     buffer: &BytesMut,
     bytes_max: usize,
     too_long: ProtocolError,
@@ -347,8 +348,8 @@ fn not_yet<T>(
     if buffer.len() > bytes_max { Err(too_long) } else { Ok(None) }
 }
 
-/// Takes a line: a type byte, a number and, at `end`, `\r` and one more byte. The inner `Option` is `None` if
-/// the number is invalid. The outer one is `None` if the last byte has not come yet.
+/// Consumes a line of a type byte, a number, `\r` at `end`, and one more byte. The outer `Option` is `None`
+/// if the last byte has not arrived, the inner one if the number is invalid.
 fn take_number(buffer: &mut BytesMut, end: usize, searched: &mut usize) -> Option<Option<i64>> {
     if buffer.len() < end + LINE_END {
         *searched = end;
@@ -359,15 +360,15 @@ fn take_number(buffer: &mut BytesMut, end: usize, searched: &mut usize) -> Optio
     Some(number)
 }
 
-/// Parses a whole number as Redis does (`string2ll`): no plus sign, no leading zeros, no spaces.
+/// Parses an integer as Redis does (`string2ll`): no plus sign, leading zeros or spaces.
 fn number(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = match digits {
+    let is_canonical = match digits {
         [b'0'] => text.len() == 1,
         [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    std::str::from_utf8(text).ok().filter(|_| plain)?.parse().ok()
+    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The parser against lists of good and bad requests, and against bytes of any kind cut anywhere.
+//! Parser tests with valid requests, malformed requests, and arbitrary bytes split at arbitrary points.
 
 use proptest::prelude::*;
 
@@ -13,7 +13,8 @@ const LIMITS: Limits = Limits {
     announced_bulk_bytes: 50_000,
 };
 
-/// Every command of `pieces`, given one after another, and how it ended. Of one that was too long there is why.
+/// Feeds `pieces` to a parser. Returns the commands and the fatal error, if any. An oversized command appears
+/// as its error text.
 fn parse(pieces: &[&[u8]]) -> (Vec<Frame>, Option<ProtocolError>) {
     let (mut parser, mut buffer, mut frames) = (Parser::new(LIMITS), BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -43,7 +44,7 @@ fn assert_error(bytes: &[u8], text: &str) {
 }
 
 #[test]
-fn requests_of_both_kinds_come_in_order() {
+fn multibulk_and_inline_requests_parse_in_order() {
     let bytes = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\nPING\r\n\r\n*0\r\n*-1\r\n*1\r\n$0\r\n\r\nSET b 'c d'\n";
     let expected: [&[&[u8]]; 4] = [&[b"GET", b"a"], &[b"PING"], &[b""], &[b"SET", b"b", b"c d"]];
     let (frames, error) = parse(&[bytes]);
@@ -52,7 +53,7 @@ fn requests_of_both_kinds_come_in_order() {
 }
 
 #[test]
-fn what_is_no_request_is_refused_in_the_words_of_redis() {
+fn malformed_requests_return_redis_errors() {
     assert_error(b"*3000000000\r\n", "invalid multibulk length");
     assert_error(b"*201\r\n", "invalid multibulk length");
     assert_error(b"*x\r\n", "invalid multibulk length");
@@ -70,7 +71,7 @@ fn what_is_no_request_is_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn a_tls_handshake_is_no_command() {
+fn tls_handshake_is_rejected() {
     assert_error(
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\nFLUSHALL\r\n",
         "this port speaks the Redis protocol",
@@ -78,7 +79,7 @@ fn a_tls_handshake_is_no_command() {
 }
 
 #[test]
-fn a_command_too_long_is_thrown_away_as_it_comes_and_the_next_one_follows() {
+fn oversized_command_is_discarded_and_parsing_continues() {
     let large = |len| multibulk(&[b"SET".to_vec(), b"k".to_vec(), vec![b'v'; len]]);
     let many = multibulk(&vec![b"DEL".to_vec(); 101]);
     let heavy = multibulk(&vec![vec![b'v'; 9000]; 3]);
@@ -100,29 +101,29 @@ fn a_command_too_long_is_thrown_away_as_it_comes_and_the_next_one_follows() {
         assert_eq!(
             (buffer.len(), parser.missing_bytes(&buffer)),
             (0, 0),
-            "nothing of it is kept, nor room for it"
+            "a discarded command must not be buffered or have capacity reserved"
         );
     }
     assert!(!parser.is_within_command());
 }
 
 #[test]
-fn commands_before_an_error_are_still_given() {
+fn commands_before_an_error_are_returned() {
     let (frames, error) = parse(&[b"PING\r\n*1\r\n$4\r\nPING\r\n*1\r\n!"]);
     assert_eq!((frames.len(), error), (2, Some(ProtocolError::NoBulk(b'!'))));
 }
 
 #[test]
-fn nothing_is_copied_but_small_arguments_of_a_command_that_is_not_all_there() {
+fn only_small_arguments_of_incomplete_commands_are_copied() {
     let value = vec![b'v'; 9000];
     let bytes = [b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000\r\n", &value[..], b"\r\n$1\r\nx\r\n"].concat();
-    for (there, expected) in [(bytes.len(), [true; 4]), (bytes.len() - 1, [false, false, true, false])] {
+    for (received, expected) in [(bytes.len(), [true; 4]), (bytes.len() - 1, [false, false, true, false])] {
         let mut buffer = BytesMut::with_capacity(bytes.len());
-        buffer.extend_from_slice(&bytes[..there]);
+        buffer.extend_from_slice(&bytes[..received]);
         let (mut parser, read_into) = (Parser::new(LIMITS), buffer.as_ptr_range());
         let mut frame = parser.next(&mut buffer).unwrap();
         if frame.is_none() {
-            buffer.extend_from_slice(&bytes[there..]);
+            buffer.extend_from_slice(&bytes[received..]);
             frame = parser.next(&mut buffer).unwrap();
         }
         let shares =
@@ -132,7 +133,7 @@ fn nothing_is_copied_but_small_arguments_of_a_command_that_is_not_all_there() {
 }
 
 #[test]
-fn a_half_sent_command_says_how_much_is_missing() {
+fn partial_command_reports_missing_bytes() {
     let (mut parser, mut buffer) = (Parser::new(LIMITS), BytesMut::from(&b"*1\r\n$9000\r\nabc"[..]));
     assert_eq!(parser.next(&mut buffer), Ok(None));
     assert_eq!((parser.missing_bytes(&buffer), parser.is_within_command()), (9000 + 2 - 3, true));
@@ -147,7 +148,7 @@ fn multibulk(frame: &[Vec<u8>]) -> Vec<u8> {
     [format!("*{}\r\n", frame.len()).as_bytes(), &arguments].concat()
 }
 
-/// Bytes that look like the protocol more often than not.
+/// Generates bytes that mostly resemble RESP.
 fn likely_bytes() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..20),
@@ -171,7 +172,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whole_commands_come_out_as_they_went_in(
+    fn commands_round_trip(
         frames in proptest::collection::vec(
             proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..800), 1..8), 0..8),
         cuts in proptest::collection::vec(any::<proptest::sample::Index>(), 0..12),
@@ -183,7 +184,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_mean_the_same_wherever_they_are_cut(
+    fn result_is_independent_of_input_splits(
         bytes in likely_bytes(),
         cuts in proptest::collection::vec(any::<proptest::sample::Index>(), 0..12),
     ) {

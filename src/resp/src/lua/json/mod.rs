@@ -1,4 +1,4 @@
-//! `cjson`, with the results and the errors of Redis (lua-cjson 2.1, `lua_cjson.c`).
+//! The `cjson` library, with the same results and errors as in Redis (lua-cjson 2.1, `lua_cjson.c`).
 
 mod decode;
 
@@ -9,23 +9,26 @@ use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 use self::decode::decode;
 use super::calls::{LuaCall, LuaOutput, function, type_name};
 
-/// The most levels of tables, whatever a script sets. In Redis the stack of Lua is full at 4,000.
+/// The hard limit on nesting depth, regardless of a script's settings. In Redis, Lua's stack overflows at
+/// 4,000.
 const DEPTH_MAX: usize = 3_000;
 
-/// What scripts can change. Lua keeps it as application data; without that, the defaults hold.
+/// The `cjson` settings that scripts can change. They are stored as Lua application data; if absent, the
+/// defaults apply.
 #[derive(Clone, Copy)]
 pub(super) struct JsonSettings {
-    /// Whether an array with many holes becomes an object, and not an error.
+    /// Whether an excessively sparse array is encoded as an object instead of failing.
     sparse_convert: usize,
-    /// An array has many holes if its length is more than its items times this. 0 allows any number.
+    /// An array is excessively sparse if its length exceeds its item count times this ratio. 0 disables the
+    /// check.
     sparse_ratio: i32,
-    /// An array up to this length never has many holes.
+    /// An array up to this length is never excessively sparse.
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
     /// The significant digits of a number.
     precision: i32,
-    /// What becomes of `nan` and `inf`: 0 refuses them, 1 writes them, 2 writes `null`.
+    /// How `nan` and `inf` are encoded: 0 fails, 1 writes them as they are, 2 writes `null`.
     encode_invalid: usize,
     /// Whether `nan`, `inf`, `0x10`, `+1` and `01` are numbers.
     decode_invalid: usize,
@@ -79,8 +82,8 @@ fn add_settings(lua: &Lua, library: &Table) -> mlua::Result<()> {
         ("decode_max_depth", i32::MAX, |all| &mut all.decode_depth),
         ("encode_number_precision", 14, |all| &mut all.precision),
     ];
-    for (name, most, field) in limits {
-        library.set(name, setting(lua, 1, move |call, all| limit(call, 1, 1..=most, field(all)))?)?;
+    for (name, max, field) in limits {
+        library.set(name, setting(lua, 1, move |call, all| limit(call, 1, 1..=max, field(all)))?)?;
     }
     let choices: [(&str, &[&str], Field<usize>); 3] = [
         ("encode_invalid_numbers", &["off", "on", "null"], |all| &mut all.encode_invalid),
@@ -98,7 +101,7 @@ fn add_settings(lua: &Lua, library: &Table) -> mlua::Result<()> {
     library.set("encode_sparse_array", setting(lua, 3, sparse)?)
 }
 
-/// Returns a function that changes settings and returns what holds then.
+/// Returns a Lua function that updates settings and returns their current values.
 fn setting<R: IntoLuaMulti>(
     lua: &Lua,
     args_max: usize,
@@ -106,12 +109,12 @@ fn setting<R: IntoLuaMulti>(
 ) -> mlua::Result<Function> {
     function(lua, move |call| {
         if call.count() > args_max {
-            return Err(call.refuse(args_max + 1, "found too many arguments"));
+            return Err(call.argument_error(args_max + 1, "found too many arguments"));
         }
         let mut settings = JsonSettings::of(call.lua);
-        let now = change(call, &mut settings)?;
+        let current = change(call, &mut settings)?;
         call.lua.set_app_data(settings);
-        Ok(now)
+        Ok(current)
     })
 }
 
@@ -119,15 +122,15 @@ fn limit(call: &LuaCall, at: usize, range: RangeInclusive<i32>, setting: &mut i3
     if !call.value(at).is_nil() {
         let value = call.integer(at)? as i32;
         if !range.contains(&value) {
-            let why = format!("expected integer between {} and {}", range.start(), range.end());
-            return Err(call.refuse(1, why));
+            let reason = format!("expected integer between {} and {}", range.start(), range.end());
+            return Err(call.argument_error(1, reason));
         }
         *setting = value;
     }
     Ok(*setting)
 }
 
-/// Sets one of some named values. The first two are also `false` and `true`.
+/// Sets an enumerated option. `false` and `true` select its first two values.
 fn choice(call: &LuaCall, names: &[&str], setting: &mut usize) -> mlua::Result<Value> {
     match call.value(1) {
         Value::Nil => {}
@@ -135,8 +138,8 @@ fn choice(call: &LuaCall, names: &[&str], setting: &mut usize) -> mlua::Result<V
         _ => {
             let name = call.string(1)?;
             let known = names.iter().position(|known| name == *known);
-            let why = || call.refuse(1, format_args!("invalid option '{}'", name.display()));
-            *setting = known.ok_or_else(why)?;
+            let reason = || call.argument_error(1, format_args!("invalid option '{}'", name.display()));
+            *setting = known.ok_or_else(reason)?;
         }
     }
     match *setting {
@@ -147,7 +150,7 @@ fn choice(call: &LuaCall, names: &[&str], setting: &mut usize) -> mlua::Result<V
 
 fn encode(call: &LuaCall) -> mlua::Result<LuaString> {
     if call.count() != 1 {
-        return Err(call.refuse(1, "expected 1 argument"));
+        return Err(call.argument_error(1, "expected 1 argument"));
     }
     let settings = JsonSettings::of(call.lua);
     let next = &call.lua.globals().get("next")?;
@@ -165,7 +168,7 @@ struct Encoder<'a> {
     next: &'a Function,
     settings: JsonSettings,
     output: LuaOutput<'a>,
-    /// The tables around the place that was reached.
+    /// The stack of tables being encoded.
     open: Vec<OpenTable>,
 }
 
@@ -188,20 +191,20 @@ impl Encoder<'_> {
             Value::String(text) => self.string(&text.as_bytes()),
             Value::Table(table) => self.table(table.clone()),
             Value::LightUserData(data) if data.0.is_null() => self.output.add(b"null"),
-            other => Err(self.refuse(type_name(other), "type not supported")),
+            other => Err(self.serialise_error(type_name(other), "type not supported")),
         }
     }
 
-    fn refuse(&self, kind: &str, why: &str) -> mlua::Error {
-        self.call.fail(format_args!("Cannot serialise {kind}: {why}"))
+    fn serialise_error(&self, kind: &str, reason: &str) -> mlua::Error {
+        self.call.error(format_args!("Cannot serialise {kind}: {reason}"))
     }
 
     fn table(&mut self, table: Table) -> mlua::Result<()> {
         let depth = self.open.len() + 1;
         if depth > DEPTH_MAX.min(self.settings.encode_depth as usize) {
-            return Err(self.call.fail(format_args!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(self.call.error(format_args!("Cannot serialise, excessive nesting ({depth})")));
         }
-        // Iterating takes long, even without items, over a table that once had millions.
+        // Iterating over a table that once had millions of items is slow even if it is now empty.
         self.output.steps.check_time()?;
         let length = self.array_length(&table)?;
         if length > 0 {
@@ -217,7 +220,7 @@ impl Encoder<'_> {
     fn array_length(&mut self, table: &Table) -> mlua::Result<i32> {
         let (mut length, mut items) = (0, 0_i32);
         for pair in table.pairs::<Value, Value>() {
-            self.output.steps.take(1)?;
+            self.output.steps.charge(1)?;
             match pair?.0 {
                 Value::Integer(key) if key > 0 => {
                     length = i32::try_from(key).map_or(i32::MIN, |key| key.max(length))
@@ -231,7 +234,7 @@ impl Encoder<'_> {
         if sparse_ratio == 0 || length <= sparse_safe || length <= items.wrapping_mul(sparse_ratio) {
             return Ok(length);
         }
-        if sparse_convert == 1 { Ok(0) } else { Err(self.refuse("table", "excessively sparse array")) }
+        if sparse_convert == 1 { Ok(0) } else { Err(self.serialise_error("table", "excessively sparse array")) }
     }
 
     /// Writes the next item of a table, or closes it.
@@ -270,7 +273,7 @@ impl Encoder<'_> {
                 self.value(key)?;
                 self.output.add(b"\"")?;
             }
-            other => return Err(self.refuse(type_name(other), "table key must be a number or string")),
+            other => return Err(self.serialise_error(type_name(other), "table key must be a number or string")),
         }
         self.output.add(b":")
     }
@@ -297,16 +300,16 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: f64) -> mlua::Result<()> {
         match self.settings.encode_invalid {
-            0 if !number.is_finite() => Err(self.refuse("number", "must not be NaN or Inf")),
+            0 if !number.is_finite() => Err(self.serialise_error("number", "must not be NaN or Inf")),
             2 if !number.is_finite() => self.output.add(b"null"),
             _ if number.is_nan() => self.output.add(b"nan"),
-            _ => self.output.add(significant(number, self.settings.precision as usize).as_bytes()),
+            _ => self.output.add(format_significant(number, self.settings.precision as usize).as_bytes()),
         }
     }
 }
 
-/// Formats a number as `%.14g` does in C, with `digits` in the place of 14.
-pub(crate) fn significant(number: f64, digits: usize) -> String {
+/// Formats a number like C's `%.*g`, with `digits` significant digits.
+pub(crate) fn format_significant(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return number.to_string();
     }

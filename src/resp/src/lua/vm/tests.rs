@@ -1,4 +1,4 @@
-//! The sandbox without a node: time limit, large collections and known vulnerabilities of Lua 5.1.
+//! Tests of the sandbox without a node: time limit, large collections and known Lua 5.1 vulnerabilities.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ const LONG: Duration = Duration::from_secs(120);
 fn execute(code: &str, limit: Duration) -> Result<Value, ScriptFailure> {
     let script = Arc::new(Script::parse(code.as_bytes()).unwrap());
     let call = ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false };
-    let mut machine = Machine::take(Instant::now() + limit).unwrap();
-    let function = machine.compiled(&call.script);
-    let result = function.and_then(|function| machine.call(function, &call, ReplyBudget::default()));
-    machine.finish(result)
+    let mut vm = Vm::take(Instant::now() + limit).unwrap();
+    let function = vm.compiled(&call.script);
+    let result = function.and_then(|function| vm.call(function, &call, ReplyBudget::default()));
+    vm.finish(result)
 }
 
 /// Returns the reply of a script, or the error that ended it.
@@ -105,7 +105,7 @@ fn libraries_accept_thousands_of_arguments() {
 
 #[test]
 fn large_replies_convert_to_lua() {
-    let machine = Machine::take(Instant::now() + LONG).unwrap();
+    let vm = Vm::take(Instant::now() + LONG).unwrap();
     let values = vec![Value::Bulk(Bytes::from_static(b"v")); 100_000];
     let pairs = vec![(Value::text("k"), Value::text("v")); 10_000];
     for (reply, protocol, length) in [
@@ -114,11 +114,11 @@ fn large_replies_convert_to_lua() {
         (Value::Pairs(pairs.clone()), RespVersion::Resp3, 10_000),
         (Value::Named(pairs), RespVersion::Resp2, 10_000),
     ] {
-        let converted = convert::to_lua(&machine.lua, &reply, protocol).unwrap();
+        let converted = convert::to_lua(&vm.lua, &reply, protocol).unwrap();
         assert_eq!(converted.as_table().unwrap().raw_len(), length);
     }
     let shared = Value::Array(vec![Value::Bulk(vec![b'x'; 1 << 20].into()); 100]);
-    let error = convert::to_lua(&machine.lua, &shared, RespVersion::Resp2).unwrap_err();
+    let error = convert::to_lua(&vm.lua, &shared, RespVersion::Resp2).unwrap_err();
     assert!(error.downcast_ref::<ReplyTooLarge>().is_some(), "{error}");
 }
 
@@ -183,7 +183,7 @@ fn cve_2025_49844_chunk_name_survives_garbage_collection() {
         end
         return 'intact'";
     assert_eq!(reply(script), Value::text("intact"));
-    // A name with metamethods must not get around the removal of the part behind the zero byte.
+    // A name with metamethods must not bypass the truncation at the NUL byte.
     let disguised = r"local name = setmetatable({}, {__tostring = function()
           return {match = function() return '=a\0b' end} end})
         return loadstring('return 1', name)";

@@ -1,4 +1,4 @@
-//! Panics in the worker threads of a real node.
+//! Tests of panics in the script worker threads of a real node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn plan_panic(_: &Context, _: &[Bytes]) -> Result<Plan, Value> {
 }
 
 fn job(command: &'static DataCommand) -> Arc<ScriptJob> {
-    let context = Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, chance: 0 };
+    let context = Context { namespace: 0, databases: 1, value_bytes_max: 1024, wall_ms: 0, seed: 0 };
     Arc::new(ScriptJob {
         actor: Actor { caller: Ok(quorate_net::auth::Caller::Trusted), slot: None },
         steps: vec![JobStep { context, work: StepWork::Data(command, vec![Bytes::from_static(b"key")]) }],
@@ -47,7 +47,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.unwrap();
 
-    let (scripts, incr) = (Arc::new(Scripts::default()), quorate_redis::commands::find(b"incr").unwrap());
+    let (scripts, incr) = (Arc::new(ScriptScheduler::default()), quorate_redis::commands::find(b"incr").unwrap());
     let (panics_before, rounds) = (tasks::panics(), quorate_base::blocking::cores() as i64 + 1);
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a batch.
     for round in 1..=rounds {

@@ -8,39 +8,39 @@ use quorate_base::slot::{SLOTS, Slot, slot_of};
 use tokio::time::Instant;
 
 use super::client_args::number;
-use super::{Call, help, no_subcommand, wrong_number};
+use super::{Call, help, unknown_subcommand, subcommand_arity_error};
 use quorate_common::config::Consistency;
 use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Scan, Scope};
 use quorate_redis::errors;
-use crate::session::Face;
+use crate::session::ListenerKind;
 use quorate_redis::protocol::Value;
 use report::ClusterReport;
 
 const HELP: &[&str] = &[
     "COUNTKEYSINSLOT <slot>",
-    "    How many keys a slot has.",
+    "    Return the number of keys in a slot.",
     "GETKEYSINSLOT <slot> <count>",
-    "    Some keys of a slot.",
+    "    Return up to <count> keys of a slot.",
     "INFO",
-    "    The cluster in short.",
+    "    Return a summary of the cluster's state.",
     "KEYSLOT <key>",
-    "    The slot of a key.",
+    "    Return the slot of a key.",
     "MYID",
-    "    The id of this node.",
+    "    Return the id of this node.",
     "NODES",
-    "    Every node with its slots.",
+    "    List every node with its slots.",
     "REPLICAS <node-id>",
-    "    The replicas of a node's slots.",
+    "    List the replicas of a node's slots.",
     "SHARDS",
-    "    Every group with its nodes.",
+    "    List every group with its nodes.",
     "SLOTS",
-    "    Every range of slots with its nodes.",
+    "    List every slot range with its nodes.",
 ];
 
 /// Returns the address of this node's master, if clients of Redis Cluster see this node as a replica.
 pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
-    if call.session.face == Face::Plain {
+    if call.session.listener_kind == ListenerKind::Standalone {
         return None;
     }
     let topology = call.shared.routes.current(call.node).ok()?;
@@ -50,7 +50,7 @@ pub(super) fn master(call: &Call<'_>) -> Option<(String, u16)> {
 
 /// Runs a subcommand.
 pub(super) async fn run(call: &Call<'_>) -> Value {
-    if call.session.face == Face::Plain {
+    if call.session.listener_kind == ListenerKind::Standalone {
         return Value::err("This instance has cluster support disabled");
     }
     let Some((subcommand, arguments)) = call.arguments.split_first() else {
@@ -58,11 +58,11 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     };
     let topology = match call.shared.routes.current(call.node) {
         Ok(topology) => topology,
-        Err(error) => return errors::answer(&error),
+        Err(error) => return errors::to_reply(&error),
     };
     let report = ClusterReport { cluster: call.node.cluster_id().unwrap_or_default(), topology: &topology };
-    let word = subcommand.to_ascii_lowercase();
-    match (word.as_slice(), arguments) {
+    let name = subcommand.to_ascii_lowercase();
+    match (name.as_slice(), arguments) {
         (b"slots", []) => report.slots(),
         (b"shards", []) => report.shards(),
         (b"nodes", []) => Value::Verbatim(report.nodes()),
@@ -77,7 +77,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
             b"slots" | b"shards" | b"nodes" | b"info" | b"myid" | b"keyslot" | b"countkeysinslot"
             | b"getkeysinslot" | b"replicas" | b"slaves" | b"help",
             _,
-        ) => wrong_number("cluster", subcommand),
+        ) => subcommand_arity_error("cluster", subcommand),
         (
             b"count-failure-reports"
             | b"links"
@@ -91,35 +91,35 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         )
         | (b"addslots" | b"delslots" | b"addslotsrange" | b"delslotsrange" | b"flushslots", _) => {
             let subcommand = crate::reply::quoted(subcommand);
-            Value::err(format_args!("CLUSTER {subcommand} is not supported: `quorate` changes the cluster"))
+            Value::err(format_args!("CLUSTER {subcommand} is not supported: use the `quorate` CLI to change the cluster"))
         }
-        _ => no_subcommand("CLUSTER", subcommand),
+        _ => unknown_subcommand("CLUSTER", subcommand),
     }
 }
 
-fn slot(word: &Bytes) -> Result<Slot, Value> {
-    let slot = number(word).and_then(|slot| Slot::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+fn slot(arg: &Bytes) -> Result<Slot, Value> {
+    let slot = number(arg).and_then(|slot| Slot::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
     slot.ok_or_else(|| Value::err("Invalid slot"))
 }
 
-async fn count_keys(call: &Call<'_>, word: &Bytes) -> Value {
-    let slot = match slot(word) {
+async fn count_keys(call: &Call<'_>, arg: &Bytes) -> Value {
+    let slot = match slot(arg) {
         Ok(slot) => slot,
         Err(value) => return value,
     };
     let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
     match call.node.count(Scope::Slot(slot), deadline).await {
-        Ok(held) => {
-            let keys = held.get(&call.context.namespace).map_or(0, |held| held.keys);
+        Ok(usage) => {
+            let keys = usage.get(&call.context.namespace).map_or(0, |usage| usage.keys);
             Value::Int(i64::try_from(keys).unwrap_or(i64::MAX))
         }
-        Err(error) => errors::answer(&error),
+        Err(error) => errors::to_reply(&error),
     }
 }
 
-async fn keys(call: &Call<'_>, word: &Bytes, count: &Bytes) -> Value {
+async fn keys(call: &Call<'_>, arg: &Bytes, count: &Bytes) -> Value {
     let count = number(count).and_then(|count| usize::try_from(count).ok());
-    let (slot, limit) = match (slot(word), count) {
+    let (slot, limit) = match (slot(arg), count) {
         (Ok(_), Some(0)) => return Value::Array(Vec::new()),
         (Ok(slot), Some(count)) => (slot, count.min(SCAN_KEYS_MAX)),
         (Err(value), _) => return value,
@@ -133,6 +133,6 @@ async fn keys(call: &Call<'_>, word: &Bytes, count: &Bytes) -> Value {
             let key = |(key, _): (quorate_base::key::Key, _)| Bytes::copy_from_slice(key.user_key());
             Value::Array(page.found.into_iter().map(key).map(Value::Bulk).collect())
         }
-        Err(error) => errors::answer(&error),
+        Err(error) => errors::to_reply(&error),
     }
 }

@@ -1,9 +1,9 @@
-//! The cluster as Redis Cluster would describe it.
+//! Presents Quorate's topology in the terms of Redis Cluster.
 //!
-//! A node leads the slots of some groups and is a replica for others. To clients, a node is either a master
-//! or a replica. If a node were shown as both, redis-py would take a leader for a replica and leave its keys
-//! out of `SCAN` and `DBSIZE`. So a node that leads any slots is shown only as a master. A voter that leads
-//! none is shown as a replica of the slots it holds.
+//! A Quorate node leads some groups and follows others, but Redis clients expect each node to be either a
+//! master or a replica. If a node appeared as both, redis-py would treat a leader as a replica and omit its
+//! keys from `SCAN` and `DBSIZE`. A node that leads any slots therefore appears only as a master. A voter
+//! that leads none appears as a replica of the slots that it stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -12,17 +12,17 @@ use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
 
 use quorate_net::transport::health::PeerState;
-use quorate_node::{ServedSlots, Sign, Topology};
+use quorate_node::{ServedSlots, PeerHealth, Topology};
 use quorate_redis::protocol::Value;
 
-/// The cluster as clients see it now.
+/// The current topology, as reported to Redis Cluster clients.
 pub(super) struct ClusterReport<'a> {
     pub(super) cluster: String,
     pub(super) topology: &'a Topology,
 }
 
 impl ClusterReport<'_> {
-    /// Returns the id of a node: 40 hex digits that name the cluster and the node.
+    /// Returns a node's Redis Cluster id: 40 hex digits derived from the cluster id and the node id.
     pub(super) fn id(&self, node: NodeId) -> String {
         let (first, second) = (fnv(&self.cluster, 0), fnv(&self.cluster, 1) as u32);
         format!("{first:016x}{second:08x}{node:016x}")
@@ -44,22 +44,23 @@ impl ClusterReport<'_> {
         range.replicas.iter().copied().filter(|&node| !self.leads(node))
     }
 
-    /// Returns the master of a replica. A master has none. A replica of several masters can name only one.
+    /// Returns the master of a replica, or `None` for a master. Only the first of several masters is
+    /// reported.
     pub(super) fn master_of(&self, node: NodeId) -> Option<NodeId> {
-        let holds = |range: &&ServedSlots| self.replicas(range).any(|replica| replica == node);
-        self.topology.slots.iter().find(holds)?.contact
+        let is_replicated_here = |range: &&ServedSlots| self.replicas(range).any(|replica| replica == node);
+        self.topology.slots.iter().find(is_replicated_here)?.contact
     }
 
     /// Returns the state of a node, as this node sees it. This node itself is always alive.
     fn state(&self, node: NodeId) -> PeerState {
-        self.topology.signs.get(&node).map_or(PeerState::Alive, |sign| sign.state)
+        self.topology.health.get(&node).map_or(PeerState::Alive, |sign| sign.state)
     }
 
     /// Returns every range of slots with its master and its reachable replicas.
     pub(super) fn slots(&self) -> Value {
         let ranges = self.topology.slots.iter().filter_map(|range| {
-            let living = self.replicas(range).filter(|&node| self.state(node) != PeerState::Down);
-            let nodes = [range.contact?].into_iter().chain(living);
+            let reachable = self.replicas(range).filter(|&node| self.state(node) != PeerState::Down);
+            let nodes = [range.contact?].into_iter().chain(reachable);
             let node = |node| {
                 let (host, port) = self.address(node);
                 let id = Value::Bulk(self.id(node).into());
@@ -126,20 +127,20 @@ impl ClusterReport<'_> {
         Value::Array(replicas.map(|node| Value::Bulk(self.line(node).into())).collect())
     }
 
-    /// Returns the line of a node: its id, addresses, flags, master, 0 for no unanswered ping, last sign of
-    /// life, epoch, connection and slots.
+    /// Returns a node's line in `CLUSTER NODES`: id, addresses, flags, master, ping-sent (always 0),
+    /// pong-recv, epoch, link state and slots.
     fn line(&self, node: NodeId) -> String {
         let (id, (host, port)) = (self.id(node), self.address(node));
         let peers = self.topology.nodes.get(&node).map_or(0, |member| host_and_port(&member.peer).1);
         let master = self.master_of(node);
         let role = if master.is_some() { "slave" } else { "master" };
         let me = if node == self.topology.me { "myself," } else { "" };
-        let (fails, contact_ms, link) = match self.topology.signs.get(&node) {
+        let (fails, contact_ms, link) = match self.topology.health.get(&node) {
             None => ("", 0, "connected"),
-            Some(&Sign { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
-            Some(&Sign { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
-            Some(&Sign { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
-            Some(&Sign { state: PeerState::Suspect, contact_ms }) => (",fail?", contact_ms, "disconnected"),
+            Some(&PeerHealth { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
+            Some(&PeerHealth { state: PeerState::Down, contact_ms }) => (",fail", contact_ms, "disconnected"),
+            Some(&PeerHealth { state: PeerState::Suspect, contact_ms: 0 }) => ("", 0, "disconnected"),
+            Some(&PeerHealth { state: PeerState::Suspect, contact_ms }) => (",fail?", contact_ms, "disconnected"),
         };
         let master = master.map_or_else(|| "-".to_owned(), |master| self.id(master));
         let epoch = self.topology.epoch;
